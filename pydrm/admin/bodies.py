@@ -18,6 +18,7 @@ from pydrm.saved_text import as_utf8
 __all__ = [
     "LINES_TYPES",
     "Event",
+    "EventToPublish",
     "Group",
     "Ids",
     "Move",
@@ -85,7 +86,7 @@ class Replay(msgspec.Struct, forbid_unknown_fields=True):
     event_ids: list[str] | None = None
 
 
-class Event(msgspec.Struct, forbid_unknown_fields=True):
+class EventToPublish(msgspec.Struct, forbid_unknown_fields=True):
     topic: str
     payload: Any
     event_id: str | None = None
@@ -191,3 +192,6 @@ def timeout_of(request: web.Request) -> float:
     if not 0 < seconds <= TIMEOUT_MAX_S:
         raise ConfigurationError(f"must be seconds, above 0 and up to {TIMEOUT_MAX_S:g}, not {text!r}", field="timeout")
     return seconds
+
+
+Event = EventToPublish  # the released name

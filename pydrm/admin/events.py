@@ -6,7 +6,7 @@ import attrs
 from aiohttp import web
 
 from pydrm.admin.answers import MANAGER, answer
-from pydrm.admin.bodies import Event, Replay, body, timeout_of
+from pydrm.admin.bodies import EventToPublish, Replay, body, timeout_of
 
 __all__ = ["ROUTES"]
 
@@ -16,7 +16,7 @@ ROUTES = web.RouteTableDef()
 @ROUTES.post("/v1/events")
 async def _publish(request: web.Request) -> web.Response:
     timeout = timeout_of(request)
-    event = await body(request, Event, '{"topic": "...", "payload": ..., "event_id": "..."}')
+    event = await body(request, EventToPublish, '{"topic": "...", "payload": ..., "event_id": "..."}')
     manager = request.app[MANAGER]
     published = await manager.publish(event.topic, event.content, event_id=event.event_id, timeout=timeout)
     return answer(attrs.asdict(published))

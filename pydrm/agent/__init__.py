@@ -4,6 +4,7 @@ What THIS node must hold now: it opens, closes, paces and fences.
     agent          brings the handles of this node in line with the state
     reconcile      decides what to do about one assignment
     turns          decides which handle is opened or closed next
+    reopening      slows opening down after several lost leases in a row
     handoffs       limits how many resources are on their way to other nodes
     handle         runs the handler of one token, from the first try to open until nothing is left of it
     hold           a handler's view of one assignment; `message` is what a handler delivers under it

@@ -26,11 +26,11 @@ from pydrm.agent.kind import Kinds
 from pydrm.agent.lease import Lease
 from pydrm.agent.readable import Guarded, Readable
 from pydrm.agent.reconcile import ActionType, Desired, HandleStage, desired, reconcile
+from pydrm.agent.reopening import Reopening
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.proofs import Proofs
 from pydrm.agent.reports.reporter import Reporter
 from pydrm.agent.reports.slow_calls import SlowCalls
-from pydrm.agent.slow_start import SlowStart
 from pydrm.agent.story import Story
 from pydrm.agent.turns import Turns
 from pydrm.clock import Clock, Random
@@ -145,7 +145,7 @@ class Agent:
             random=random,
             quarantine_s=quarantine_s,
         )
-        self._slow_start = SlowStart()
+        self._reopening = Reopening()
         self._proofs = Proofs(cluster, clock)
         self._slow_calls = SlowCalls(fence, self.handle, clock)
         self._checkpoints = Checkpoints(
@@ -196,7 +196,7 @@ class Agent:
     def fenced(self) -> None:
         """Cut all handles now, because the lease is over. The `Fence` keeps each one until nothing is left of it."""
         if self._may_open:
-            self._slow_start.lease_lost(self._clock.now())
+            self._reopening.lease_lost(self._clock.now())
         self._may_open = False
         self._cut_all()
 
@@ -375,14 +375,14 @@ class Agent:
             self._end(self._handles[key][token])
         opened = 0
         may_open = self._may_open and self._lease.valid(now)
-        most = min(OPEN_BATCH, self._slow_start.room(now, short=spares)) if may_open else 0
+        most = min(OPEN_BATCH, self._reopening.room(now, short=spares)) if may_open else 0
         while opened + 1 <= most:
             turn = self._turns.next_to_open(spares=spares)
             if turn is None:
                 break
             self._open(*turn, now)
             opened += 1
-        self._slow_start.opened(opened)
+        self._reopening.opened(opened)
         self._opens_more = opened == OPEN_BATCH
 
     # --- one handle --------------------------------------------------------------------------------------------------

@@ -19,7 +19,7 @@ from itertools import pairwise
 
 import attrs
 
-__all__ = ["Diary", "Event", "Gap", "Move", "Overlap", "Stay", "What"]
+__all__ = ["Diary", "DiaryEntry", "Event", "Gap", "Move", "Overlap", "Stay", "What"]
 
 
 class What(enum.Enum):
@@ -29,7 +29,7 @@ class What(enum.Enum):
 
 
 @attrs.frozen
-class Event:
+class DiaryEntry:
     """
     One line of the diary.
 
@@ -61,7 +61,7 @@ class Event:
         return json.dumps(flat)
 
     @classmethod
-    def from_line(cls, line: str) -> Event:
+    def from_line(cls, line: str) -> DiaryEntry:
         flat = json.loads(line)
         return cls(**(flat | {"what": What(flat["what"])}))
 
@@ -136,14 +136,14 @@ class Diary:
     Events must be recorded in the order in which the third party wrote them.
     """
 
-    def __init__(self, events: Iterable[Event] = ()) -> None:
+    def __init__(self, events: Iterable[DiaryEntry] = ()) -> None:
         self._stays: dict[int, Stay] = {}
         self._lasting: dict[int, Stay] = {}
-        self._messages: list[Event] = []
+        self._messages: list[DiaryEntry] = []
         for event in events:
             self.record(event)
 
-    def record(self, event: Event) -> None:
+    def record(self, event: DiaryEntry) -> None:
         match event.what:
             case What.CONNECTED:
                 stay = Stay(event.connection, event.resource, event.node, event.token, event.at_s)
@@ -181,7 +181,7 @@ class Diary:
                 loads[stay.node] = loads.get(stay.node, 0) + 1
         return loads
 
-    def messages(self, resource: str) -> list[Event]:
+    def messages(self, resource: str) -> list[DiaryEntry]:
         return [event for event in self._messages if event.resource == resource]
 
     # The two promises.
@@ -305,3 +305,6 @@ def _balanced(loads: dict[str, int], expected: frozenset[str]) -> bool:
         return False
     counts = [loads[node] for node in expected]
     return max(counts, default=0) - min(counts, default=0) <= 1
+
+
+Event = DiaryEntry  # the released name

@@ -39,7 +39,7 @@ from websockets.frames import Frame, Opcode
 from websockets.http11 import Request
 from websockets.server import ServerProtocol
 
-from pydrm.testing.diary import Diary, Event, What
+from pydrm.testing.diary import Diary, DiaryEntry, What
 
 __all__ = ["ThirdParty", "main"]
 
@@ -62,7 +62,7 @@ class ThirdParty:
         diary: Everything so far.
     """
 
-    def __init__(self, *, listener: Callable[[Event], None] | None = None) -> None:
+    def __init__(self, *, listener: Callable[[DiaryEntry], None] | None = None) -> None:
         """*listener* is called with each event after the diary has it."""
         self.diary = Diary()
         self._listener = listener
@@ -127,7 +127,7 @@ class ThirdParty:
         self._write(What.DISCONNECTED, connection)
 
     def _write(self, what: What, connection: _Connection, text: str = "") -> None:
-        event = Event(
+        event = DiaryEntry(
             time.monotonic(),
             what,
             connection.number,
@@ -250,7 +250,7 @@ class _DiaryFile:
         self._loop = loop
         self._waiting = False
 
-    def append(self, event: Event) -> None:
+    def append(self, event: DiaryEntry) -> None:
         self._file.write(event.to_line() + "\n")
         if not self._waiting:
             self._waiting = True

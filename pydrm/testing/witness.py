@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Self
 
-from pydrm.testing.diary import Diary, Event
+from pydrm.testing.diary import Diary, DiaryEntry
 
 __all__ = ["Witness"]
 
@@ -72,7 +72,7 @@ class Witness:
         whole = new[: new.rfind(b"\n") + 1]  # the last line may be half written
         self._read_bytes += len(whole)
         for line in whole.splitlines():
-            self._diary.record(Event.from_line(line.decode()))
+            self._diary.record(DiaryEntry.from_line(line.decode()))
         return self._diary
 
     def wait_until(self, condition: Callable[[Diary], bool], *, timeout_s: float) -> bool:

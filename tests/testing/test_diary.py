@@ -6,16 +6,16 @@ import math
 
 import pytest
 
-from pydrm.testing.diary import Diary, Event, Gap, Move, Overlap, Stay, What
+from pydrm.testing.diary import Diary, DiaryEntry, Gap, Move, Overlap, Stay, What
 
 
 def diary(*stays: tuple[str, str, int, float, float]) -> Diary:
     """(resource, node, token, from, until): connections numbered from 1, told in order of time."""
     events = []
     for number, (resource, node, token, from_s, until_s) in enumerate(stays, 1):
-        events.append(Event(from_s, What.CONNECTED, number, resource, node, token))
+        events.append(DiaryEntry(from_s, What.CONNECTED, number, resource, node, token))
         if until_s < math.inf:
-            events.append(Event(until_s, What.DISCONNECTED, number, resource, node, token))
+            events.append(DiaryEntry(until_s, What.DISCONNECTED, number, resource, node, token))
     return Diary(sorted(events, key=lambda event: (event.at_s, event.what is What.CONNECTED)))
 
 
@@ -28,21 +28,21 @@ FOREVER = math.inf
 @pytest.mark.parametrize(
     "event",
     [
-        Event(12.5, What.CONNECTED, 1, "r1", "a", 7),
-        Event(12.5, What.DISCONNECTED, 1, 'a "quoted" id / ü', "b", 0),
-        Event(12.5, What.MESSAGE, 1, "r1", "a", 7, "two\nlines"),
+        DiaryEntry(12.5, What.CONNECTED, 1, "r1", "a", 7),
+        DiaryEntry(12.5, What.DISCONNECTED, 1, 'a "quoted" id / ü', "b", 0),
+        DiaryEntry(12.5, What.MESSAGE, 1, "r1", "a", 7, "two\nlines"),
     ],
 )
-def test_an_event_is_one_line_and_reads_back_equal(event: Event) -> None:
+def test_an_event_is_one_line_and_reads_back_equal(event: DiaryEntry) -> None:
     line = event.to_line()
 
     assert "\n" not in line
-    assert Event.from_line(line) == event
+    assert DiaryEntry.from_line(line) == event
 
 
 def test_messages_are_kept_by_resource_and_are_no_connections() -> None:
     told = diary(("r1", "a", 1, 0, FOREVER))
-    message = Event(1, What.MESSAGE, 1, "r1", "a", 1, "hello")
+    message = DiaryEntry(1, What.MESSAGE, 1, "r1", "a", 1, "hello")
 
     told.record(message)
 

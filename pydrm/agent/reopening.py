@@ -1,5 +1,5 @@
 """
-`SlowStart`: how fast handles are opened after one lease after another was lost. Sans I/O.
+`Reopening`: how fast handles are opened after one lease after another was lost. Sans I/O.
 
 Opening all of them at once can keep a busy machine from renewing the lease. Then all is lost again, and so on, even
 when nothing else keeps the machine busy any more. So after the second lost lease in a row a node begins slowly. It
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 
-__all__ = ["SlowStart"]
+__all__ = ["Reopening"]
 
 # Leases that are lost so soon after each other are lost in a row.
 IN_A_ROW_S = 30.0
@@ -20,7 +20,7 @@ GROWTH_PER_S = 1.5
 MOST_PER_S = 500.0
 
 
-class SlowStart:
+class Reopening:
     def __init__(self) -> None:
         self._lost_at = -math.inf
         self._per_s = math.inf
