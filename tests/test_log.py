@@ -133,7 +133,8 @@ write_last_words("this process exits", timeout_s=5)
 def test_last_words_wait_for_no_handler_that_hangs(
     handler: Handler, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setattr(logging, "shutdown", lambda: None)  # pytest goes on
+    shut_down = threading.Event()
+    monkeypatch.setattr(logging, "shutdown", shut_down.set)  # pytest goes on
     logging.getLogger("pydrm.log").addHandler(handler)
     handler.free.clear()
     try:
@@ -145,6 +146,7 @@ def test_last_words_wait_for_no_handler_that_hangs(
         handler.free.set()
         logging.getLogger("pydrm.log").removeHandler(handler)
 
+    assert shut_down.wait(PATIENCE_S)
     assert written == "pydrm: this process exits\n"
 
 
