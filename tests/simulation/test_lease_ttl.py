@@ -1,9 +1,12 @@
-"""`lease_ttl` is changed while the cluster works, and differs from a node's configuration."""
+"""`lease_ttl`: its default, a change while the cluster works, and another value in a node's configuration."""
 
 from __future__ import annotations
 
+import attrs
 import pytest
 
+from pydrm import Resource
+from pydrm.config import Config
 from pydrm.testing.simulation import SimulatedCluster
 from tests.simulation.build import TTL_S, holding, leader
 
@@ -14,6 +17,28 @@ def change(cluster: SimulatedCluster, ttl_s: float) -> None:
     manager = node.manager
     assert manager is not None
     node.host.app.call_soon(lambda: node.host.app.create_task(manager.settings.set(lease_ttl=ttl_s)))
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_default_outlasts_an_election_on_disks_that_take_45_ms(seed: int):
+    """A lease of 1 s does not: then the death of the leader costs the other nodes their connections, too."""
+    with SimulatedCluster(seed, lease_ttl=attrs.fields(Config).lease_ttl.default) as cluster:
+        cluster.run(2.0)
+        for number in range(9):
+            cluster.add(Resource(f"r{number}", kind="held"), via="a")
+        for name in cluster.nodes:
+            cluster.slow_disk(name, 0.03)  # a sync takes 0.5 to 2.5 times as long
+        cluster.run(1.0 + seed / 10)
+        dead = cluster.nodes[leader(cluster)]
+        kept = {id: held[0] for id, held in cluster.third_party.held().items() if held[0].host is not dead.host}
+
+        cluster.power_cut(dead.name)
+        cluster.run(4.0)
+
+        after = cluster.third_party.held()
+        assert (len(kept), len(after)) == (6, 9)
+        assert all(after[id][0] is connection for id, connection in kept.items())
+        assert cluster.verify() == []
 
 
 def test_a_new_length_costs_no_lease_and_is_used_at_once():
