@@ -1,7 +1,7 @@
 """
 Measures pydrm beside leases of etcd and locks of Redis, which do the same job before the same third party.
 
-    python benchmarks/peers.py [--resources 1000] [--rounds 3] [--only pydrm etcd Redis floor] [--burn N]
+    python benchmarks/peers.py [--resources 1000] [--rounds 3] [--only pydrm etcd Redis floor] [--burn N] [--ttl 2]
 
 Three holders share the resources, each a websocket. They start at once, rest, one is killed, comes back, and is stopped
 with SIGTERM; the third party's record tells what that cost. The holders of etcd and Redis are in benchmarks/peers/. All
@@ -63,6 +63,7 @@ def main() -> int:
     parser.add_argument("--only", nargs="+", choices=KINDS, default=list(KINDS), metavar="NAME")
     parser.add_argument("--events", nargs="*", choices=EVENTS, default=list(EVENTS), metavar="EVENT")
     parser.add_argument("--burn", type=int, default=0, metavar="N", help="run N processes beside that only compute")
+    parser.add_argument("--ttl", type=float, default=TTL_S, metavar="SECONDS", help="the lease_ttl of pydrm alone")
     parser.add_argument("--etcd", default="etcd", metavar="PROGRAM")
     parser.add_argument("--redis", default="redis-server", metavar="PROGRAM")
     options = parser.parse_args()
@@ -73,7 +74,8 @@ def main() -> int:
         signal.signal(number, lambda number, frame: sys.exit(128 + number))
     servers = {"etcd": options.etcd, "Redis": options.redis}
     kinds = [kind for kind in options.only if is_there(kind, servers.get(kind))]
-    print(f"{options.resources} websockets on 3 nodes, leases of {TTL_S:.0f} s, {options.rounds} rounds: medians")
+    print(f"{options.resources} websockets on 3 nodes, {options.rounds} rounds: medians")
+    print(f"leases of {options.ttl:g} s for pydrm, {TTL_S:g} s for the others")
     print(f"{os.cpu_count()} cores, {platform.machine()}, {platform.system()}, Python {platform.python_version()}")
     if not kinds:
         return 1
@@ -134,7 +136,7 @@ def measure(
     """Run one peer through all events. It goes no further once not all resources are held."""
     with (
         tempfile.TemporaryDirectory(prefix="pydrm-peers-") as name,
-        Trial(kind, options.resources, Path(name), servers, TTL_S) as trial,
+        Trial(kind, options.resources, Path(name), servers, options.ttl if kind == "pydrm" else TTL_S) as trial,
     ):
         found = trial.start()
         figures.setdefault(("start", kind), []).append(found)
