@@ -50,18 +50,20 @@ def limiter(clock: Clock, house: Cluster | None = None, seed: int = 7) -> Limite
 
 def test_a_503_costs_the_same_however_many_resources_there_are() -> None:
     """It spares the others if one of them works, which is not looked for among all."""
-    subject = limiter(Clock())
-    gates = [subject.gate((f"r{number}", 0), number, API, None) for number in range(10_000)]
-    assert gates[-1] is not None
-    gates[-1].note(works=True)
 
-    begun = time.process_time()
-    for gate in gates[:-1]:
-        assert gate is not None
-        gate.hold_back(None, "503", spares_others=True)
+    def each_s(resources: int) -> float:
+        subject = limiter(Clock())
+        gates = [subject.gate((f"r{number}", 0), number, API, None) for number in range(resources)]
+        assert gates[-1] is not None
+        gates[-1].note(works=True)
+        begun = time.thread_time()
+        for gate in gates[:-1]:
+            assert gate is not None
+            gate.hold_back(None, "503", spares_others=True)
+        assert not subject.held_back(API)
+        return (time.thread_time() - begun) / resources
 
-    assert not subject.held_back(API)
-    assert time.process_time() - begun < 0.7
+    assert min(each_s(10_000) for _ in range(3)) < 10 * each_s(100)
 
 
 def test_each_of_thousands_of_third_parties_is_left_alone_for_longer_each_time() -> None:

@@ -45,12 +45,12 @@ def named(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("named")
-def test_an_address_that_does_not_answer_costs_a_quarter_of_a_second() -> None:
+def test_an_address_that_does_not_answer_has_a_head_start_and_no_share_of_the_timeout() -> None:
     async def scene(port: int) -> None:
         hold: Any = Guard()
         began_s = time.monotonic()
-        with await dial(hold, "127.0.0.2,127.0.0.1", port, timeout_s=10) as sock:
-            assert 0.2 < time.monotonic() - began_s < 2
+        with await dial(hold, "127.0.0.2,127.0.0.1", port, timeout_s=600) as sock:
+            assert 0.2 < time.monotonic() - began_s < 20
             assert sock.getpeername()[0] == "127.0.0.1"
             # Nothing is left of the other try.
             assert [other.fileno() for other in hold.sockets] == [-1, sock.fileno()]
