@@ -24,12 +24,15 @@ from pydrm.errors import ConfigurationError, InvalidResource
 from pydrm.log import event, get_logger
 from pydrm.saved_text import unquoted
 
-__all__ = ["CLOSE_TIMEOUT_DEFAULT", "Applicable", "Config"]
+__all__ = ["CLOSE_TIMEOUT_DEFAULT", "LEASE_TTL_DEFAULT", "Applicable", "Config"]
 
 logger = get_logger("pydrm.config")
 
 # A constant, because the signature of `ResourceManager` shows it.
 CLOSE_TIMEOUT_DEFAULT = 2.0
+
+# "Choosing lease_ttl" in docs/configuration.md has the reason.
+LEASE_TTL_DEFAULT = 1.5
 
 
 @attrs.frozen
@@ -98,7 +101,7 @@ class Config:
     tls_key: Path | None = None
     tls_ca: Path | None = None
     insecure: bool = False
-    lease_ttl: float = 1.5
+    lease_ttl: float = LEASE_TTL_DEFAULT
     drain_timeout: float = 20.0
     close_timeout: float = attrs.field(default=CLOSE_TIMEOUT_DEFAULT, kw_only=True)
     admin_token_file: Path | None = attrs.field(default=None, kw_only=True)

@@ -24,6 +24,7 @@ import attrs
 
 from pydrm.cli.commands.demo import add_arguments
 from pydrm.cli.tables import print_table
+from pydrm.config.config import LEASE_TTL_DEFAULT
 from pydrm.testing.demo_view import Picture, PlainView, View, rich_view
 from pydrm.testing.diary import Diary
 from pydrm.testing.processes import ProcessCluster
@@ -48,7 +49,9 @@ def run(arguments: argparse.Namespace) -> int:
             witness = closing.enter_context(Witness(directory))
             resources = witness.resources(arguments.resources)
             names = "abcdefghi"[: arguments.nodes]
-            cluster = closing.enter_context(ProcessCluster(names, resources=resources, directory=directory))
+            cluster = closing.enter_context(
+                ProcessCluster(names, resources=resources, lease_ttl_s=LEASE_TTL_DEFAULT, directory=directory)
+            )
             view = closing.enter_context(_view(len(names), len(resources)))
             demo = _Demo(cluster, witness, view, [str(resource["id"]) for resource in resources], interruption, result)
             return demo.play()

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import attrs
 import pytest
 
 from pydrm import Resource
-from pydrm.config import Config
+from pydrm.config.config import LEASE_TTL_DEFAULT
 from pydrm.testing.simulation import SimulatedCluster
 from tests.simulation.build import TTL_S, holding, leader
 
@@ -22,7 +21,7 @@ def change(cluster: SimulatedCluster, ttl_s: float) -> None:
 @pytest.mark.parametrize("seed", range(3))
 def test_the_default_outlasts_an_election_on_disks_that_take_45_ms(seed: int):
     """A lease of 1 s does not: then the death of the leader costs the other nodes their connections, too."""
-    with SimulatedCluster(seed, lease_ttl=attrs.fields(Config).lease_ttl.default) as cluster:
+    with SimulatedCluster(seed, lease_ttl=LEASE_TTL_DEFAULT) as cluster:
         cluster.run(2.0)
         for number in range(9):
             cluster.add(Resource(f"r{number}", kind="held"), via="a")
