@@ -39,7 +39,7 @@ class KindsInUse:
         """Runs on the app's loop."""
         try:
             for name in sorted(names):
-                # An error is told by the resource that cannot be opened.
+                # The resource that cannot be opened reports the error.
                 with suppress(ConfigurationError):
                     self._kinds.get(name)
         finally:  # whatever an import raises, the node must join

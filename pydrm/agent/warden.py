@@ -161,7 +161,7 @@ class Warden:
         self._keeper.directory = membership.directory
 
     def applied(self, request: Request, outcome: Outcome, now: float) -> None:
-        # Before its changes: whoever replaces this process must be seen while its incarnation is still this one's.
+        # Before its changes: a Join that replaces this process must be seen while the lease has its incarnation.
         if isinstance(request.command, Join):
             self._act(self._keeper.applied_join(request.command, outcome.answer, now))
         for change in outcome.changes:

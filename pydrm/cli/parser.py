@@ -85,7 +85,7 @@ class Parser(argparse.ArgumentParser):
 
 
 def meant(word: str, commands: Collection[str], words: tuple[str, ...] = ()) -> str:
-    """Return the command that somebody may have meant by *word*, the first of *words*; or ""."""
+    """Return the command that the user may have meant by *word*, the first of *words*; or ""."""
     if word.lower() in _ELSEWHERE:
         return _ELSEWHERE[word.lower()]
     if word in ("set", "add") and words[1:] and words[1] in commands:

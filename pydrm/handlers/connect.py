@@ -137,7 +137,7 @@ async def connect_to(
         await greeter.ask(proxy, target, look_up or resolve)
         transport: asyncio.Transport | None = greeter.transport
         if target.tls is not None:
-            # With the greeter: a protocol that is lost during the handshake is told so, though it was never connected.
+            # With the greeter: a failed handshake calls `connection_lost` of a protocol that was never connected.
             with _named_loss():
                 transport = await loop.start_tls(
                     greeter.transport, greeter, target.tls, server_hostname=target.server_hostname

@@ -41,7 +41,7 @@ _LOOK_SOON_S = 0.1
 _PROPOSE_AGAIN_S = 0.5
 _UP_TO_DATE_S = 1.0
 
-# While nodes start, one reason follows the other, and each would send somebody to mend what mends itself.
+# While nodes start, one reason follows the other, and each ends without help from an operator.
 _LASTS_S = 5.0
 
 

@@ -14,7 +14,7 @@ __all__ = ["add_arguments", "run"]
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = (
-        "Have a node get nothing new until `pydrm uncordon`, also after it was started again. It keeps what it has."
+        "Have a node get nothing new until `pydrm uncordon`, also after it was started again. Its resources stay."
     )
     parser.add_argument("node", metavar="NODE")
     add_client_options(parser)

@@ -3,8 +3,8 @@ Cordons: nodes that an operator takes out of use for a while, though their proce
 
     Rule 1.  A cordoned node gets nothing that another node may hold. What only cordoned nodes may hold goes to one of
              them all the same, because a resource without a holder is worse.
-    Rule 2.  It keeps what it has, and takes no part in evening out. If it is drained, what it has moves to other nodes
-             as soon as one may hold it that is not cordoned.
+    Rule 2.  A cordoned node keeps its resources, and takes no part in evening out. Each resource of a drained node
+             moves as soon as a node without a cordon may hold it.
     Rule 3.  A cordon is kept by the name of the node. So it outlives restarts, and ends with `Uncordon`, or when the
              node is forgotten.
     Rule 4.  A node whose cordon has ended waits for its share like one that has joined: see `evenness`.

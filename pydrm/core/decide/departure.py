@@ -91,7 +91,7 @@ class Objections:
 
 
 def _held(state: State, node: str) -> list[Assignment]:
-    """Return the assignments that *node* holds, in the order in which it is told to hand them over."""
+    """Return the assignments that *node* holds, in the order in which it has to hand them over."""
     ids = [id for queue in dict(state.index.settled.get(node, {})).values() for id in queue.copy()]
     there = [assignment for id in ids if (assignment := state.assignments.get((id, 0))) is not None]
     held = [(one.weight, -one.holder.token, one) for one in there if one.phase is Phase.HELD and one.holder is not None]

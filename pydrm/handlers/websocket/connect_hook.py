@@ -96,7 +96,7 @@ class ConnectHooks:
         """
         if not isinstance(name, str) or not name:
             raise ConfigurationError(f"must be a name that is not empty, not {name!r}", field="on_connect")
-        # A generator that somebody has made a context manager already, as lifespans are.
+        # A generator that the app has made a context manager already, as lifespans are.
         plain = getattr(hook, "__wrapped__", hook)
         encloses = inspect.isasyncgenfunction(plain)
         if not encloses and not inspect.iscoroutinefunction(hook):
