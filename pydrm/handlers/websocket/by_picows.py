@@ -33,7 +33,7 @@ from websockets.http11 import Response
 from pydrm.agent.hold import Hold
 from pydrm.handlers.dial import dial
 from pydrm.handlers.websocket import by_websockets
-from pydrm.handlers.websocket.connection import LEAVE_TIMEOUT_S, WebsocketConnection
+from pydrm.handlers.websocket.connection import LEAVE_TIMEOUT_S, WebsocketConnection, write_limit
 from pydrm.handlers.websocket.endpoint import Endpoint
 from pydrm.handlers.websocket.offer import offer_of
 from pydrm.handlers.websocket.pings import is_answered
@@ -130,8 +130,7 @@ def _listener(response: picows.WSUpgradeResponse, endpoint: Endpoint, subprotoco
         close_timeout=LEAVE_TIMEOUT_S,
         # `_ClientConnection` limits it.
         max_queue=None,
-        # With 0, `send` returns only when the operating system has all data.
-        write_limit=0,
+        write_limit=write_limit(endpoint),
         max_message_size=endpoint.options.max_size,
         max_frame_size=endpoint.options.max_size,
         logger=_silent,

@@ -21,7 +21,7 @@ from websockets.protocol import State
 from pydrm.agent.hold import Hold
 from pydrm.handlers.abort import abort
 from pydrm.handlers.connect import Target, connect_to, proxy_for
-from pydrm.handlers.websocket.connection import LEAVE_TIMEOUT_S, WebsocketConnection
+from pydrm.handlers.websocket.connection import LEAVE_TIMEOUT_S, WebsocketConnection, write_limit
 from pydrm.handlers.websocket.endpoint import Endpoint
 from pydrm.handlers.websocket.offer import offer_of
 from pydrm.handlers.websocket.old_http import read_leniently
@@ -77,8 +77,7 @@ def _limits(endpoint: Endpoint) -> dict[str, Any]:
         "ping_interval": endpoint.options.ping_interval_s,
         "ping_timeout": endpoint.options.ping_timeout_s,
         "max_queue": endpoint.options.queue,
-        # With 0, `send` returns only when the operating system has all data.
-        "write_limit": 0,
+        "write_limit": write_limit(endpoint),
     }
 
 

@@ -14,7 +14,7 @@ from typing import Protocol
 from pydrm.agent.hold import Hold
 from pydrm.handlers.websocket.endpoint import Endpoint
 
-__all__ = ["LEAVE_TIMEOUT_S", "Connect", "WebsocketConnection"]
+__all__ = ["LEAVE_TIMEOUT_S", "Connect", "WebsocketConnection", "write_limit"]
 
 # How long a third party may take to answer a close. The next holder waits meanwhile, and an abort frees the connection
 # just as well.
@@ -41,3 +41,10 @@ class WebsocketConnection(Protocol):
 
 # Connects for a hold. The hold guards the socket, and shuts it if connecting is cancelled halfway.
 Connect = Callable[[Hold, Endpoint, ssl.SSLContext | None], Awaitable[WebsocketConnection]]
+
+
+def write_limit(endpoint: Endpoint) -> int:
+    """Return the high-water mark of the transport with which `send` waits for all of its data."""
+    # A plain transport of asyncio pauses above the mark. One with TLS pauses at the mark, so with 0 also when it is
+    # empty, and until the third party sends something (`_control_app_writing` in asyncio.sslproto).
+    return 1 if endpoint.uri.secure else 0

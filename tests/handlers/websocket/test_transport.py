@@ -126,6 +126,67 @@ def test_one_that_is_not_being_read_is_left_all_the_same(politely: bool) -> None
     play(scene)
 
 
+# --- messages --------------------------------------------------------------------------------------------------------
+
+
+@each_transport
+def test_messages_are_sent_with_tls_although_the_server_answers_none(tmp_path: Path) -> None:
+    async def scene() -> None:
+        own, got = SelfSigned(tmp_path / "own"), []
+
+        async def listen(connection: ServerConnection) -> None:
+            async for message in connection:
+                got.append(message)  # noqa: PERF401 (read while the connection is open)
+
+        async with Server().run(listen, ssl=own.context(), ping_interval=None) as server:
+            held = Held(kind(), resource(server.url, tls_ca=str(own.certificate), subscribe=[*"abc"]))
+            await held.until_open()
+            for message in "def":
+                await held.hold.send(message)
+            await until(lambda: len(got) >= 6)
+            await held.release()
+
+        assert (got, len(server.asked)) == ([*"abcdef"], 1)
+
+    play(scene)
+
+
+@each_transport
+@pytest.mark.parametrize(
+    ("frames", "delivered", "code"),
+    [
+        (b"\x01\x01\xc3\x89\x00\x00\x00\x80\x01\xa4\x02\x01x\x80\x01y\x88\x02\x03\xe9", ["a", "ä", b"xy"], 1001),
+        (b"\x81\x01\xff\x81\x01b", ["a"], 1007),
+        (b"\x01\x03xxx\x80\x03xxx\x81\x01b", ["a"], 1009),
+        (b"\x80\x01x", ["a"], 1002),
+    ],
+    ids=["a letter in fragments around a ping", "no UTF-8", "fragments above max_size", "a fragment of nothing"],
+)
+def test_messages_are_delivered_up_to_the_frame_that_ends_the_connection(frames, delivered, code) -> None:
+    async def scene() -> None:
+        got, codes, callbacks = [], [], Callbacks()
+
+        async def note(message: Message) -> None:
+            got.append(message.data)
+
+        async def talk(connection: ServerConnection) -> None:
+            if len(server.asked) == 1:
+                await connection.recv()
+                connection.transport.write(b"\x81\x01a" + frames)
+                await connection.wait_closed()
+                codes.append(connection.close_code)
+
+        callbacks.register("note", note)
+        async with Server().run(talk) as server:
+            held = Held(WebsocketKind(callbacks), resource(server.url, on_message="note", max_size=5, subscribe="go"))
+            await until(lambda: len(server.asked) == 2)
+            await held.release()
+
+        assert (got, codes) == (delivered, [code])
+
+    play(scene)
+
+
 # --- the handshake ---------------------------------------------------------------------------------------------------
 
 
