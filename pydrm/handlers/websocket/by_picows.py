@@ -36,7 +36,7 @@ from pydrm.handlers.websocket import by_websockets
 from pydrm.handlers.websocket.connection import LEAVE_TIMEOUT_S, WebsocketConnection, write_limit
 from pydrm.handlers.websocket.endpoint import Endpoint
 from pydrm.handlers.websocket.offer import offer_of
-from pydrm.handlers.websocket.pings import is_answered
+from pydrm.handlers.websocket.pings import PING, Pings, pings_for
 from pydrm.handlers.websocket.reading_ahead import AHEAD_BYTES_MAX, FRAME_BYTES
 from pydrm.log import get_logger
 
@@ -60,6 +60,8 @@ _UNREADABLE_MAX = 1000
 
 # The first size of a connection's buffer, which grows when needed. picows' default, 16 KiB, is much for an idle one.
 _BUFFER_BYTES = 2048
+
+_PING_BYTES = len(PING)
 
 
 async def connect(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) -> WebsocketConnection:
@@ -124,7 +126,7 @@ def _listener(response: picows.WSUpgradeResponse, endpoint: Endpoint, subprotoco
         response=cast("Any", None),
         subprotocol=None,
         permessage_deflate=None,
-        # `_PicowsConnection` sends pings: those of picows time out while a callback is slow.
+        # `Pings` sends them: those of picows time out while a callback is slow.
         ping_interval=None,
         ping_timeout=None,
         close_timeout=LEAVE_TIMEOUT_S,
@@ -153,6 +155,7 @@ class _ClientConnection(ClientConnection):
     ahead_bytes_max = AHEAD_BYTES_MAX
     has_none = True
     paused: asyncio.Transport | None = None
+    pings: Pings | None = None
     _ahead_bytes = 0
 
     def on_ws_frame(self, transport: picows.WSTransport, frame: picows.WSFrame) -> None:
@@ -162,6 +165,10 @@ class _ClientConnection(ClientConnection):
             # picows would answer a close frame without a code by the code 0, which is none.
             transport.send(picows.WSMsgType.CLOSE, b"")
             transport.disconnect()
+            return
+        if size == _PING_BYTES and frame.msg_type == picows.WSMsgType.PONG:
+            if self.pings is not None and frame.get_payload_as_bytes() == PING:
+                self.pings.note_pong()
             return
         _process_frame(self, transport, frame)
         if self.has_none:
@@ -180,16 +187,14 @@ class _ClientConnection(ClientConnection):
 
 
 class _PicowsConnection:
-    __slots__ = ("_connection", "_pings", "_reads", "_transport")
+    __slots__ = ("_closing", "_connection", "_transport", "reads")
 
     def __init__(self, transport: picows.WSTransport, connection: _ClientConnection, endpoint: Endpoint) -> None:
         self._transport = transport
         self._connection = connection
-        self._reads = False
-        self._pings: asyncio.Task[None] | None = None
-        interval_s = endpoint.options.ping_interval_s
-        if interval_s is not None:
-            self._pings = asyncio.create_task(self._ping(interval_s, endpoint.options.ping_timeout_s))
+        self.reads = False
+        self._closing: asyncio.Task[None] | None = None
+        connection.pings = pings_for(self, endpoint.options)
 
     @property
     def is_open(self) -> bool:
@@ -197,7 +202,7 @@ class _PicowsConnection:
 
     async def recv(self) -> str | bytes:
         connection = self._connection
-        self._reads = connection.has_none = True
+        self.reads = connection.has_none = True
         # The event loop calls it only if there is no message yet.
         reading_on = asyncio.get_running_loop().call_soon(connection.read_on) if connection.paused else None
         try:
@@ -205,7 +210,7 @@ class _PicowsConnection:
         except Closed as closed:
             _raise_lost(closed)
         finally:
-            self._reads = connection.has_none = False
+            self.reads = connection.has_none = False
             if reading_on is not None:
                 reading_on.cancel()
 
@@ -219,22 +224,18 @@ class _PicowsConnection:
         await self._connection.close()
 
     def abort(self) -> None:
-        if self._pings is not None:
-            self._pings.cancel()
+        if self._connection.pings is not None:
+            self._connection.pings.stop()
+        if self._closing is not None:
+            self._closing.cancel()
         self._transport.disconnect(graceful=False)
 
-    async def _ping(self, interval_s: float, timeout_s: float | None) -> None:
-        """Send pings until the connection is lost or aborted; close it if one is not answered."""
-        try:
-            while True:
-                await asyncio.sleep(interval_s)
-                pong = cast("asyncio.Future[float]", await self._connection.ping())
-                # It fails with the connection, when nothing may wait for it any more.
-                pong.add_done_callback(lambda pong: pong.cancelled() or pong.exception())
-                if timeout_s is not None and not await is_answered(pong, timeout_s, lambda: self._reads):
-                    await self._connection.close(code=CloseCode.INTERNAL_ERROR, reason="keepalive ping timeout")
-        except Closed:
-            pass
+    def ping(self) -> None:
+        if self.is_open:
+            self._transport.send_ping(PING)
+
+    def fail(self, code: int, reason: str) -> None:
+        self._closing = asyncio.create_task(self._connection.close(code=code, reason=reason))
 
 
 def _refused(error: picows.WSHandshakeError) -> InvalidHandshake:

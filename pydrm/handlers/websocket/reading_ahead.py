@@ -8,8 +8,10 @@ the burst again on the next one, and so on. So a connection is read on, although
 
 from __future__ import annotations
 
-from websockets.asyncio.messages import Assembler
-from websockets.frames import Frame
+import asyncio
+from collections import deque
+
+from websockets.frames import Frame, Opcode
 
 __all__ = ["AHEAD_BYTES_MAX", "FRAME_BYTES", "ReadingAhead"]
 
@@ -19,18 +21,44 @@ AHEAD_BYTES_MAX = 1024 * 1024
 FRAME_BYTES = 200
 
 
-class ReadingAhead(Assembler):
-    """The queue of a connection made with `websockets`."""
+class ReadingAhead:
+    """
+    Puts the frames of `websockets` together, and queues the messages. Stops reading while the queue is full.
 
-    _ahead_bytes = 0
+    Attributes:
+        messages: Each whole message as one frame, the oldest first.
+    """
+
+    __slots__ = ("_begun", "_bytes", "_paused", "_size", "_transport", "messages")
+
+    def __init__(self, transport: asyncio.Transport, size: int) -> None:
+        self.messages: deque[Frame] = deque()
+        self._transport = transport
+        self._size = size
+        self._bytes = 0
+        self._paused = False
+        self._begun: tuple[Opcode, bytearray] | None = None
 
     def put(self, frame: Frame) -> None:
-        """Do the same as the parent, but stop reading later. This is called for each frame."""
-        if self.closed:
-            raise EOFError("stream of frames ended")
-        if not self.frames.queue:
-            self._ahead_bytes = 0
-        self.frames.put(frame)
-        self._ahead_bytes += len(frame.data) + FRAME_BYTES
-        if self._ahead_bytes > AHEAD_BYTES_MAX:
-            self.maybe_pause()
+        """Add a frame of data. `websockets` has checked the order of the fragments and their total size."""
+        if self._begun is not None or not frame.fin:
+            opcode, data = self._begun = self._begun or (frame.opcode, bytearray())
+            data += frame.data
+            if not frame.fin:
+                return
+            frame, self._begun = Frame(opcode, data), None
+        self.messages.append(frame)
+        self._bytes += len(frame.data) + FRAME_BYTES
+        if self._bytes > AHEAD_BYTES_MAX and len(self.messages) > self._size and not self._paused:
+            self._paused = True
+            self._transport.pause_reading()
+
+    def take(self) -> Frame:
+        """Remove the oldest message and return it."""
+        frame = self.messages.popleft()
+        self._bytes -= len(frame.data) + FRAME_BYTES
+        if self._paused and len(self.messages) <= self._size // 4:
+            self._paused = False
+            if not self._transport.is_closing():
+                self._transport.resume_reading()
+        return frame
