@@ -11,10 +11,7 @@ how often a node lost all of its connections: nothing but the end of a lease doe
 from __future__ import annotations
 
 import argparse
-import asyncio
 import itertools
-import json
-import logging
 import os
 import platform
 import signal
@@ -24,20 +21,12 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from peers import ours
-from peers.trial import CHILD, Trial, burning
+from peers.trial import Trial, burning
 
 from pydrm.testing.diary import Diary
 
 
 def main() -> int:
-    if sys.argv[1:2] == [CHILD]:
-        logging.basicConfig(level=os.environ.get("LOG_LEVEL", "WARNING"), format="%(asctime)s %(name)s %(message)s")
-        about = json.loads(Path(sys.argv[3]).read_text())
-        directory = Path(about["directory"])
-        node, url, resources, addresses = about["node"], about["url"], about["resources"], about["addresses"]
-        asyncio.run(ours.run(node, url, resources, addresses, directory, about["ttl_s"]))
-        return 0
     parser = argparse.ArgumentParser(description="How short a lease may be before living nodes lose theirs.")
     parser.add_argument("--ttl", type=float, nargs="+", default=[0.5, 1.0, 1.5, 2.0], metavar="SECONDS")
     parser.add_argument("--resources", type=int, nargs="+", default=[1000], metavar="N", help="of a cluster")

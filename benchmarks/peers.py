@@ -21,9 +21,6 @@ cores were taken by processes that do not belong here.
 from __future__ import annotations
 
 import argparse
-import asyncio
-import json
-import logging
 import os
 import platform
 import shutil
@@ -34,10 +31,9 @@ import tempfile
 from collections.abc import Sequence
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any
 
 from peers.processes import compile_ahead
-from peers.trial import CHILD, Figures, Idle, Trial, burning
+from peers.trial import Figures, Idle, Trial, burning
 
 TTL_S = 2.0
 KINDS = ("pydrm", "etcd", "Redis", "floor")
@@ -52,11 +48,6 @@ COLUMNS = (
 
 
 def main() -> int:
-    if sys.argv[1:2] == [CHILD]:
-        logging.basicConfig(level=os.environ.get("LOG_LEVEL", "WARNING"), format="%(asctime)s %(name)s %(message)s")
-        about = json.loads(Path(sys.argv[3]).read_text())
-        asyncio.run(hold(sys.argv[2], about))
-        return 0
     parser = argparse.ArgumentParser(description="pydrm beside leases of etcd and locks of Redis.")
     parser.add_argument("--resources", type=int, default=1000, metavar="N")
     parser.add_argument("--rounds", type=int, default=3, metavar="N")
@@ -98,32 +89,6 @@ def is_there(kind: str, program: str | None) -> bool:
     if lacks:
         print(f"{kind} is left out: it needs {' and '.join(lacks)}")
     return not lacks
-
-
-async def hold(kind: str, about: dict[str, Any]) -> None:
-    """Be one of the holders."""
-    node, url, resources, port = about["node"], about["url"], about["resources"], about["port"]
-    ttl_s = about["ttl_s"]
-    if kind == "pydrm":
-        from peers import ours
-
-        await ours.run(node, url, resources, about["addresses"], Path(about["directory"]), ttl_s)
-        return
-
-    from peers.holder import Holder
-    from peers.nobody import Nobody
-    from peers.registry import Registry
-
-    registry: Registry = Nobody(about["addresses"])
-    if kind == "etcd":
-        from peers.etcd_leases import EtcdLeases
-
-        registry = EtcdLeases(node, port, ttl_s)
-    elif kind == "Redis":
-        from peers.redis_locks import RedisLocks
-
-        registry = RedisLocks(node, about["addresses"], port, ttl_s)
-    await Holder(node, url, resources, registry).run()
 
 
 def measure(

@@ -62,11 +62,15 @@ class EtcdLeases:
     async def claim(self, resources: Collection[str]) -> list[str]:
         free = [resource for resource in resources if resource not in self._held]
         claimed: list[str] = []
+        nodes = self.nodes
         for group in groups(free, OPERATIONS):
+            # Otherwise the first node to start takes all resources, and has to give two thirds back.
+            if self.nodes != nodes:
+                break
             if await self._claim(group):
                 claimed += group
-            else:  # one of them is held
-                claimed += [resource for resource in group if await self._claim([resource])]
+            else:  # one of them is held; the watch soon names it
+                self.changed.set()
         return claimed
 
     async def _claim(self, resources: Sequence[str]) -> bool:

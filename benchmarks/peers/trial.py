@@ -19,9 +19,8 @@ from pydrm.testing.diary import Diary
 from pydrm.testing.ports import Ports
 from pydrm.testing.witness import Witness
 
-__all__ = ["CHILD", "Figures", "Idle", "Trial", "burning"]
+__all__ = ["Figures", "Idle", "Trial", "burning"]
 
-CHILD = "--child"
 NODES = ("a", "b", "c")
 LOOK_S = 0.1
 QUIET_S = 1.5  # without any event before things count as settled
@@ -147,15 +146,19 @@ class Trial:
     def _settle(self, began_s: float, nodes: Sequence[str]) -> float | None:
         """Return how long it took until *nodes*, and no others, held each resource once, for good; None: never."""
         deadline_s = began_s + 60 + len(self._names) / 100
-        quiet_since_s, count = began_s, -1
+        quiet_since_s, written = began_s, -1
         while time.monotonic() < deadline_s:
             time.sleep(LOOK_S)
+            # The diary is read only when nothing happens: reading it would take a core from the holders.
+            before, written = written, self._witness.written_bytes
+            if written != before:
+                quiet_since_s = time.monotonic()
+            if time.monotonic() - quiet_since_s <= QUIET_S:
+                continue
+            quiet_since_s = time.monotonic()
             diary = self._witness.diary()
-            seen = len(diary.stays())
             loads = diary.loads()
-            if seen != count or sum(loads.values()) != len(self._names) or set(loads) != set(nodes):
-                quiet_since_s, count = time.monotonic(), seen
-            elif time.monotonic() - quiet_since_s > QUIET_S:
+            if sum(loads.values()) == len(self._names) and set(loads) == set(nodes):
                 opened = diary.opened(began_s)
                 return max(stay.from_s for stay in opened) - began_s if opened else 0.0
         return None
@@ -181,8 +184,8 @@ class Trial:
         }
         told = self._directory / f"{name}.json"
         told.write_text(json.dumps(about))
-        command = [sys.executable, sys.argv[0], CHILD, self._kind, str(told)]
-        self._holders[name] = Process(command, self._directory / f"{name}.log")
+        command = [sys.executable, "-m", "peers", self._kind, str(told)]
+        self._holders[name] = Process(command, self._directory / f"{name}.log", Path(__file__).parents[1])
 
     def _end(self, name: str, number: signal.Signals) -> None:
         holder = self._holders.pop(name)

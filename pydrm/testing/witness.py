@@ -42,6 +42,11 @@ class Witness:
         """The `url` field for a websocket resource that is to be held at the third party."""
         return f"ws://127.0.0.1:{self.port}/r/{{id}}?node={{node}}&token={{token}}"
 
+    @property
+    def written_bytes(self) -> int:
+        """The length of the diary, which is known without reading it."""
+        return self._path.stat().st_size
+
     def resources(self, count: int, *, prefix: str = "r") -> list[dict[str, object]]:
         """Return definitions of *count* websocket resources, r1, r2 and so on, to be held at the third party."""
         return [{"id": f"{prefix}{number}", "kind": "websocket", "url": self.url} for number in range(1, count + 1)]

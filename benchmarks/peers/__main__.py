@@ -1,0 +1,41 @@
+"""One holder, as `Trial` starts it: `python -m peers KIND FILE`. It imports only the packages of its kind."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import os
+import sys
+from pathlib import Path
+from typing import Any
+
+
+async def hold(kind: str, about: dict[str, Any]) -> None:
+    node, url, resources, port = about["node"], about["url"], about["resources"], about["port"]
+    ttl_s = about["ttl_s"]
+    if kind == "pydrm":
+        from peers import ours
+
+        await ours.run(node, url, resources, about["addresses"], Path(about["directory"]), ttl_s)
+        return
+
+    from peers.holder import Holder
+    from peers.nobody import Nobody
+    from peers.registry import Registry
+
+    registry: Registry = Nobody(about["addresses"])
+    if kind == "etcd":
+        from peers.etcd_leases import EtcdLeases
+
+        registry = EtcdLeases(node, port, ttl_s)
+    elif kind == "Redis":
+        from peers.redis_locks import RedisLocks
+
+        registry = RedisLocks(node, about["addresses"], port, ttl_s)
+    await Holder(node, url, resources, registry).run()
+
+
+if __name__ == "__main__":
+    logging.basicConfig(level=os.environ.get("LOG_LEVEL", "WARNING"), format="%(asctime)s %(name)s %(message)s")
+    asyncio.run(hold(sys.argv[1], json.loads(Path(sys.argv[2]).read_text())))
