@@ -73,6 +73,7 @@ __all__ = [
     "encode_json",
     "encode_request",
     "encoded_bytes",
+    "is_confirmation",
     "is_participants",
     "is_renewal",
     "is_voters_change",
@@ -145,7 +146,8 @@ _NUMBERS: dict[type, int] = {
     Describe: 44,
 }
 
-_RENEWALS = (bytes((0x93, _NUMBERS[Renew])), bytes((0x93, _NUMBERS[ConfirmLog])))
+_RENEWAL = bytes((0x93, _NUMBERS[Renew]))
+_CONFIRMATION = bytes((0x93, _NUMBERS[ConfirmLog]))
 _VOTERS_CHANGES = (bytes((0x93, _NUMBERS[AddVoter])), bytes((0x93, _NUMBERS[RemoveVoter])))
 
 _encoder = msgspec.msgpack.Encoder()
@@ -221,8 +223,13 @@ def decode_entry(data: bytes) -> list[Request]:
 
 
 def is_renewal(request: bytes) -> bool:
-    """Whether an encoded request is a Renew, or a ConfirmLog, which is made together with one."""
-    return request[:2] in _RENEWALS
+    """Whether an encoded request is a Renew."""
+    return request[:2] == _RENEWAL
+
+
+def is_confirmation(request: bytes) -> bool:
+    """Whether an encoded request is a ConfirmLog, which is made together with a Renew."""
+    return request[:2] == _CONFIRMATION
 
 
 def is_participants(request: bytes) -> bool:

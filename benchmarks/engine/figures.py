@@ -30,7 +30,7 @@ WORKERS_LEASE_TTL_S = 10.0
 ADDS = 50
 REST_S = 2.0  # until the work that begins when nodes have linked is done
 
-TUNED = {"raftMinTimeout": 0.3, "raftMaxTimeout": 0.6, "appendEntriesPeriod": 0.08, "appendEntriesUseBatch": False}
+TUNED = {"raftMinTimeout": 0.3, "raftMaxTimeout": 0.6, "appendEntriesPeriod": 0.09, "appendEntriesUseBatch": False}
 RIVALS: Mapping[str, Mapping[str, Any]] = {"PySyncObj alone": {}, "PySyncObj alone, tuned": TUNED}
 
 T = TypeVar("T")

@@ -48,7 +48,12 @@ from pydrm.errors import ClusterRefused, DrmError, Outdated, Superseded
 
 __all__ = ["Lease", "LeaseKeeper", "Step", "margin_s"]
 
+# A renewal is made at the first tick after a fifth of the ttl, and gets a tick of its own after a quarter. Most often a
+# heartbeat falls between the two. Then all nodes renew at that heartbeat, and none wakes up for it.
 _RENEWALS_PER_TTL = 5
+_RENEWALS_PER_TTL_LEAST = 4
+# A node waits for a heartbeat only if its last renewal was applied within this part of the ttl.
+_QUICK = 1 / 40
 _JOIN_AGAIN_S = 0.2
 
 
@@ -153,6 +158,11 @@ class LeaseKeeper:
         """Stop joining and renewing."""
         self._resigned = True
 
+    def note_new_leader(self) -> None:
+        """Renew at once if a renewal is under way: the former leader may have taken it along."""
+        if self._renewals:
+            self._renewed_at = -math.inf
+
     def due(self, now: float, state: State, *, up_to_date_at: float, app_answers: bool) -> Command | None:
         """Return the Join or Renew to propose now, if any. Propose it at once and only once."""
         if self._resigned or self.failure is not None or state.settings is None:
@@ -162,7 +172,7 @@ class LeaseKeeper:
             return None  # rule 2
         if self._lease.incarnation == 0:
             return self._join(now, state, ttl_ms)
-        if now < min(self._renew_at, self._renewed_at + ttl_ms / 1000 / _RENEWALS_PER_TTL):
+        if now < min(self._renew_at, self._renewed_at + min(self._ttl_s, ttl_ms / 1000) / _RENEWALS_PER_TTL):
             return None
         # The others made theirs so much earlier than this node learns of it, and make the next one with it.
         ahead_s = min(self._lag_s, self._ttl_s / _RENEWALS_PER_TTL / 2) if self._joins_others else 0.0
@@ -182,7 +192,10 @@ class LeaseKeeper:
     @property
     def _renew_at(self) -> float:
         """When the lease that runs has to be renewed."""
-        return self._renewed_at + (0.0 if self._joins_others else self._ttl_s / _RENEWALS_PER_TTL)
+        if self._joins_others:
+            return self._renewed_at
+        is_quick = not self._renewals and self._lag_s < _QUICK * self._ttl_s
+        return self._renewed_at + self._ttl_s / (_RENEWALS_PER_TTL_LEAST if is_quick else _RENEWALS_PER_TTL)
 
     def over(self, now: float) -> bool:
         """Whether the lease has just ended. True once for each end: the caller must then cut everything."""

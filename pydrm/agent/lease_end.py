@@ -71,6 +71,8 @@ class LeaseEnd:
         incarnation = self._lease.incarnation
         if valid:
             handles.pop(incarnation, None)
+        if not handles and not self._since and not self._shut:
+            return self._rest_s(now, valid=valid)
         over = {(token, number): socks for number, of_it in handles.items() for token, socks in of_it.copy().items()}
         before, self._since = self._since, {token: self._since.get(token, now) for token, _ in over if token != SHARED}
         new = bool(self._since.keys() - before.keys())
@@ -84,8 +86,13 @@ class LeaseEnd:
         if self._since or not all_shut:
             self._again_s = min(2 * self._again_s, _AGAIN_MAX_S)
             return self._again_s
+        return self._rest_s(now, valid=valid)
+
+    def _rest_s(self, now: float, *, valid: bool) -> float:
         # Often, although the lease may have long to go: a sleep does not count the time that a machine is suspended.
-        rest = self._lease.margin_s / 4
+        every_s = self._lease.margin_s / 4
+        # Both threads look at the same instants, because waking a processor costs more than looking.
+        rest = max(every_s - now % every_s, _AGAIN_S)
         return min(rest, max(self._lease.deadline - now, 0.0)) if valid else rest
 
     def _shut_sockets(self, over: dict[tuple[int, int], tuple[Sock, ...]]) -> bool:

@@ -26,6 +26,7 @@ from pydrm.agent.moves import Moves
 from pydrm.agent.story import Story
 from pydrm.agent.suspects import warn_of_suspects
 from pydrm.clock import Clock
+from pydrm.core.commands.handles import Report
 from pydrm.core.commands.nodes import Expire, Join, Renew
 from pydrm.core.commands.request import Request
 from pydrm.core.machine import Outcome
@@ -37,6 +38,7 @@ from pydrm.core.state.changes import (
     BudgetChanged,
     BudgetDropped,
     Cause,
+    Defined,
     FloorRaised,
     LeaseEnded,
     SettingsChanged,
@@ -60,7 +62,7 @@ class Listener(Protocol):
     """The news of the warden, which it posts to the app's loop."""
 
     def changed(self, keys: Sequence[AssignmentKey]) -> None:
-        """Compare these assignments with this node's handles again."""
+        """Compare these assignments with this node's handles again, and go on with handoffs."""
 
     def deliveries_changed(self, news: Sequence[Delivery]) -> None:
         """Look at these deliveries: they have become due, or have a new time."""
@@ -134,6 +136,8 @@ class Warden:
         self.moves = Moves(node, story)
         self.lease_left = Histogram()
         self.loop_lag = Histogram()
+        self._term = 0  # of the last leader
+        self._handoffs_go_on = False
         self._mine: set[AssignmentKey] = set()
         self._changed: dict[AssignmentKey, None] = {}
         self._budgeted: dict[str, None] = {}
@@ -173,6 +177,8 @@ class Warden:
                     self._note_assignment(change.assignment)
                 if change.cause is Cause.PARKED:
                     self._note_parked(change.assignment)
+            elif isinstance(change, Defined):
+                self._leader_duties.note_defined(change, now)
             elif isinstance(change, (Answered, FloorRaised)):
                 continue
             elif isinstance(change, AssignmentDropped):
@@ -191,6 +197,9 @@ class Warden:
         if self._port.state.index.touched:
             self._shares.update(self._port.state, now)
         self._leader_duties.applied(request, outcome)
+        if isinstance(request.command, Report) and request.command.node != self._node:
+            # The agent may wait for this report before it hands over more.
+            self._handoffs_go_on |= bool(self._port.state.index.moving)
         if isinstance(request.command, (Expire, Join)) and self._lease.valid(now):
             warn_of_suspects(self._node, self._port.state, outcome.changes)
         if isinstance(request.command, Renew):
@@ -221,6 +230,9 @@ class Warden:
             self._cut("the lease ran out", held=len(self._mine))
         self._report_running(now)
         self._ask_app(now)
+        if status.leader is not None and status.term != self._term:
+            self._term = status.term
+            self._keeper.note_new_leader()
         app_answers = now - self._answered_at <= self._stall_timeout_s
         due = None
         if self._lease.incarnation or not self._kinds_in_use.load(self._port.state):
@@ -235,7 +247,8 @@ class Warden:
         if raising is not None:
             self._port.submit(raising)
         self._story.tell(now)
-        if self._changed:
+        if self._changed or self._handoffs_go_on:
+            self._handoffs_go_on = False
             self._app.post(self._listener.changed, list(self._changed))
             self._changed.clear()
         if self._budgeted:

@@ -264,6 +264,8 @@ class Replica:
             return
         if isinstance(frame, Append) and frame.term >= raft.term:
             self._leader_tracker.note_append(self._clock.now(), frame.commit_index)
+            # Waking the thread costs more than a tick. So one that is due before the next heartbeat is made now.
+            has_news = has_news or self._ticks.is_due_within(HEARTBEAT_S)
         if has_news or self._leader_tracker.leader != raft.leader:
             self.wake()
             return

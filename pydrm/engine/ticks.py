@@ -29,6 +29,10 @@ class Ticks:
             self._woken = True
             asyncio.get_running_loop().call_soon(self._run)
 
+    def is_due_within(self, seconds: float) -> bool:
+        """Whether a tick comes so soon, even without `wake`."""
+        return self._timer is not None and self._timer.when() <= asyncio.get_running_loop().time() + seconds
+
     def stop(self) -> None:
         """Never tick again. Idempotent."""
         self._stopped = True

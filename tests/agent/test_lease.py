@@ -158,6 +158,31 @@ def test_renewals_are_made_five_times_in_a_lease_each_with_a_count_of_its_own():
     ]
 
 
+@pytest.mark.parametrize(("applied_at", "at_latest"), [(100.41, 100.9), (100.46, 100.8), (None, 100.8)])
+def test_a_renewal_waits_for_a_heartbeat_only_after_a_quick_one(applied_at: float | None, at_latest: float):
+    holder = joined(100.0)
+    command = renewal(holder, 100.4)
+
+    if applied_at is not None:
+        holder.apply(command, applied_at)
+
+    assert holder.keeper.next_at == pytest.approx(at_latest)
+    assert holder.due(100.79) is None
+    assert holder.due(100.81) is not None
+
+
+def test_a_new_leader_gets_a_renewal_at_once_if_the_last_one_may_be_lost():
+    lost, applied = joined(100.0), joined(100.0)
+    renewal(lost, 100.4)
+    applied.apply(renewal(applied, 100.4), 100.41)
+
+    lost.keeper.note_new_leader()
+    applied.keeper.note_new_leader()
+
+    assert (lost.due(100.5), lost.due(100.51)) == (Renew("a", 1, 2, LEASE_TTL_MS), None)
+    assert applied.due(100.5) is None
+
+
 def test_a_node_renews_together_with_others_if_its_own_renewal_is_due_soon():
     """Then all of them fit into one entry of the log, and an idle cluster writes few."""
     others = Renew("b", 2, 1, LEASE_TTL_MS)
@@ -638,7 +663,7 @@ def test_the_next_time_to_look_is_the_next_renewals_or_the_end_of_the_lease():
     resigned = holder.keeper.next_at
     holder.keeper.over(103.0)
 
-    assert (at_first, renewed) == (pytest.approx(100.4), pytest.approx(100.8))
+    assert (at_first, renewed) == (pytest.approx(100.5), pytest.approx(100.8))
     assert resigned == holder.lease.deadline == pytest.approx(102.1)
     assert holder.keeper.next_at == float("inf")
 

@@ -334,6 +334,32 @@ def test_a_node_joins_and_renews():
     assert scene.told == []
 
 
+def test_a_renewal_that_was_lost_with_the_leader_is_followed_by_another_after_the_election():
+    scene = joined()
+    scene.tick(0.41)
+    scene.submitted.clear()
+
+    scene.warden.tick(scene.now, RaftStatus(None, None, 2, 1, scene.now))
+    during = list(scene.submitted)
+    for _ in range(2):
+        scene.warden.tick(scene.now, RaftStatus(None, "c", 2, 1, scene.now))
+
+    assert during == []
+    assert [command.count for command in scene.submitted if isinstance(command, Renew)] == [2]
+
+
+def test_reports_of_other_nodes_wake_the_agent_only_while_resources_move():
+    scene = joined()
+    scene.apply(join("b", nonce="b"))
+    scene.after(add("r1", "r2"))
+
+    at_rest = scene.after(Report("b", 2, ()))
+    scene.after(Drain("a", 1))
+    moving = scene.after(Report("b", 2, ()))
+
+    assert (at_rest, moving) == ([], [("changed", [])])
+
+
 def test_it_says_when_it_is_to_be_on_time():
     """Its renewals and the end of its lease; if it leads, the end of the others' too."""
     outside = Scene().warden.next_at(START)
@@ -352,7 +378,7 @@ def test_it_says_when_it_is_to_be_on_time():
     cut = scene.warden.next_at(scene.now)
 
     assert outside == START
-    assert follows == pytest.approx(START + 0.81)
+    assert follows == pytest.approx(START + 0.91)
     assert leaves == lease_ends
     assert leads == pytest.approx(START + 2.0)
     assert cut == scene.now

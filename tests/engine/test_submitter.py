@@ -12,7 +12,7 @@ from pydrm.codec import decode_entry, encode_request
 from pydrm.core.commands.nodes import Join, Renew
 from pydrm.core.commands.request import Request, RequestId
 from pydrm.core.commands.resources import RemoveResources
-from pydrm.core.commands.settings import AddVoter
+from pydrm.core.commands.settings import AddVoter, ConfirmLog
 from pydrm.engine.requests import submitter
 from pydrm.engine.requests.submitter import Batches
 
@@ -114,6 +114,18 @@ def test_a_leader_gathers_renewals_for_a_twentieth_of_the_ttl():
 
     assert entries(made, now=10.11) == [[Request(RENEW), Request(OTHER_RENEW)]]
     assert entries(made, now=10.3) == []
+
+
+def test_renewals_of_all_nodes_wait_for_no_more():
+    """A confirmation of the log is no renewal of another node."""
+    made, confirmation = Batches(), ConfirmLog("b", "replica", "nonce", 7)
+    made.add_forwarded([encode_request(Request(RENEW)), encode_request(Request(confirmation))])
+    assert made.due(10.0, leads=True, backlog=0, lease_ttl_s=2.0, nodes=2) == []
+    made.add_forwarded([encode_request(Request(OTHER_RENEW))])
+
+    [entry] = made.due(10.0, leads=True, backlog=0, lease_ttl_s=2.0, nodes=2)
+
+    assert decode_entry(entry) == [Request(RENEW), Request(confirmation), Request(OTHER_RENEW)]
 
 
 def test_renewals_go_along_with_whatever_goes():

@@ -28,7 +28,7 @@ from pydrm.core.decide.placement import unfinished
 from pydrm.core.decide.recovery import longest_lease_s
 from pydrm.core.machine import Outcome
 from pydrm.core.state.answers import Refused
-from pydrm.core.state.changes import Change
+from pydrm.core.state.changes import Change, Defined
 from pydrm.core.state.state import State
 from pydrm.engine import Membership, RaftStatus
 from pydrm.log import event, get_logger
@@ -72,7 +72,8 @@ class LeaderDuties:
         self._evenness = EvennessWatch(even_after_s)
         self._published = PublishedWatch()
         self._budgets = BudgetWatch()
-        self._duties: tuple[Duty, ...] = (LeaseWatch(), QuarantineWatch(), self._budgets, self._published)
+        self._quarantines = QuarantineWatch()
+        self._duties: tuple[Duty, ...] = (LeaseWatch(), self._quarantines, self._budgets, self._published)
         self._leads = False
         self._form_at = float("-inf")
         self._end_recovery_at = float("-inf")
@@ -84,6 +85,10 @@ class LeaderDuties:
         for duty in self._duties:
             duty.note(change, now)
         self._evenness.note(change, now)
+
+    def note_defined(self, change: Defined, now: float) -> None:
+        """Do the same as `note`, in less time: thousands of definitions come at once, and matter to one duty."""
+        self._quarantines.note(change, now)
 
     def applied(self, request: Request, outcome: Outcome) -> None:
         """Note the outcome of *request*, after all its changes."""

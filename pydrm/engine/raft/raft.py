@@ -43,7 +43,7 @@ from pydrm.engine.raft.voter_changes import VoterChanges
 __all__ = ["ELECTION_TIMEOUT_MAX_S", "ENTRY_BYTES_MAX", "HEARTBEAT_S", "QUORUM_TIMEOUT_S", "Raft"]
 
 # A heartbeat lost or late by one scheduling hiccup must not depose a leader: several fit into the shortest timeout.
-HEARTBEAT_S = 0.08
+HEARTBEAT_S = 0.09
 _ELECTION_TIMEOUT_MIN_S = 0.3
 ELECTION_TIMEOUT_MAX_S = 0.6
 _LOYALTY_S = 0.8 * _ELECTION_TIMEOUT_MIN_S  # less, because voters do not hear the last heartbeat at the same time

@@ -6,8 +6,8 @@ those that other nodes forward to the leader, are submitted once.
 
     Rule 1.  Requests that keep leases go first, and never wait behind those of the app.
     Rule 2.  Few entries are in the log and not applied yet. A later entry, with a renewal too, is applied after these.
-    Rule 3.  The leader collects the renewals of all nodes for a while, so that fifty nodes do not make fifty entries.
-             An entry that is made in the meantime takes them along.
+    Rule 3.  The leader collects renewals until it has one for each node, for a while at most. So fifty nodes do not
+             make fifty entries. An entry that is made in the meantime takes them along.
     Rule 4.  A change of the voters is alone in its entry, because `Raft` looks for it there.
     Rule 5.  While an entry is under way, the leader collects requests of apps for the next one, for a moment at most.
              Each entry costs every node a tick, a write and several messages, however little is in it.
@@ -22,6 +22,7 @@ from collections.abc import Iterable
 from pydrm.codec import (
     encode_entry,
     encode_request,
+    is_confirmation,
     is_participants,
     is_renewal,
     is_voters_change,
@@ -76,9 +77,10 @@ class Submitter:
         if raft.leader is None or raft.handing_over:
             return
         self._batches.add(self._proposals.due(now))
-        # A single node has no other renewals to wait for.
-        ttl_s = self._state.lease_ttls_s()[0] if raft.is_leader and len(self._state.nodes) > 1 else 0.0
-        for entry in self._batches.due(now, leads=raft.is_leader, backlog=raft.backlog, lease_ttl_s=ttl_s):
+        if self._batches.next_at > now and not self._batches.waits:
+            return
+        ttl_s, nodes = self._state.lease_ttls_s()[0], sum(node.lives for node in self._state.nodes.values())
+        for entry in self._batches.due(now, leads=raft.is_leader, backlog=raft.backlog, lease_ttl_s=ttl_s, nodes=nodes):
             raft.submit(entry)
 
 
@@ -123,7 +125,7 @@ class Batches:
             else:
                 self.add((request,))
 
-    def due(self, now: float, *, leads: bool, backlog: int, lease_ttl_s: float) -> list[bytes]:
+    def due(self, now: float, *, leads: bool, backlog: int, lease_ttl_s: float, nodes: float = math.inf) -> list[bytes]:
         """
         Return the entries to submit now.
 
@@ -131,8 +133,10 @@ class Batches:
             leads: Whether this node is the leader.
             backlog: How many entries are in the log and not applied.
             lease_ttl_s: The leader lets renewals wait for others for a part of this; 0: not at all.
+            nodes: How many nodes have a lease.
         """
-        urgent = self._take_urgent(now, lease_ttl_s if leads else 0.0)
+        # Behind another entry, renewals wait for the whole time. More entries would take the room of requests.
+        urgent = self._take_urgent(now, lease_ttl_s if leads else 0.0, math.inf if backlog else nodes)
         entries = [encode_entry(urgent)] if urgent else []
         if leads and 0 < backlog < _BACKLOG_MAX and self._collects(now):
             return entries
@@ -153,15 +157,15 @@ class Batches:
         self._collected_at = min(self._collected_at, now + _COLLECT_S)
         return now < self._collected_at
 
-    def _take_urgent(self, now: float, lease_ttl_s: float) -> list[bytes]:
+    def _take_urgent(self, now: float, lease_ttl_s: float, enough: float) -> list[bytes]:
         urgent: list[bytes] = []
         for request in self._urgent:
-            (self._renewals if is_renewal(request) else urgent).append(request)
+            (self._renewals if is_renewal(request) or is_confirmation(request) else urgent).append(request)
         self._urgent.clear()
         if not self._renewals:
             return urgent
         self._gathered_at = min(self._gathered_at, now + lease_ttl_s / _GATHER_PER_TTL)
-        if urgent or now >= self._gathered_at:
+        if urgent or now >= self._gathered_at or sum(map(is_renewal, self._renewals)) >= enough:
             return self._take_renewals() + urgent
         return []
 
