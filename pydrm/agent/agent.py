@@ -53,8 +53,8 @@ LOOK_BATCH = 50
 OPEN_BATCH = 16
 CLOSE_BATCH = 200
 POLL_S = 0.005
-# While handles wait to be opened. A slot that gets free announces itself, and only time does not.
-OPEN_POLL_S = 0.05
+# While handles wait for their turn. A slot that gets free announces itself, and only time does not.
+TURN_POLL_S = 0.025
 
 
 class Agent:
@@ -351,18 +351,14 @@ class Agent:
             await asyncio.sleep(0)
             return
         self._woken.clear()
-        # Nothing on this node announces that there is room in a window again, so poll for it.
+        if not (self._may_open and self._turns.any_wait):
+            await self._woken.wait()
+            return
+        timer = asyncio.get_running_loop().call_later(TURN_POLL_S, self._woken.set)
         try:
-            async with asyncio.timeout(self._poll_s if self._may_open else None):
-                await self._woken.wait()
-        except TimeoutError:
-            pass
-
-    @property
-    def _poll_s(self) -> float | None:
-        if self._turns.hands_off:
-            return POLL_S
-        return OPEN_POLL_S if self._turns.to_open else None
+            await self._woken.wait()
+        finally:
+            timer.cancel()
 
     def _take_turns(self, now: float) -> None:
         if self._hand_over_by is not None:

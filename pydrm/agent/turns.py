@@ -60,14 +60,9 @@ class Turns:
         self._hand_off_at = -math.inf
 
     @property
-    def hands_off(self) -> bool:
-        """Whether a handle is queued to be closed for another node."""
-        return bool(self._to_hand_off)
-
-    @property
-    def to_open(self) -> bool:
-        """Whether a handle is queued to be opened."""
-        return bool(self._to_open)
+    def any_wait(self) -> bool:
+        """Whether a handle is queued to be opened, or to be closed for another node."""
+        return bool(self._to_open or self._to_hand_off)
 
     @property
     def opens(self) -> bool:
@@ -113,8 +108,8 @@ class Turns:
             self._handoffs.part = part_of(state, node)
         self._handoffs.update(state, now)
         self._wait_for_orders(now)
-        for token in [token for token, began in self._opening.items() if now - began > OPEN_SLOT_S]:
-            del self._opening[token]
+        if now - min(self._opening.values(), default=now) > OPEN_SLOT_S:
+            self._opening = {token: began for token, began in self._opening.items() if now - began <= OPEN_SLOT_S}
 
     def _wait_for_orders(self, now: float) -> None:
         """Put the first of many handoffs off while others are still being queued."""

@@ -6,14 +6,15 @@ can. So the window follows the time that handoffs take, as TCP Vegas and FAST TC
 the quickest time allows without a queue, and `QUEUED` more. A third party that takes half a second to open a connection
 gets a large window, and a busy machine a small one.
 
-A node that stops has to be done by a deadline, and drops the rest. So the window is also large enough for that.
+A node that stops has to be done by a deadline, and drops the rest. So the window is also large enough for that, and
+twice as many are queued: several nodes receive them.
 """
 
 from __future__ import annotations
 
 __all__ = ["QUEUED", "Window"]
 
-QUEUED = 12
+QUEUED = 6
 
 
 class Window:
@@ -41,7 +42,8 @@ class Window:
             return
         # The first one that began after the last change of the size: now its effect can be seen.
         mean_s = sum(self._took_s) / len(self._took_s)
-        aim = max(self.size * self._quickest_s / mean_s + QUEUED, self.pace_per_s * mean_s)
+        queued = 2 * QUEUED if self.pace_per_s else QUEUED
+        aim = max(self.size * self._quickest_s / mean_s + queued, self.pace_per_s * mean_s)
         self.size = round(min(max((self.size + aim) / 2, self._least), self._most))
         self._round_began = now
         self._took_s.clear()

@@ -23,7 +23,11 @@ def after(window: Window, *, seconds: float, rounds: int = 40, per_s: float = fl
 
 def test_the_window_grows_for_as_long_as_handoffs_take_no_longer():
     """A third party that takes long to open a connection does not make a stop take hours."""
-    assert after(Window(16, 256), seconds=0.5) == 256
+    stopping = Window(16, 256)
+    stopping.pace_per_s = 1
+
+    assert after(stopping, seconds=0.5) == 256
+    assert after(Window(16, 256), seconds=0.5, rounds=80) == 256
 
 
 def test_the_window_stays_small_where_more_would_only_wait():

@@ -65,7 +65,7 @@ class ReportQueue(Generic[T]):
         command: Makes one command of a batch.
         is_due: Whether an item still has to be proposed; asked right before.
         on_done: Called with each batch that took effect.
-        gather_s: How many seconds to wait for more items before each proposal.
+        gather_s: How many seconds to wait for more items before a proposal that nothing waits for.
         gather_most_s: And how many at most while *more_come*.
         more_come: Whether more items are likely to come soon.
         is_awaited: Whether something waits for an item to take effect.
@@ -148,12 +148,19 @@ class ReportQueue(Generic[T]):
         if not self._gather_s:
             return
         began = self._clock.now()
-        await self._clock.sleep(self._gather_s)
+        if not self._any_awaited:
+            await self._clock.sleep(self._gather_s)
         while self._more_come() and len(self._items) < BATCH_ITEMS_ENOUGH:
             most_s = self._gather_awaited_s if self._any_awaited else self._gather_most_s
-            if self._clock.now() >= began + most_s:
+            left_s = began + most_s - self._clock.now()
+            if left_s <= 0:
                 break
-            await self._clock.sleep(self._gather_s)
+            self._any.clear()
+            try:
+                async with asyncio.timeout(left_s):
+                    await self._any.wait()
+            except TimeoutError:
+                break
         self._any_awaited = False
 
     def _next(self) -> Command | None:

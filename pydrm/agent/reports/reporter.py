@@ -22,8 +22,8 @@ __all__ = ["Reporter"]
 GATHER_S = 0.003
 # Until a release is applied nobody holds the resource. A report only lets a former holder go on. If nothing moves,
 # nothing waits for reports. Then fewer and larger ones save much processor time while thousands of resources open.
-RELEASE_GATHER_MOST_S = 0.006
-AWAITED_GATHER_MOST_S = 0.02
+RELEASE_GATHER_MOST_S = 0.02
+AWAITED_GATHER_MOST_S = 0.04
 REPORT_GATHER_MOST_S = 0.25
 GIVE_UP_GATHER_S = 0.05
 
@@ -67,6 +67,8 @@ class Reporter:
             gather_s=GATHER_S,
             gather_most_s=RELEASE_GATHER_MOST_S,
             more_come=closes,
+            is_awaited=lambda handle: True,
+            gather_awaited_s=RELEASE_GATHER_MOST_S,
         )
         self._reports: ReportQueue[HandleReport] = ReportQueue(
             cluster,
@@ -124,8 +126,10 @@ class Reporter:
     def _is_awaited(self, report: HandleReport) -> bool:
         """Whether a former holder may wait for *report*, to let go of this resource or of the next ones."""
         state = self._cluster.state
+        if state.index.moving:
+            return True
         assignment = state.assignments.get((report.resource, report.slot))
-        return bool(state.index.moving) or (assignment is not None and assignment.target is not None)
+        return assignment is not None and assignment.target is not None
 
     def _is_news(self, report: HandleReport) -> bool:
         assignment = self._cluster.state.assignments.get((report.resource, report.slot))
