@@ -9,6 +9,8 @@ The other folders use `Engine`; another implementation of Raft could stand behin
     participant   the interface of what renews leases and acts as the leader on the engine's thread
     config        the configuration and the status of the engine
     host          clock, random numbers, disk, threads: the real ones can be replaced in a simulation
+    pauses        keeps the interpreter from stopping the engine's thread for long
+    descriptors   keeps the kernel from stopping the app's loop while sockets are opened
     answers       futures on the app's loop that the engine's thread resolves
     mailbox       calls from one thread to another
     ticks         calls a function soon after an event, and from time to time

@@ -19,6 +19,7 @@ from typing import Any, Protocol
 
 from pydrm.clock import Clock, Random, SystemClock
 from pydrm.debuggers import run_through
+from pydrm.engine.descriptors import reserve_descriptors
 from pydrm.engine.disk.disk import Disk
 from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.engine.pauses import keep_short, let_be
@@ -86,6 +87,8 @@ class SystemHost:
         self.random: Random = random.Random()
         self.disk: Disk = LocalDisk()
         self._exits = count()
+        # Now, because it takes no time before the first thread begins.
+        reserve_descriptors()
 
     def new_id(self) -> str:
         return secrets.token_hex(8)
