@@ -149,7 +149,7 @@ class Handle:
 
     @property
     def hold(self) -> Hold | None:
-        """The hold that the handler has; None until it runs for the first time."""
+        """The hold that the handler has; None before its first run, and when the handle is gone."""
         return self._hold
 
     @property
@@ -168,6 +168,8 @@ class Handle:
 
     def __call__(self, task: asyncio.Task[None]) -> None:
         """Tell that the handle is gone. It is the callback of its own task, which saves an object for each handle."""
+        # Both refer to the handle. Without these cycles a connection is freed now, and not by a late full collection.
+        self._task = self._hold = None
         self._on_gone(self)
 
     def report(self, condition: Condition, detail: str) -> None:
@@ -217,7 +219,9 @@ class Handle:
                             if not self.valid:
                                 return
                         await kind.run(hold)
-                    except BaseException as error:  # noqa: BLE001 (code that is not ours: see `_delay_after`)
+                    except BaseException as error:
+                        if not self._is_of_handler(error):
+                            raise
                         delay = self._delay_after(error)
                         sooner = getattr(error, "sooner", None) or self._works_again(error)
                     else:
@@ -291,17 +295,17 @@ class Handle:
             failed = self.condition in (Condition.RETRYING, Condition.FAILED)
             self._set_condition(self.condition, reason if failed else "")
 
-    def _delay_after(self, error: BaseException) -> float | None:
-        """
-        Return how many seconds after *error* the handler is to run again; None for never.
+    def _is_of_handler(self, error: BaseException) -> bool:
+        """Whether *error* is a failure of the handler, and not the end of this task or of the process."""
+        if isinstance(error, asyncio.CancelledError):
+            # Unless this task was cancelled, the handler let out the cancellation of something that it waited for.
+            return self._task is not None and not self._task.cancelling()
+        return isinstance(error, Exception)
 
-        An *error* that is not the handler's, such as the cancellation of this task, is raised again.
-        """
+    def _delay_after(self, error: BaseException) -> float | None:
+        """Return how many seconds after *error* the handler is to run again; None for never."""
         match error:
             case asyncio.CancelledError():
-                # Unless this task was cancelled, the handler let out the cancellation of something that it waited for.
-                if self._task is None or self._task.cancelling():
-                    raise error
                 return self._failed("something that the handler waited for was cancelled", error)
             case Fenced():
                 return self._backoff.next_s()
@@ -314,9 +318,8 @@ class Handle:
                 return self._failed(message_of(error) or "the handler wants another node to try", elsewhere=True)
             case Temporary():
                 return self._failed(message_of(error) or "the handler asked for another try", delay=_delay_of(error))
-            case Exception():  # it must not end the agent
+            case _:  # it must not end the agent
                 return self._failed(f"{type(error).__name__}: {message_of(error)}", error)
-        raise error
 
     def _failed(
         self,
@@ -394,7 +397,8 @@ class Handle:
             await self._clock.sleep(delay)
 
     async def _ended_within(self, timeout_s: float | None) -> bool:
-        assert self._task is not None
+        if self._task is None:
+            return True
         done, _ = await asyncio.wait({self._task}, timeout=timeout_s)
         return bool(done)
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import logging
+import weakref
 from itertools import pairwise
 
 import pytest
@@ -51,6 +53,35 @@ def test_what_is_removed_is_closed_before_its_release_is_proposed() -> None:
         assert not node.agent.holds("r1")
 
     play(scene)
+
+
+def test_the_objects_of_a_closed_handler_are_freed_without_the_collector() -> None:
+    """The collector leaves old objects alone for ten minutes."""
+    connections = weakref.WeakSet()
+
+    class Connecting(Actor):
+        async def run(self, hold: Hold) -> None:
+            connections.add(connection := asyncio.Event())
+            hold.ready()
+            await connection.wait()
+
+    async def scene() -> None:
+        company = Company()
+        company.add_node("a", Connecting())
+        company.add("r1")
+        await until(lambda: company.is_open("r1"))
+        held = len(connections)
+
+        company.remove("r1")
+        await until(lambda: "r1" not in company.state.records)
+
+        assert (held, len(connections)) == (1, 0)
+
+    gc.disable()
+    try:
+        play(scene)
+    finally:
+        gc.enable()
 
 
 def test_known_conditions_are_not_reported() -> None:
