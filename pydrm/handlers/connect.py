@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import http.client
 import io
 import os
 import re
 import ssl
 import sys
-import urllib.request
 from collections.abc import Callable, Iterator, Mapping
 from typing import TypeVar, cast
 
@@ -209,6 +207,8 @@ class _Greeter(asyncio.StreamReaderProtocol):
         if status is None:
             raise OSError("the proxy does not speak HTTP")
         if not 200 <= int(status[1]) < 300:
+            import http.client  # seldom needed, and slow to import
+
             found = http.client.parse_headers(io.BytesIO(rest))
             raise ProxyRefused(HttpResponse(int(status[1]), cast("Mapping[str, str]", found), b""))
 
@@ -217,6 +217,8 @@ def _proxy_of_environment(scheme: str, host: str, port: int) -> str | None:
     # urllib needs a tenth of the time that a connection takes. Other systems have settings beside the variables.
     if sys.platform == "linux" and not any(name[-6:].lower() == "_proxy" for name in os.environ):
         return None
+    import urllib.request  # seldom needed, and slow to import
+
     if urllib.request.proxy_bypass(f"{host}:{port}"):
         return None
     proxies = urllib.request.getproxies()

@@ -201,7 +201,12 @@ class Limiter:
                     self._on_resume(gate.token)
             if await self._take_permit(gate):
                 return
-        await self._until_turn(gate, on_wait, takes_permit=True)
+        if self._may_wait_for(gate.group) or self._may_wait_for(gate.held_back_as):
+            await self._until_turn(gate, on_wait, takes_permit=True)
+
+    def _may_wait_for(self, group: str) -> bool:
+        """Whether *group* has a budget, a holdback or a queue. Most have none."""
+        return group in self._queues or group in self._held_back_queues or self.permits.state_of(group) is not None
 
     async def _take_permit(self, gate: Gate) -> bool:
         """Take a permit and a session if they are counted, without waiting; return whether the handle may connect."""

@@ -260,19 +260,23 @@ def evolve(state: State, change: Change) -> None:
     """Write one change."""
     # The cases are tried one after the other, so the most frequent changes come first.
     match change:
-        case AssignmentChanged(assignment=assignment, cause=cause):
-            old = state.assignments.put(assignment.key, assignment)
+        case AssignmentChanged():
+            # A pattern with attributes takes several times as long as reading them.
+            assignment = change.assignment
+            key = assignment.key
+            old = state.assignments.put(key, assignment)
             # A report on a handle changes nothing else, and comes each time that a resource is opened.
             if old is None or not state.index.refresh(old, assignment):
                 state.index.update(old, assignment, state.needs(assignment.resource))
             if state.history.is_kept:
-                state.history.note(old, assignment, assignment.key, cause)
+                state.history.note(old, assignment, key, change.cause)
             for holder in assignment.holders():
                 if holder.token >= state.next_number:
                     state.next_number = holder.token + 1
             if assignment.ticket >= state.next_number:
                 state.next_number = assignment.ticket + 1
-        case Defined(record=record):
+        case Defined():
+            record = change.record
             before = state.records.put(record.definition.id, record)
             if before is not None and before.definition is not record.definition:
                 state.sort_anew(before.definition, record.definition)

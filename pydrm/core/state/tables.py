@@ -19,7 +19,7 @@ class RecordTable(ShardedTable[str, Record]):
     __slots__ = ()
 
     def _where(self, key: str) -> tuple[int, str]:
-        return crc32(key.encode(errors="replace")) % SHARDS, key
+        return crc32(key.encode("utf-8", "replace")) % SHARDS, key
 
     def _key(self, name: str, record: Record) -> str:
         return name
@@ -35,7 +35,7 @@ class _SlotTable(ShardedTable[AssignmentKey, S]):
 
     def _where(self, key: AssignmentKey) -> tuple[int, str]:
         name, slot = key
-        return slot * SHARDS + crc32(name.encode(errors="replace")) % SHARDS, name
+        return slot * SHARDS + crc32(name.encode("utf-8", "replace")) % SHARDS, name
 
     def _key(self, name: str, record: S) -> AssignmentKey:
         return (name, record.slot)

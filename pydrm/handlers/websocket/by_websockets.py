@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from typing import Any, NoReturn, cast
+from typing import Any, cast
 
 from websockets.client import ClientProtocol
-from websockets.exceptions import InvalidHandshake, InvalidMessage
+from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidMessage
 from websockets.extensions.permessage_deflate import enable_client_permessage_deflate
 from websockets.frames import CloseCode, Frame, Opcode
 from websockets.protocol import State
@@ -75,7 +75,7 @@ class _WebsocketsConnection(asyncio.Protocol):
         self._protocol = protocol
         self._endpoint = endpoint
         self._loop = asyncio.get_running_loop()
-        self._answer: AnswerReader | None = AnswerReader()  # until the handshake has succeeded
+        self._answer: AnswerReader | None = AnswerReader(protocol)  # until the handshake has succeeded
         self._refusal: InvalidHandshake | None = None
         self._pings: Pings | None = None
         self._cut_off: asyncio.TimerHandle | None = None
@@ -112,11 +112,11 @@ class _WebsocketsConnection(asyncio.Protocol):
             return str(message.data, "utf-8") if message.opcode is _TEXT else bytes(message.data)
         except UnicodeDecodeError as error:
             self.fail(CloseCode.INVALID_DATA, f"{error.reason} at position {error.start}")
-        await self._raise_when_lost()
+        raise await self._loss()
 
     async def send(self, data: str | bytes) -> None:
         if not self.is_open:
-            await self._raise_when_lost()
+            raise await self._loss()
         if isinstance(data, str):
             self._protocol.send_text(data.encode())
         elif isinstance(data, (bytes, bytearray, memoryview)):
@@ -126,7 +126,7 @@ class _WebsocketsConnection(asyncio.Protocol):
         self._flush()
         if self._transport.is_closing():
             self.abort()
-            await self._raise_when_lost()
+            raise await self._loss()
         while self._has_unsent:
             if self._is_lost:
                 raise self._protocol.close_exc
@@ -204,18 +204,17 @@ class _WebsocketsConnection(asyncio.Protocol):
     def _read_answer(self, reader: AnswerReader, data: bytes) -> bytes:
         """Go on with the handshake; return the bytes after an answer that grants it."""
         try:
-            answer = reader.read(data) if self._refusal is None else None
-            if answer is None:
-                return b""
-            self._protocol.process_response(answer)
+            rest = reader.read(data) if self._refusal is None else None
         except InvalidHandshake as refusal:
             self._refusal = refusal
             self.abort()
             return b""
+        if rest is None:
+            return b""
         self._answer = None
         self._pings = pings_for(self, self._endpoint.options)
         self._wake()
-        return bytes(reader.rest)
+        return rest
 
     def _flush(self) -> None:
         """Write the frames that are due. Once the connection is closing, give it `LEAVE_TIMEOUT_S` to end."""
@@ -226,10 +225,11 @@ class _WebsocketsConnection(asyncio.Protocol):
         if self._protocol.state is not _OPEN and self._cut_off is None:
             self._cut_off = self._loop.call_later(LEAVE_TIMEOUT_S, self.abort)
 
-    async def _raise_when_lost(self) -> NoReturn:
+    async def _loss(self) -> ConnectionClosed:
+        """Wait until the connection, which is closing, has ended; return the error that names the reason."""
         while not self._is_lost:
             await self._next_event()
-        raise self._protocol.close_exc
+        return self._protocol.close_exc
 
     def _next_event(self) -> asyncio.Future[None]:
         waiter = self._loop.create_future()

@@ -1,10 +1,9 @@
 """
 The HTTP of an opening handshake: `request_of` writes the request, and `AnswerReader` reads the answer. Sans I/O.
 
-`websockets` checks the answer, but its own reader refuses some that servers send. HAProxy and others refuse with
-HTTP/1.0. Some name no length of the body and leave the connection open. Others send preliminary answers such as 103
-first, no reason phrase, a policy of more than 8 KiB in one header, or lines that end in LF alone, which a client may
-take (RFC 9112, section 2.2).
+The reader of `websockets` refuses answers that some servers send. HAProxy and others refuse with HTTP/1.0. Some name no
+length of the body and leave the connection open. Others send preliminary answers such as 103 first, no reason phrase, a
+policy of more than 8 KiB in one header, or lines that end in LF alone, which a client may take (RFC 9112, section 2.2).
 """
 
 from __future__ import annotations
@@ -18,12 +17,14 @@ from websockets.datastructures import Headers
 from websockets.exceptions import InvalidMessage
 from websockets.headers import build_authorization_basic, build_extension, build_host
 from websockets.http11 import USER_AGENT, Response
+from websockets.utils import accept_key
 
 __all__ = ["HEAD_BYTES_MAX", "NO_ANSWER", "AnswerReader", "request_of"]
 
 HEAD_BYTES_MAX = 256 * 1024
 NO_ANSWER = "did not receive a valid HTTP response"
 
+_OF_UPGRADES = ("connection", "upgrade", "sec-websocket-")
 _HTTP = b"HTTP/1."
 _HEAD_END = re.compile(rb"\n\r?\n")
 # An upgrade needs HTTP/1.1 (RFC 6455, section 4.2.2).
@@ -61,41 +62,45 @@ def request_of(protocol: ClientProtocol, given: Mapping[str, str]) -> bytes:
 
 
 class AnswerReader:
-    """
-    Reads the status and the headers of the final answer. The body of a refusal is not used.
+    """Reads the status and the headers of the answer to the request of *protocol*. A refusal's body is not used."""
 
-    Attributes:
-        rest: The bytes that are not read yet. After the answer they are the first frames.
-    """
+    __slots__ = ("_protocol", "_unread")
 
-    __slots__ = ("rest",)
+    def __init__(self, protocol: ClientProtocol) -> None:
+        self._protocol = protocol
+        self._unread = bytearray()
 
-    def __init__(self) -> None:
-        self.rest = bytearray()
+    def read(self, data: bytes) -> bytes | None:
+        """
+        Return the bytes after an answer that grants the request; None if the answer is not complete yet.
 
-    def read(self, data: bytes) -> Response | None:
-        """Return the answer if *data* completes it. Raises InvalidMessage."""
-        searched = max(len(self.rest) - 2, 0)
-        self.rest += data
-        while end := _HEAD_END.search(self.rest, searched, HEAD_BYTES_MAX):
-            answer = _answer(self.rest[: end.start() + 1].decode("latin-1"))
-            del self.rest[: end.end()]
+        Raises:
+            InvalidHandshake: The answer is a refusal, or cannot be read.
+        """
+        unread = self._unread
+        searched = max(len(unread) - 2, 0)
+        unread += data
+        while end := _HEAD_END.search(unread, searched, HEAD_BYTES_MAX):
+            head = unread[: end.start() + 1].decode("latin-1")
+            del unread[: end.end()]
+            status, headers = _STATUS.match(head), _HEADER.findall(head)
+            if status is None or 1 + len(headers) != head.count("\n"):
+                raise InvalidMessage(NO_ANSWER)
             # Any number of preliminary answers may come first (RFC 9110, section 15.2).
-            if answer.status_code == 101 or answer.status_code >= 200:
-                return answer
+            if (code := int(status[1])) == 101 or code >= 200:
+                self._check(code, headers)
+                return bytes(unread)
             searched = 0
-        if not _HTTP.startswith(self.rest[: len(_HTTP)]):
+        if not _HTTP.startswith(unread[: len(_HTTP)]):
             raise InvalidMessage(NO_ANSWER)
-        if len(self.rest) >= HEAD_BYTES_MAX:
+        if len(unread) >= HEAD_BYTES_MAX:
             raise InvalidMessage(f"the headers of the response take more than {HEAD_BYTES_MAX // 1024} KiB")
         return None
 
-
-def _answer(head: str) -> Response:
-    status, lines = _STATUS.match(head), _HEADER.findall(head)
-    if status is None or 1 + len(lines) != head.count("\n"):
-        raise InvalidMessage(NO_ANSWER)
-    headers = Headers()
-    for name, value in lines:
-        headers[name] = value.strip(" \t")
-    return Response(int(status[1]), "", headers)
+    def _check(self, status: int, headers: list[tuple[str, str]]) -> None:
+        """Have `websockets` judge the answer and take its extensions, unless it is the usual grant to the letter."""
+        own = sorted([(low, value) for name, value in headers if (low := name.lower()).startswith(_OF_UPGRADES)])
+        accept = ("sec-websocket-accept", f" {accept_key(self._protocol.key)}")
+        if status != 101 or own != [("connection", " Upgrade"), accept, ("upgrade", " websocket")]:
+            stripped = Headers([(name, value.strip(" \t")) for name, value in headers])
+            self._protocol.process_response(Response(status, "", stripped))

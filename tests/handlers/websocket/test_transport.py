@@ -136,7 +136,7 @@ def test_messages_are_sent_with_tls_although_the_server_answers_none(tmp_path: P
 
         async def listen(connection: ServerConnection) -> None:
             async for message in connection:
-                got.append(message)  # noqa: PERF401 (read while the connection is open)
+                got.append(message)
 
         async with Server().run(listen, ssl=own.context(), ping_interval=None) as server:
             held = Held(kind(), resource(server.url, tls_ca=str(own.certificate), subscribe=[*"abc"]))
@@ -147,6 +147,45 @@ def test_messages_are_sent_with_tls_although_the_server_answers_none(tmp_path: P
             await held.release()
 
         assert (got, len(server.asked)) == ([*"abcdef"], 1)
+
+    play(scene)
+
+
+@each_transport
+@pytest.mark.parametrize("tls", [False, True])
+def test_bursts_arrive_whole_both_ways_while_each_side_stops_reading(tmp_path: Path, tls: bool) -> None:
+    """They are larger than all buffers. Pings go on meanwhile, and the close is polite."""
+
+    async def scene() -> None:
+        own, callbacks, reads = SelfSigned(tmp_path / "own"), Callbacks(), asyncio.Event()
+        burst, got, codes = [bytes([number]) * 500_000 for number in range(80)], [], []
+
+        async def note(message: Message) -> None:
+            await reads.wait()
+            got.append(message.data)
+
+        async def echo(connection: ServerConnection) -> None:
+            async for message in connection:
+                await connection.send(message)
+            codes.append(connection.close_code)
+
+        callbacks.register("note", note)
+        async with Server().run(echo, max_queue=1, **({"ssl": own.context()} if tls else {})) as server:
+            fields = {"tls_ca": str(own.certificate)} if tls else {}
+            definition = resource(server.url, on_message="note", queue=1, ping_interval=0.05, **fields)
+            held = Held(WebsocketKind(callbacks), definition)
+            await held.until_open()
+            for message in burst:
+                sending = asyncio.create_task(held.hold.send(message))
+                await asyncio.wait({sending}, timeout=0.2)
+                if not sending.done():
+                    reads.set()
+                await sending
+            reads.set()
+            await until(lambda: len(got) == len(burst))
+            await held.release()
+
+        assert (got == burst, codes) == (True, [1000])
 
     play(scene)
 
