@@ -48,10 +48,11 @@ from pydrm.errors import ClusterRefused, DrmError, Outdated, Superseded
 
 __all__ = ["Lease", "LeaseKeeper", "Step", "margin_s"]
 
-# A renewal is made at the first tick after a fifth of the ttl, and gets a tick of its own after a quarter. Most often a
-# heartbeat falls between the two. Then all nodes renew at that heartbeat, and none wakes up for it.
 _RENEWALS_PER_TTL = 5
-_RENEWALS_PER_TTL_LEAST = 4
+# A renewal that is due waits for a tick for this part of the ttl. Most often a heartbeat comes meanwhile. Then all nodes
+# renew at that heartbeat, and none wakes up for it.
+_SLACK = 1 / 20
+_SLACK_MAX_S = 0.1
 # A node waits for a heartbeat only if its last renewal was applied within this part of the ttl.
 _QUICK = 1 / 40
 _JOIN_AGAIN_S = 0.2
@@ -141,6 +142,7 @@ class LeaseKeeper:
         self._renewed_at = float("-inf")
         self._applied_at = float("-inf")  # the newest one
         self._joins_others = False
+        self._passed_at = math.inf  # when another node's renewal was first applied since this node's last one
         self._lag_s = 0.0  # from the last renewal until it was applied
         self._count = 0
         self._fenced_at: float | None = None
@@ -177,6 +179,7 @@ class LeaseKeeper:
         # The others made theirs so much earlier than this node learns of it, and make the next one with it.
         ahead_s = min(self._lag_s, self._ttl_s / _RENEWALS_PER_TTL / 2) if self._joins_others else 0.0
         self._joins_others = False
+        self._passed_at = math.inf
         self._count += 1
         self._renewed_at = now - ahead_s
         self._renewals[self._count] = _Renewal(now, ttl_ms / 1000)
@@ -195,7 +198,8 @@ class LeaseKeeper:
         if self._joins_others:
             return self._renewed_at
         is_quick = not self._renewals and self._lag_s < _QUICK * self._ttl_s
-        return self._renewed_at + self._ttl_s / (_RENEWALS_PER_TTL_LEAST if is_quick else _RENEWALS_PER_TTL)
+        slack_s = min(_SLACK * self._ttl_s, _SLACK_MAX_S) if is_quick else 0.0
+        return self._renewed_at + self._ttl_s / _RENEWALS_PER_TTL + slack_s
 
     def over(self, now: float) -> bool:
         """Whether the lease has just ended. True once for each end: the caller must then cut everything."""
@@ -237,6 +241,7 @@ class LeaseKeeper:
             # together with the others from now on.
             since_s = now - self._applied_at if not self._renewals else 0.0
             self._joins_others |= since_s > self._ttl_s / _RENEWALS_PER_TTL / 2
+            self._passed_at = min(self._passed_at, now)
             return Step.NOTHING
         self._applied_at = now
         renewal = self._renewals.pop(command.count, None)
@@ -245,6 +250,10 @@ class LeaseKeeper:
         if renewal is None or isinstance(answer, Refused):
             return Step.NOTHING
         self._lag_s = now - renewal.recorded
+        if self._passed_at < now and not self._renewals:
+            # It has just missed the entry of the others. At the same pace it would miss each of their entries.
+            sooner_s = min(now - self._passed_at, _SLACK * self._ttl_s)
+            self._renewed_at = min(self._renewed_at, renewal.recorded - sooner_s)
         if self._fenced_at is not None and renewal.recorded <= self._fenced_at:
             return Step.NOTHING  # rule 4
         self._run_from(renewal.recorded, renewal.ttl_s)

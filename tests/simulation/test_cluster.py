@@ -103,6 +103,21 @@ def test_a_node_that_waits_for_a_majority_is_as_idle_as_one_that_works(monkeypat
     assert len(ticks) <= 1.5 * 5.0 / TICK_S
 
 
+@pytest.mark.parametrize("tenths", range(10))
+def test_after_a_restart_the_renewals_of_all_nodes_share_each_entry_again(tenths: int):
+    """Two entries for each round of renewals cost an idle cluster half as much again."""
+    cluster = holding(0, seed=tenths)
+    cluster.kill("c")
+    cluster.run(tenths / 10)
+    cluster.start("c")
+    cluster.run(3 * TTL_S)
+    before = cluster.nodes["a"].manager.status()["applied"]
+
+    cluster.run(3 * TTL_S)
+
+    assert 3 * 4 <= cluster.nodes["a"].manager.status()["applied"] - before <= 3 * 5
+
+
 def test_a_node_that_is_cut_off_lets_go_before_the_others_take_over():
     cluster = holding(9)
 
