@@ -49,8 +49,8 @@ from pydrm.errors import ClusterRefused, DrmError, Outdated, Superseded
 __all__ = ["Lease", "LeaseKeeper", "Step", "margin_s"]
 
 _RENEWALS_PER_TTL = 5
-# A renewal that is due waits for a tick for this part of the ttl. Most often a heartbeat comes meanwhile. Then all nodes
-# renew at that heartbeat, and none wakes up for it.
+# A renewal that is due waits for a tick for this part of the ttl. Most often a heartbeat comes meanwhile. Then all
+# nodes renew at that heartbeat, and none wakes up for it.
 _SLACK = 1 / 20
 _SLACK_MAX_S = 0.1
 # A node waits for a heartbeat only if its last renewal was applied within this part of the ttl.
