@@ -17,7 +17,7 @@ All data and decisions that must be equal on every node are in `pydrm.core`. The
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import msgspec
@@ -76,7 +76,7 @@ from pydrm.core.decide.budgets import (
 from pydrm.core.decide.checkpoints import decide_raise_watermark, decide_save
 from pydrm.core.decide.cordons import decide_cordon, decide_uncordon
 from pydrm.core.decide.decision import Decision, refused
-from pydrm.core.decide.evenness import decide_even, decide_trust
+from pydrm.core.decide.evenness import decide_even, decide_trust, forget_cleared
 from pydrm.core.decide.forgetting import decide_forget_node
 from pydrm.core.decide.handles import decide_place, decide_release, decide_report
 from pydrm.core.decide.ledger import (
@@ -140,10 +140,9 @@ def apply(state: State, request: Request) -> Outcome:
     changes = list(decision.changes)
     for change in decision.changes:
         evolve(state, change)
-    # These commands leave the stages nothing to do, and renewals are most of the log of an idle cluster.
-    if type(request.command) not in _MOVES_NOBODY:
+    if stages := _stages_after(state, request.command):
         limit = _step(request.command, len(decision.changes))
-        for stage in _STAGES:
+        for stage in stages:
             try:
                 placed = stage(state, limit)
             except Exception as error:  # noqa: BLE001 (rule 2: a bug of ours must not stop every node alike)
@@ -204,6 +203,14 @@ def _errors(request: Request) -> dict[str, str]:
     """What the node that gives resources up tells of its failures, by resource."""
     failures = request.command.failures if isinstance(request.command, GiveUp) else ()
     return {failure.resource: failure.reason.partition("\n")[2][:REASON_CHARACTERS_MAX] for failure in failures}
+
+
+def _stages_after(state: State, command: Command) -> Sequence[Callable[[State, int], Sequence[Change]]]:
+    """The stages that *command* may leave something to do. Renewals are most of the log of an idle cluster."""
+    if type(command) not in _MOVES_NOBODY:
+        return _STAGES
+    # A renewal tells the time.
+    return (forget_cleared,) if state.evenness.suspects and type(command) is Renew else ()
 
 
 def _step(command: Command, changes: int) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from pydrm.core.commands.resources import Place
+from pydrm.core.commands.resources import Move, Place
 from pydrm.core.decide.evenness import passed_over
 from pydrm.core.decide.isolation import suspected
 from pydrm.core.decide.protocol import PROTOCOL
@@ -119,6 +119,21 @@ def test_it_is_forgotten_when_its_holder_has_lived_for_a_while():
 
     assert (len(before), suspected(built.state)) == (1, ())
     assert built.holder("deadly") not in passed_over(built.state)
+
+
+def test_a_later_move_does_not_bring_a_suspicion_back():
+    built = long_held()
+    built.apply(add("healthy"))
+    crash_holders(built, "healthy", 2)
+    built.wall_ms += 10_000 + LEASE_TTL_MS
+    built.tell_time()
+    other = next(name for name in "abc" if name != built.holder("healthy"))
+
+    built.apply(Move("healthy", other))
+    built.settle()
+
+    assert built.holder("healthy") == other
+    assert (suspected(built.state), passed_over(built.state)) == ((), ())
 
 
 def test_protocol_1_knows_nothing_of_it():

@@ -39,6 +39,7 @@ __all__ = [
     "changes_to",
     "decide_even",
     "decide_trust",
+    "forget_cleared",
     "passed_over",
     "unsteady",
     "waits",
@@ -142,6 +143,11 @@ def after_uncordon(state: State, node: str) -> Evenness:
     """The new evenness when the cordon of *node* ends."""
     evenness = state.evenness
     return replace(evenness, uncordoned=tuple(sorted({*evenness.uncordoned, node}))) if evenness.counted else evenness
+
+
+def forget_cleared(state: State, limit: int) -> tuple[Change, ...]:
+    """Forget the suspects that time has cleared. Their next move would put them in doubt again otherwise."""
+    return changes_to(state, replace(state.evenness, suspects=still_noted(state)))
 
 
 def changes_to(state: State, evenness: Evenness) -> tuple[Change, ...]:

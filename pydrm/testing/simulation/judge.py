@@ -119,6 +119,10 @@ class Judge:
         for state in states:
             if state is None:
                 return "not all nodes run"
+            # The holder of a suspect gets its share when that is cleared. Nodes of other versions have no suspects.
+            for suspect in getattr(getattr(state, "evenness", None), "suspects", ()):
+                if suspect.times > 1:
+                    return f"{suspect.resource} is suspected of ending its holders"
             for id, wanted in self.acknowledged.items():
                 if id not in self.uncertain and not _is_so(state, id, wanted):
                     return f"{id} was acknowledged as {'added' if wanted else 'removed'} and is not so"
