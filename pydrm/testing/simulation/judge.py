@@ -15,7 +15,7 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Mapping
 
-from pydrm.core.state.assignments import Phase
+from pydrm.core.state.assignments import Assignment, Phase
 from pydrm.core.state.resource import Resource
 from pydrm.core.state.state import State
 from pydrm.engine import resource_of
@@ -161,12 +161,18 @@ def _can_be_evened_out(state: State, loads: Mapping[str, int]) -> bool:
     """
     traits = getattr(state, "traits", None)  # nodes of other versions have none
     if traits and (traits.capacities_differ or not traits.are_alike):
-        # If all nodes that gave it up have left since, that is forgotten soon, and it may move then.
-        return any(a.failed and not any(map(state.is_current, a.failed)) for a in state.assignments.values())
+        return any(a.failed and not _is_remembered(state, a) for a in state.assignments.values())
     there = (a for a in state.assignments.values() if not a.previous)
-    free = (a for a in there if not any(state.is_current(tried) for tried in a.failed))
+    free = (a for a in there if not _is_remembered(state, a))
     movable = [loads[a.holder.node] for a in free if a.holder is not None and a.holder.node in loads]
     return max(movable, default=0) - min(loads.values()) > 1
+
+
+def _is_remembered(state: State, assignment: Assignment) -> bool:
+    """Whether a failure keeps it where it is for minutes. Other failures are forgotten once it stays open."""
+    holder = assignment.holder
+    failed_here = holder is not None and (holder.node, holder.incarnation) in assignment.failed
+    return not failed_here and any(map(state.is_current, assignment.failed))
 
 
 def _cluster_id(state: State) -> str:
