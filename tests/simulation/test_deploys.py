@@ -2,6 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+import math
+import os
+import re
+from collections import Counter
+from random import Random
+
 import pytest
 
 from pydrm import Resource
@@ -9,41 +16,128 @@ from pydrm.testing.simulation import SimulatedCluster
 from tests.simulation.build import CLUSTERS, loads
 
 AFTER_S = 20.0
+SHARE = 6
+MANY = 50 if os.environ.get("PYDRM_SIMULATION") == "long" else 8
 
 
-def even_cluster(nodes: int, resources: int) -> SimulatedCluster:
-    """A cluster at rest, in which nodes wait for their share."""
-    cluster = SimulatedCluster(1, nodes=nodes, even_after=AFTER_S)
+def made(nodes: int, workers: int) -> SimulatedCluster:
+    """A cluster whose handlers only connect. Checkpoints of fifty nodes would take most of the time."""
+
+    def set_up(manager, host):
+        async def held(hold):
+            connection = cluster.third_party.make_connection(host, hold.resource.id, hold.token)
+            try:
+                hold.guard(connection)
+                await connection.connect()
+                hold.ready()
+                await asyncio.Event().wait()
+            finally:
+                connection.close()
+
+        manager.handler("held", held)
+
+    cluster = SimulatedCluster(1, nodes=nodes, workers=workers, even_after=AFTER_S, set_up=set_up)
     CLUSTERS.append(cluster)
-    cluster.run(2.0)
-    for number in range(resources):
-        cluster.add(Resource(f"r{number}", kind="held"), via="a")
-    cluster.run(AFTER_S + 2.0)
-    assert loads(cluster) == [resources // nodes] * nodes
     return cluster
 
 
-def restart(cluster: SimulatedCluster, name: str) -> None:
-    cluster.stop(name)
-    while cluster.nodes[name].host.alive:
+def even_cluster(nodes: int, resources: int, *, workers: int = 0) -> SimulatedCluster:
+    """A cluster at rest, in which nodes wait for their share."""
+    cluster = made(nodes, workers)
+    cluster.run(2.0)
+    fill(cluster, resources)
+    assert set(loads(cluster)) == {resources // (nodes + workers)}
+    return cluster
+
+
+def pods(number: int) -> tuple[SimulatedCluster, list[str], list[str]]:
+    """Return a cluster whose voters hold nothing, its workers, and as many that have yet to start."""
+    cluster = made(3, 2 * number)
+    old, new = list(cluster.nodes)[3:-number], list(cluster.nodes)[-number:]
+    for name in new:
+        cluster.kill(name)
+    cluster.run(2.0)
+    for name in "abc":
+        cluster.cordon(name, via="a")
+    cluster.run(1.0)
+    fill(cluster, SHARE * number)
+    return cluster, old, new
+
+
+def fill(cluster: SimulatedCluster, resources: int) -> None:
+    for number in range(resources):
+        cluster.add(Resource(f"r{number}", kind="held"), via="a")
+    cluster.run(AFTER_S + 2.0)
+    cluster.trace.clear()
+
+
+def stop(cluster: SimulatedCluster, *names: str) -> None:
+    for name in names:
+        cluster.stop(name)
+    while any(cluster.nodes[name].host.alive for name in names):
         cluster.run(0.1)
-    cluster.start(name)
+
+
+def start(cluster: SimulatedCluster, *names: str) -> None:
+    for name in names:
+        cluster.start(name)
     cluster.run(1.0)
 
 
-@pytest.mark.parametrize(("nodes", "order"), [(3, "cba"), (3, "bac"), (5, "edcba")])
-def test_a_rolling_restart_costs_as_few_connections_as_can_be(nodes: int, order: str):
-    """R (1 + 2/N). What is opened anew is closed before."""
-    share = 6
-    cluster = even_cluster(nodes, share * nodes)
-    moves = cluster.third_party.moves
+def connections(cluster: SimulatedCluster) -> Counter[str]:
+    """Count the connections of each resource that the third party has seen since `fill`."""
+    return Counter(re.findall(r" opens (r\d+)", "\n".join(cluster.trace)))
 
-    for name in order:
-        restart(cluster, name)
+
+@pytest.mark.parametrize("order", ["StatefulSet", "systemd"])
+@pytest.mark.parametrize(("nodes", "workers"), [(3, 0), (5, 0), (3, MANY - 3)])
+def test_a_rolling_restart_costs_as_few_connections_as_can_be(nodes: int, workers: int, order: str):
+    """R (1 + 2/N). A StatefulSet begins with the highest number. Units of systemd have no order."""
+    resources = SHARE * (nodes + workers)
+    cluster = even_cluster(nodes, resources, workers=workers)
+    names = list(reversed(cluster.nodes))
+    if order == "systemd":
+        Random(1).shuffle(names)
+
+    for name in names:
+        stop(cluster, name)
+        start(cluster, name)
     cluster.run(AFTER_S + 3.0)
 
-    assert cluster.third_party.moves - moves == 2 * (share * nodes + 2 * share)
-    assert loads(cluster) == [share] * nodes
+    # One more in some orders, where the share of the first node cannot be divided evenly among the others.
+    assert connections(cluster).total() - (resources + 2 * SHARE) in (0, 1)
+    assert max(connections(cluster).values()) == 2
+    assert set(loads(cluster)) == {SHARE}
+    assert cluster.verify() == []
+
+
+def test_each_resource_connects_once_if_a_new_node_comes_before_an_old_one_stops():
+    cluster, old, new = pods(MANY)
+
+    for before, after in zip(old, new, strict=True):
+        start(cluster, after)
+        stop(cluster, before)
+    cluster.run(AFTER_S + 3.0)
+
+    assert list(connections(cluster).values()) == [1] * SHARE * MANY
+    assert loads(cluster)[-MANY:] == [SHARE] * MANY
+    assert cluster.verify() == []
+
+
+def test_a_deployment_with_the_defaults_of_kubernetes_costs_half_as_much_again_at_most():
+    """A quarter of the pods may be missing, and a quarter more may run. The first ones stop before any is new."""
+    cluster, old, new = pods(MANY)
+    missing = MANY // 4
+    step = missing + math.ceil(MANY / 4)
+
+    stop(cluster, *old[:missing])
+    for first in range(0, MANY, step):
+        start(cluster, *new[first : first + step])
+        stop(cluster, *old[missing + first : missing + first + step])
+    cluster.run(AFTER_S + 3.0)
+
+    assert SHARE * MANY <= connections(cluster).total() <= 1.5 * SHARE * MANY
+    assert loads(cluster)[-MANY:] == [SHARE] * MANY
     assert cluster.verify() == []
 
 
