@@ -64,10 +64,13 @@ def _load_records(state: State, records: Sequence[Record]) -> None:
     for record in records:
         if not state.records.load(record.definition.id, record):
             raise ValueError(f"resource {record.definition.id} is there twice")
-        state.ownership.update(None, record)
+        newest = record.following or record.definition
+        if newest.source:
+            state.ownership.update(None, record)
         if record.parked is not None:
             state.note_parked(record)
-        state.ledger.follow(record)
+        if newest.topics:
+            state.ledger.follow(record)
 
 
 def _load_assignments(state: State, assignments: Sequence[Assignment]) -> None:

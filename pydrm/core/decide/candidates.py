@@ -52,13 +52,13 @@ class Candidates:
 
     def __init__(self, state: State, needs: Callable[[str], Needs] | None = None) -> None:
         self.passed_over = passed_over(state)
-        self.suspects = {one.resource: one for one in suspected(state)}
+        self.suspects = {one.resource: one for one in suspected(state)} if state.evenness.suspects else {}
         self._isolated = isolated(state) if self.suspects else ()
         self.nodes = {name: node for name, node in sorted(state.nodes.items()) if accepts(node)}
         # A copy, because other threads ask as well, and a cordon may end meanwhile.
         cordons = dict(state.cordons)
-        self.cordoned = tuple([name for name in sorted(cordons) if name in self.nodes])
-        self.drained = tuple([name for name in self.cordoned if cordons[name].drains])
+        self.cordoned = tuple([name for name in sorted(cordons) if name in self.nodes]) if cordons else ()
+        self.drained = tuple([name for name in self.cordoned if cordons[name].drains]) if cordons else ()
         self.capacities: dict[str, int] | None = None
         self._state = state
         self._needs = needs or state.needs

@@ -44,7 +44,7 @@ def is_even(state: State) -> bool:
     """
     if state.index.moving:
         return False
-    if any(cordon.drains and state.index.load.get(name) for name, cordon in state.cordons.items()):
+    if state.cordons and any(one.drains and state.index.load.get(name) for name, one in state.cordons.items()):
         return False
     loads: dict[str, int] = {}
     apart = unsteady(state)

@@ -48,7 +48,7 @@ def admit(state: State, draft: Draft, newcomers: Sequence[Assignment]) -> None:
     either way, and replicas of a version that knows only the other way may apply the same log.
     """
     candidates = Candidates(state, draft.needs)
-    left_behind = state.index.dead or state.ownership.gone or candidates.placeable()
+    left_behind = state.index.dead or state.ownership.gone or (state.index.waiting and candidates.placeable())
     others_first = draft.touches_assignments or left_behind or _recovers(state)
     before = len(draft.changes)
     if candidates.nodes and not others_first and len(newcomers) <= STEP_ASSIGNMENTS_MAX:

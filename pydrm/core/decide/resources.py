@@ -34,10 +34,10 @@ __all__ = ["decide_add", "decide_force", "decide_remove"]
 
 
 def decide_add(state: State, command: AddResources) -> Decision:
-    ids = Counter(definition.id for definition in command.definitions)
-    twice = [name for name, times in ids.items() if times > 1]
-    if twice:
-        return refused(Reason.INVALID, f"named twice in one command: {twice[0]}")
+    ids = [definition.id for definition in command.definitions]
+    if len(set(ids)) < len(ids):
+        twice = next(name for name, times in Counter(ids).items() if times > 1)
+        return refused(Reason.INVALID, f"named twice in one command: {twice}")
     heavy = [definition.id for definition in command.definitions if not 1 <= definition.weight <= WEIGHT_MAX]
     if heavy:
         return refused(Reason.INVALID, f"the weight of {heavy[0]} is not from 1 to {WEIGHT_MAX}")
@@ -47,7 +47,7 @@ def decide_add(state: State, command: AddResources) -> Decision:
     draft = Draft(state)
     newcomers: list[Assignment] = []
     foreign = []
-    done: Counter[str] = Counter()
+    done = {"created": 0, "updated": 0, "unchanged": 0}
     for given in command.definitions:
         if owner and _is_foreign(state, given.id, owner):
             foreign.append(given.id)

@@ -117,7 +117,10 @@ class Index:
             needs: Those of its definition. If they change, call `sort_anew` before.
         """
         self._update_handles(old, new)
-        self._update_lots(old, new, needs)
+        if old is None and new is not None:
+            self._enter(new, settled_on(new), (new.weight, needs))
+        else:
+            self._update_lots(old, new, needs)
 
         # Most are of no group.
         if old is not None and _has_part(old):

@@ -43,7 +43,7 @@ class Queue(Generic[T]):
             numbers = self._ranges[place] = {}
         if number not in numbers:
             self._count += 1
-            if numbers and next(reversed(numbers)) > number:
+            if place not in self._unsorted and numbers and next(reversed(numbers)) > number:
                 self._unsorted.add(place)
         numbers[number] = item
 
