@@ -25,6 +25,8 @@ from peers.trial import Trial, burning
 
 from pydrm.testing.diary import Diary
 
+NAP_S = 0.1
+
 
 def main() -> int:
     parser = argparse.ArgumentParser(description="How short a lease may be before living nodes lose theirs.")
@@ -60,15 +62,25 @@ def watch(trials: dict[tuple[int, float], Trial], minutes: float) -> None:
     """Print a line for each cluster now and then, the last ones after *minutes*."""
     began_s = time.monotonic()
     steps = max(1, round(minutes / 10))
+    stall_s = 0.0
     for step in range(1, steps + 1):
-        time.sleep(max(0.0, began_s + minutes * 60 * step / steps - time.monotonic()))
-        print(f"\nafter {minutes * step / steps:g} minutes\n")
+        stall_s = max(stall_s, sleep_until(began_s + minutes * 60 * step / steps))
+        print(f"\nafter {minutes * step / steps:g} minutes; the machine stood still for {stall_s:.2f} s at most\n")
         print("| resources | lease_ttl | leases lost | longest gap |\n|---|---|---|---|")
         for (number, ttl_s), trial in trials.items():
             diary = trial.diary()
             resources = {stay.resource for stay in diary.stays()}
             gap_s = max((gap.seconds for gap in diary.gaps(resources, began_s)), default=0.0)
             print(f"| {number} | {ttl_s:g} s | {lost(diary, began_s)} | {gap_s:.2f} s |", flush=True)
+
+
+def sleep_until(end_s: float) -> float:
+    """Return the longest time by which this process woke up late. No lease outlasts a machine that stands still."""
+    late_s = 0.0
+    while (now_s := time.monotonic()) < end_s:
+        time.sleep(NAP_S)
+        late_s = max(late_s, time.monotonic() - now_s - NAP_S)
+    return late_s
 
 
 def lost(diary: Diary, since_s: float) -> int:
