@@ -142,10 +142,15 @@ class RedisLocks:
         there = await self._client.mget([f"node:{name}" for name in self._names])
         nodes = frozenset(name for name, value in zip(self._names, there, strict=True) if value is not None)
         if nodes != self.nodes:
-            # The locks of a dead node run out about now.
-            self._others.clear()
+            # The locks of a dead node run out about now; later if it died in the middle of a renewal.
+            for delay_s in (self._ttl_s / RENEWALS_PER_TTL, self._ttl_s) if self.nodes - nodes else ():
+                asyncio.get_running_loop().call_later(delay_s, self._try_again)
             self.nodes = nodes
-            self.changed.set()
+            self._try_again()
+
+    def _try_again(self) -> None:
+        self._others.clear()
+        self.changed.set()
 
     async def _hear(self, news: object) -> None:
         async for message in news.listen():  # type: ignore[attr-defined]
