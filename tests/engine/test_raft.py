@@ -524,6 +524,27 @@ def test_after_a_power_cut_a_majority_of_the_new_voters_is_enough(back: str):
     assert world.wrong == []
 
 
+def test_a_snapshot_can_end_at_a_change_that_only_the_next_one_proves():
+    """No leader has told this node since its start that the change is committed."""
+    world = World("abcd", seed=1)
+    world.start()
+    world.elect("a")
+    world.calm(0.5)
+    member = world.members["b"]
+    member.journal.setRaftCommitIndex = lambda index: None  # as if only the entries had reached the disk
+    change = world.change_voters("a", "d")
+    world.calm(0.5)
+    world.submit("a", change)
+    world.calm(0.5)
+    world.crash("b")
+
+    member.start()
+    world.calm(0.2)
+    member.take_snapshot(0)
+
+    assert member.applied[-1] == (member.journal.base[0], change)
+
+
 # --- replication -----------------------------------------------------------------------------------------------------
 
 

@@ -111,7 +111,9 @@ class Raft:
         self._changes = VoterChanges(name, self._core, self._peers, self._acknowledgements, journal, self._elections)
         applied = max(applied, FIRST_INDEX)  # the first entry is empty
         self._core.applied = applied
-        self._committed = max(applied, self._proved_by_later_changes(), self._core.commit_index)
+        # The journal has to know it as well: a snapshot may be taken before any leader is heard.
+        journal.setRaftCommitIndex(self._proved_by_later_changes())
+        self._committed = max(applied, journal.getRaftCommitIndex())
 
     # --- how it stands -----------------------------------------------------------------------------------------------
 
