@@ -378,8 +378,8 @@ class Replica:
 
     def _synced(self) -> None:
         raft = self._member.raft
-        if self._is_alone() or (raft is not None and raft.is_leader and raft.backlog):
-            self.wake()  # rule 2; or for entries that may have waited for this disk only
+        if self._is_alone() or (raft is not None and raft.may_commit):
+            self.wake()  # rule 2; or for entries that have waited for this disk only
 
     def _publish(self, now: float) -> None:
         raft = self._member.raft

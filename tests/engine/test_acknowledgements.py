@@ -65,6 +65,17 @@ def test_an_entry_for_which_the_leaders_disk_is_needed_waits_for_it(names: str):
     assert world.leaders == ["a"]
 
 
+def test_the_leader_may_commit_as_soon_as_its_own_disk_makes_the_majority():
+    world, _ = without_the_leaders_disk("abc")
+    leader = world.members["a"]
+    before = leader.running.may_commit
+
+    del leader.disk_catches_up
+    leader.disk_catches_up()
+
+    assert (before, leader.running.may_commit) == (False, True)
+
+
 def test_were_every_acknowledgement_counted_it_would_not_wait(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(Acknowledgements, "countable", 1_000_000)
 

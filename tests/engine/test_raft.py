@@ -699,6 +699,31 @@ def test_only_what_can_be_committed_or_applied_is_news():
     assert seen == [heartbeat, answer, entry, acknowledged, committed, answer]
 
 
+@pytest.mark.parametrize(
+    ("voters", "expected"),
+    [("abcde", "c"), ("abcd", "c"), ("abc", "b"), ("ade", "d")],
+)
+def test_only_the_acknowledgement_that_makes_a_majority_is_news(voters: str, expected: str):
+    """Otherwise a leader would tick fifty times for each entry of fifty nodes."""
+    world = World("abcde", seed=1, voters=voters)
+    world.start()
+    world.elect("a")
+    world.calm(0.5)
+    command = world.submit("a")
+    tick(world, "a")
+    seen = ""
+
+    for name in "bcde":
+        world.deliver("a", name)
+        tick(world, name)
+        if news(world, name, "a"):
+            seen += name
+            tick(world, "a")
+
+    assert seen == expected
+    assert world.members["a"].applied[-1][1] == command
+
+
 def test_a_follower_answers_some_heartbeats_and_each_entry():
     """Each answer wakes the leader. It needs one a second to know that it has a majority."""
     world = led_by_a("ab")

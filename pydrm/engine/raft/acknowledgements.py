@@ -51,6 +51,12 @@ class Acknowledgements:
         without_leader = others[majority - 1] if len(others) >= majority else 0
         return max(self._journal.on_disk, without_leader)
 
+    @property
+    def with_majority(self) -> int:
+        """Up to which entry a majority of the voters has this leader's log on disk."""
+        disks = sorted(self._journal.on_disk if voter == self._name else self.of(voter) for voter in self._peers.voters)
+        return disks[(len(disks) - 1) // 2]
+
     def count(self) -> None:
         """On the leader, have the core count what is countable by now. To be called before each of its ticks."""
         countable = self.countable

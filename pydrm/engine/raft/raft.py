@@ -150,6 +150,11 @@ class Raft:
         return self._journal[-1][1] - self.applied
 
     @property
+    def may_commit(self) -> bool:
+        """Whether this node leads, and a majority has entries on disk that are not committed yet."""
+        return self.is_leader and self._acknowledgements.with_majority > self.commit_index
+
+    @property
     def next_at(self) -> float:
         """When this node must tick even if nothing happens: to send a heartbeat, or to stand for election."""
         if self.is_leader:
@@ -293,6 +298,7 @@ class Raft:
         Process a message of *peer*. Answers go into `outbox`.
 
         Returns whether there is more to do now than to send them. Most heartbeats and their answers bring nothing new.
+        Of the acknowledgements of an entry, only the one that makes a majority does.
 
         Raises:
             LogDiverged: The message contradicts entries that are committed here.
@@ -307,7 +313,7 @@ class Raft:
                 known = self._acknowledgements.of(peer)
                 if guards.of_this_term(frame, self.term):
                     self._receive_next_index(peer, frame)
-                return self._acknowledgements.of(peer) != known
+                return self._acknowledgements.of(peer) != known and (self.may_commit or self.handing_over)
             case Forward(command=command):
                 _check(command)
                 if self.is_leader:
