@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from itertools import product
 
-import attrs
 import pytest
 from msgspec.structs import replace
 
@@ -38,10 +37,10 @@ GIVEN_UP = replace(RELEASING, failed=(("a", 1),))
 GONE = None
 
 GIVEN = Given(weight=1, revision=5, ticket=20)
-TO_B = attrs.evolve(GIVEN, target=B)
-FOLLOWED = attrs.evolve(GIVEN, following=True)
-NOBODY = attrs.evolve(GIVEN, parked=True)
-HEAVIER = attrs.evolve(GIVEN, weight=3)
+TO_B = replace(GIVEN, target=B)
+FOLLOWED = replace(GIVEN, following=True)
+NOBODY = replace(GIVEN, parked=True)
+HEAVIER = replace(GIVEN, weight=3)
 
 
 def without_a(assignment: Assignment) -> Assignment:
@@ -154,7 +153,7 @@ CELLS = [
     (PARKED, Trigger.TARGET_DIES, GIVEN, PARKED),
     (PARKED, Trigger.MOVED, TO_B, PARKED),
     (PARKED, Trigger.UPDATED, HEAVIER, replace(WAITING, previous="", weight=3)),
-    (PARKED, Trigger.UPDATED, attrs.evolve(NOBODY, weight=3), replace(PARKED, weight=3)),
+    (PARKED, Trigger.UPDATED, replace(NOBODY, weight=3), replace(PARKED, weight=3)),
     (PARKED, Trigger.REMOVED, NOBODY, GONE),
     (PARKED, Trigger.FORCED, GIVEN, PARKED),
 ]

@@ -70,8 +70,7 @@ class Candidates:
             self.capacities = {name: traits.capacity if traits else CAPACITY_ONE for name, traits in said.items()}
         self.spreads = in_force(state.settings, 2)
         self._accepting = self.nodes
-        # Then nearly every resource may go anywhere. To find that out for each would be a part of what an add costs.
-        self._are_equal = not (self.spreads or state.traits or self.cordoned or self.passed_over or self.suspects)
+        self._are_equal = not (self.capacities or self.cordoned or self.passed_over or self.suspects)
         self.differ = bool(state.index.companions.counts) or bool(self._silent) or not state.traits.are_alike
 
     def choose(self, loads: Loads, assignment: Assignment, previous: str) -> str | None:
@@ -80,7 +79,7 @@ class Candidates:
 
         A node that is passed over is better than one that gave it up, and that one is better than none.
         """
-        if self._are_equal and not assignment.excluded and not assignment.failed:
+        if self._may_go_anywhere(assignment):
             return loads.least(previous)
         barred = self.barred_or_cordoned(assignment) if self.cordoned else self.barred(assignment)
         if self.suspects and assignment.resource in self.suspects:
@@ -91,6 +90,15 @@ class Candidates:
         unwanted = (self._or_passed_over(assignment.group, tried), tried, barred)
         chosen = (self._least(loads, assignment, previous, names) for names in unwanted)
         return next((name for name in chosen if name is not None), None)
+
+    def _may_go_anywhere(self, assignment: Assignment) -> bool:
+        """Whether the loads alone decide about it."""
+        if not self._are_equal or assignment.excluded or assignment.failed or assignment.group in self._state.per_node:
+            return False
+        if not self.spreads and not self._state.traits:
+            return True
+        needs = self._needs(assignment.resource)
+        return not needs.apart and not self.unfit(needs)
 
     def _isolate(self, loads: Loads, assignment: Assignment, previous: str, barred: Sequence[str]) -> str | None:
         """
@@ -111,6 +119,8 @@ class Candidates:
 
     def next_after_drain(self, loads: Loads, assignment: Assignment) -> str | None:
         """The node to take it over from one that drains; `choose` decides anew if the holder releases it first."""
+        if self._may_go_anywhere(assignment):
+            return loads.least("")
         barred = self.barred_or_cordoned(assignment)
         steady = self._or_passed_over(assignment.group, barred)
         return self._least(loads, assignment, "", steady) or self._least(loads, assignment, "", barred)

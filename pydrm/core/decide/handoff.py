@@ -45,7 +45,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable
 
-import attrs
+import msgspec
 from msgspec.structs import replace
 
 from pydrm.core.state.assignments import Assignment, Holder, Phase
@@ -70,8 +70,7 @@ class Trigger(enum.Enum):
     RESUMED = "resumed"
 
 
-@attrs.frozen
-class Given:
+class Given(msgspec.Struct, frozen=True, gc=False):
     """
     The values that a cell may need besides the assignment.
 

@@ -66,18 +66,7 @@ class HistoryRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
     detail: str = ""
 
     def parts(self) -> tuple[object, ...]:
-        return (
-            self.number,
-            self.at_ms,
-            self.resource,
-            # Reading `value` takes four times as long.
-            self.happened._value_,
-            self.cause._value_,
-            self.by,
-            self.node,
-            self.token,
-            self.detail,
-        )
+        return msgspec.structs.astuple(self)
 
 
 class History:

@@ -105,8 +105,7 @@ class Index:
         """Put *new* in the place of *old* if they differ in nothing that is counted; return whether that was so."""
         if not _differ_in_nothing_counted(old, new):
             return False
-        for holder in new.holders():
-            self.handles[holder.node, holder.incarnation].put(holder.token, new)
+        self._put_handles(new)
         return True
 
     def update(self, old: Assignment | None, new: Assignment | None, needs: Needs) -> None:
@@ -116,6 +115,10 @@ class Index:
         Args:
             needs: Those of its definition. If they change, call `sort_anew` before.
         """
+        if old is not None and new is not None and _have_same_holders(old, new):
+            self._put_handles(new)
+            self._update_lots(old, new, needs)
+            return
         self._update_handles(old, new)
         if old is None and new is not None:
             self._enter(new, settled_on(new), (new.weight, needs))
@@ -141,6 +144,11 @@ class Index:
         """Note that the incarnation is dead, if it had handles: `placement.reclaim` takes those assignments from it."""
         if incarnation in self.handles:
             self.dead[incarnation] = None
+
+    def _put_handles(self, new: Assignment) -> None:
+        """Put *new* in the place of an assignment with the same tokens."""
+        for holder in new.holders():
+            self.handles[holder.node, holder.incarnation].put(holder.token, new)
 
     def _update_handles(self, old: Assignment | None, new: Assignment | None) -> None:
         if new is None:
@@ -238,6 +246,13 @@ class Index:
         _count_at(self.movable, node, lot, difference)
         if lot[1].apart:
             _count_at(self.movable_pools, node, _pool_of(lot), difference)
+
+
+def _have_same_holders(old: Assignment, new: Assignment) -> bool:
+    """Whether the same handles count for the same group, as when a move begins."""
+    return (
+        old.holder is new.holder and old.target is new.target and (old.excluded, old.group) == (new.excluded, new.group)
+    )
 
 
 def _differ_in_nothing_counted(old: Assignment, new: Assignment) -> bool:

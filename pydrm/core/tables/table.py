@@ -26,7 +26,7 @@ _new_hash = blake2b(digest_size=16).copy
 
 class Digestible(Protocol):
     def parts(self) -> tuple[object, ...]:
-        """Strings, numbers, bytes, None and tuples of them, in a fixed order."""
+        """Strings, numbers, bytes, enums of these, None and tuples of them, in a fixed order."""
 
 
 K = TypeVar("K", bound=Hashable)
