@@ -108,8 +108,10 @@ class SimulatedCluster(Machines, Surroundings, Sourcing, Publishing):
         """
         Let time pass after `settle`, in which nothing may move: no resource, and none to and fro.
 
-        What a node gave up may move when that is forgotten. So this waits for it first.
+        What a node gave up may move when that is forgotten. So this waits for it first. Handlers of the kind "held"
+        have little to do meanwhile: their checkpoints would take most of the time.
         """
+        self.third_party.quiet = True
         while seconds and any(one.failed for state in self._states() for one in state.assignments.values()):
             self.run(1.0)
         moves = self.third_party.moves
@@ -117,6 +119,7 @@ class SimulatedCluster(Machines, Surroundings, Sourcing, Publishing):
         while self.scheduler.now < end:
             self.scheduler.run_until(min(self.scheduler.now + _LOOK_AT_REST_S, end))
             self._judge.look()
+        self.third_party.quiet = False
         if self.third_party.moves != moves:
             self._judge.object(f"in {seconds:g} quiet seconds, {self.third_party.moves - moves} connections changed")
 

@@ -28,6 +28,8 @@ from pydrm.testing.simulation.third_party import Host, SimThirdParty
 __all__ = ["INSTANT_S", "held_by"]
 
 INSTANT_S = 1.0
+# How many times as rarely a handler acts while the third party is quiet.
+_QUIET_TIMES = 200
 
 
 def held_by(host: Host, third_party: SimThirdParty, random: Random, clock: Clock) -> Callable[[Hold], Awaitable[None]]:
@@ -52,7 +54,7 @@ def held_by(host: Host, third_party: SimThirdParty, random: Random, clock: Clock
             third_party.went_on(connection, position)
             await hold.checkpoint([position, instant])
             while connection.open:
-                await asyncio.sleep(0.1 + 0.4 * random.random())
+                await asyncio.sleep((0.1 + 0.4 * random.random()) * (_QUIET_TIMES if third_party.quiet else 1))
                 if connection.open and hold.valid:
                     connection.act()
                 if random.random() < 0.05:

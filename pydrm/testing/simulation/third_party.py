@@ -120,6 +120,7 @@ class SimThirdParty:
         stalls: Answers no request; when it is set to False, all requests are answered at once.
         late_s: The longest time that an answer takes.
         moody: Whether handlers behave as their field `mood` says.
+        quiet: Whether handlers have something to do only about once a minute.
         moves: The number of connections that were opened or closed.
     """
 
@@ -135,6 +136,7 @@ class SimThirdParty:
         self.refuses = False
         self.late_s = 0.0
         self.moody = True
+        self.quiet = False
         self.moves = 0
         self._stalls = False
         self._called: list[Connection] = []
