@@ -104,8 +104,9 @@ def test_a_rolling_restart_costs_as_few_connections_as_can_be(nodes: int, worker
         start(cluster, name)
     cluster.run(AFTER_S + 3.0)
 
-    # One more in some orders, where the share of the first node cannot be divided evenly among the others.
-    assert connections(cluster).total() - (resources + 2 * SHARE) in (0, 1)
+    # One more in this order, where the share of the first node cannot be divided evenly among the others.
+    spare = 1 if (nodes + workers, order) == (50, "systemd") else 0
+    assert 0 <= connections(cluster).total() - (resources + 2 * SHARE) <= spare
     assert max(connections(cluster).values()) == 2
     assert set(loads(cluster)) == {SHARE}
     assert cluster.verify() == []
