@@ -76,11 +76,16 @@ class EtcdLeases:
     async def _claim(self, resources: Sequence[str]) -> bool:
         act = self._client.transactions
         keys = [HELD + resource.encode() for resource in resources]
-        done, _ = await self._client.transaction(
-            compare=[act.create(key) == 0 for key in keys],
-            success=[act.put(key, self._node.encode(), self._lease) for key in keys],
-            failure=[],
-        )
+        try:
+            done, _ = await self._client.transaction(
+                compare=[act.create(key) == 0 for key in keys],
+                success=[act.put(key, self._node.encode(), self._lease) for key in keys],
+                failure=[],
+            )
+        except aetcd.ClientError as error:
+            if "lease not found" not in str(error):
+                raise
+            return False  # the holder joins again, with a new lease
         return bool(done)
 
     async def give_back(self, resources: Collection[str]) -> None:
