@@ -6,7 +6,8 @@ Measures pydrm beside leases of etcd and locks of Redis, which do the same job b
 Three holders share the resources, each a websocket. They start at once, rest, one is killed, comes back, and is stopped
 with SIGTERM; the third party's record tells what that cost. The holders of etcd and Redis are in benchmarks/peers/. All
 have leases of 2 s, open 64 connections at once and send no pings. The floor is the same connections with nobody to
-agree with; instead of a move, one of its holders closes and opens each of its connections.
+agree with; instead of a move, one of its holders closes and opens each of its connections. "etcd" has one
+server, and "etcd-cluster" three, one for each holder.
 
 It needs pydrm. For etcd it needs the program `etcd` and the package aetcd, for Redis `redis-server`, redis and hiredis.
 A peer that lacks something is left out.
@@ -33,11 +34,12 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from peers.processes import compile_ahead
+from peers.servers import ETCD_CLUSTER
 from peers.trial import Figures, Idle, Trial, burning
 
 TTL_S = 2.0
-KINDS = ("pydrm", "etcd", "Redis", "floor")
-PACKAGES = {"etcd": ("aetcd",), "Redis": ("redis", "hiredis")}
+KINDS = ("pydrm", "etcd", ETCD_CLUSTER, "Redis", "floor")
+PACKAGES = {"etcd": ("aetcd",), ETCD_CLUSTER: ("aetcd",), "Redis": ("redis", "hiredis")}
 EVENTS = {"kill -9": Trial.kill, "join": Trial.join, "stop": Trial.stop}
 RECONNECT = "join, stop"  # the floor's row
 
@@ -63,7 +65,7 @@ def main() -> int:
     # The stack is unwound, and so the children end.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda number, frame: sys.exit(128 + number))
-    servers = {"etcd": options.etcd, "Redis": options.redis}
+    servers = {"etcd": options.etcd, ETCD_CLUSTER: options.etcd, "Redis": options.redis}
     kinds = [kind for kind in options.only if is_there(kind, servers.get(kind))]
     print(f"{options.resources} websockets on 3 nodes, {options.rounds} rounds: medians")
     print(f"leases of {options.ttl:g} s for pydrm, {TTL_S:g} s for the others")

@@ -25,7 +25,7 @@ async def hold(kind: str, about: dict[str, Any]) -> None:
     from peers.registry import Registry
 
     registry: Registry = Nobody(about["addresses"])
-    if kind == "etcd":
+    if kind.startswith("etcd"):
         from peers.etcd_leases import EtcdLeases
 
         registry = EtcdLeases(node, port, ttl_s)

@@ -9,12 +9,14 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import cycle
 from pathlib import Path
 from typing import Self
 
 import attrs
 
 from peers.processes import Process, machine_s
+from peers.servers import commands
 from pydrm.testing.diary import Diary
 from pydrm.testing.ports import Ports
 from pydrm.testing.witness import Witness
@@ -26,6 +28,7 @@ LOOK_S = 0.1
 QUIET_S = 1.5  # without any event before things count as settled
 IDLE_S = 10.0
 SERVER_TIMEOUT_S = 20.0
+ELECTION_S = 2.5  # of etcd
 
 
 @attrs.frozen
@@ -65,12 +68,12 @@ class Trial:
         self._kind = kind
         self._ttl_s = ttl_s
         self._directory = directory
-        self._servers = servers
+        self._program = servers.get(kind)
         self._names = [f"r{number}" for number in range(resources)]
         self._closing = ExitStack()
         self._holders: dict[str, Process] = {}
         self._ended: list[Process] = []
-        self._server: Process | None = None
+        self._servers: dict[int, Process] = {}  # by port
 
     def __enter__(self) -> Self:
         with ExitStack() as closing:
@@ -78,8 +81,8 @@ class Trial:
             self._witness = closing.enter_context(Witness(self._directory))
             closing.callback(self._end_all)
             self._addresses = {name: f"127.0.0.1:{ports.reserve()}" for name in NODES}
-            self._port = ports.reserve()
-            self._start_server(ports.reserve())
+            if self._program is not None:
+                self._start_servers(self._program, ports)
             self._closing = closing.pop_all()
         return self
 
@@ -118,7 +121,7 @@ class Trial:
 
     def log_tails(self) -> str:
         logs = sorted(self._directory.glob("*.log"))
-        return "\n".join(f"{log.name}: {line}" for log in logs for line in log.read_text().splitlines()[-5:])
+        return "\n".join(f"{log.name}: {line:.300}" for log in logs for line in log.read_text().splitlines()[-5:])
 
     # --- measuring ---------------------------------------------------------------------------------------------------
 
@@ -165,7 +168,7 @@ class Trial:
 
     def _used_s(self) -> tuple[float, float]:
         holders = sum(holder.processor_s for holder in [*self._holders.values(), *self._ended])
-        return holders, self._server.processor_s if self._server is not None else 0.0
+        return holders, sum(server.processor_s for server in self._servers.values())
 
     def _others_s(self) -> float:
         return machine_s() - sum(self._used_s()) - time.process_time()
@@ -178,7 +181,7 @@ class Trial:
             "url": self._witness.url,
             "resources": self._names,
             "addresses": self._addresses,
-            "port": self._port,
+            "port": dict(zip(NODES, cycle(self._servers))).get(name),
             "directory": str(self._directory),
             "ttl_s": self._ttl_s,
         }
@@ -193,35 +196,24 @@ class Trial:
         holder.end(number)
 
     def _end_all(self) -> None:
-        for process in [*self._holders.values(), *([self._server] if self._server is not None else [])]:
+        for process in [*self._holders.values(), *self._servers.values()]:
             process.end()
 
-    def _start_server(self, other_port: int) -> None:
-        program = self._servers.get(self._kind)
-        if program is None:
-            return
-        port = str(self._port)
-        here, peer = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{other_port}"
-        commands = {
-            "etcd": [
-                *(program, "--data-dir", str(self._directory / "etcd")),
-                *("--listen-client-urls", here, "--advertise-client-urls", here),
-                *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
-                *("--initial-cluster", f"default={peer}"),
-            ],
-            "Redis": [
-                *(program, "--bind", "127.0.0.1", "--port", port, "--dir", str(self._directory)),
-                *("--appendonly", "yes", "--save", ""),
-            ],
-        }
-        self._server = Process(commands[self._kind], self._directory / "server.log")
+    def _start_servers(self, program: str, ports: Ports) -> None:
+        for port, command in commands(self._kind, program, self._directory, ports).items():
+            self._servers[port] = Process(command, self._directory / f"server-{port}.log")
         deadline_s = time.monotonic() + SERVER_TIMEOUT_S
-        while time.monotonic() < deadline_s:
-            with suppress(OSError), socket.create_connection(("127.0.0.1", self._port), 1):
-                time.sleep(1.0)  # etcd elects itself
-                return
+        while not all(map(_listens, self._servers)):
+            if time.monotonic() > deadline_s:
+                raise SystemExit(f"{program} does not listen:\n{self.log_tails()}")
             time.sleep(0.05)
-        raise SystemExit(f"{program} does not listen:\n{self.log_tails()}")
+        time.sleep(ELECTION_S)
+
+
+def _listens(port: int) -> bool:
+    with suppress(OSError), socket.create_connection(("127.0.0.1", port), 1):
+        return True
+    return False
 
 
 @contextmanager
