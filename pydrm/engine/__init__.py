@@ -10,6 +10,7 @@ The other folders use `Engine`; another implementation of Raft could stand behin
     config        the configuration and the status of the engine
     host          clock, random numbers, disk, threads: the real ones can be replaced in a simulation
     pauses        keeps the interpreter from stopping the engine's thread for long
+    right_of_way  has a busy app's loop let the engine's thread run
     descriptors   keeps the kernel from stopping the app's loop while sockets are opened
     answers       futures on the app's loop that the engine's thread resolves
     mailbox       calls from one thread to another

@@ -23,6 +23,7 @@ from pydrm.engine.descriptors import reserve_descriptors
 from pydrm.engine.disk.disk import Disk
 from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.engine.pauses import keep_short, let_be
+from pydrm.engine.right_of_way import RightOfWay
 from pydrm.log import begin_queueing, end_queueing, never_wait, write_last_words
 
 __all__ = ["Check", "Host", "LoopThread", "RepeatedCalls", "SystemHost"]
@@ -66,7 +67,7 @@ class Host(Protocol):
         """Return a random id that no other node has."""
 
     def run_aside(self, main: Callable[[], Coroutine[Any, Any, None]], name: str) -> LoopThread:
-        """Run *main* on a loop of its own, which the app's loop cannot hold up. *main* must not raise."""
+        """From the app's loop, run *main* on another loop that the app's cannot hold up. *main* must not raise."""
 
     def call_repeatedly(self, new_check: Callable[[], Check], name: str) -> RepeatedCalls:
         """
@@ -113,6 +114,7 @@ class SystemHost:
 
 class _Thread:
     def __init__(self, main: Callable[[], Coroutine[Any, Any, None]], name: str) -> None:
+        self._app = asyncio.get_running_loop()
         # A daemon: an app that ends without stopping its manager must not hang for ever.
         self._thread = threading.Thread(target=self._run, args=(main,), name=name, daemon=True)
         run_through(self._thread)
@@ -122,7 +124,8 @@ class _Thread:
 
     def _run(self, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
         never_wait()
-        asyncio.run(main())
+        with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(RightOfWay(self._app))) as runner:
+            runner.run(main())
 
     async def ended(self) -> None:
         await asyncio.get_running_loop().run_in_executor(None, self._join)

@@ -5,9 +5,8 @@ A node that does not come to renew its lease loses it. Two things of CPython sto
 the app's threads have much to do:
 
     The interpreter's lock   A thread that comes back from a system call waits for the lock for a whole switch interval.
-                             So that is made shorter: `SWITCH_INTERVAL_S`. While the engine applies entries it is
-                             longer, `TURN_S`: each time that another thread takes the lock, the engine may have to
-                             wait for a processor as well, and 18 ms of work take a tenth of a second.
+                             So that is made shorter: `SWITCH_INTERVAL_S`. It must not be longer even for a moment: the
+                             engine may lose the lock in that moment. `right_of_way` has what no interval mends.
     The collector            A full run looks at every object, and all threads wait: half a second and more with
                              thousands of connections. So objects that survived a full run are left out of the
                              following ones (`gc.freeze`) for `LOOK_AT_ALL_S`. New objects are looked at sooner
@@ -26,11 +25,9 @@ import threading
 import time
 from typing import Any
 
-__all__ = ["begin_turn", "end_turn", "keep_short", "let_be"]
+__all__ = ["keep_short", "let_be"]
 
 SWITCH_INTERVAL_S = 0.0005
-# More than most entries take.
-TURN_S = 0.02
 LOOK_AT_ALL_S = 600.0
 
 # The thresholds of the collector, usually 700, 10 and 10: after how many new objects it runs, after how many of these
@@ -48,7 +45,6 @@ class _Pauses:
         self._lock = threading.Lock()
         self._nodes = 0
         self._switch_interval_s = 0.0
-        self.turns = False  # whether the interval changes with each turn of the engine
         self._freezes = False
         self._thresholds = self._own_thresholds = gc.get_threshold()
         self._looked_at_all_s = 0.0
@@ -59,8 +55,7 @@ class _Pauses:
             if self._nodes > 1:
                 return
             self._switch_interval_s = sys.getswitchinterval()
-            self.turns = self._switch_interval_s > SWITCH_INTERVAL_S
-            if self.turns:
+            if self._switch_interval_s > SWITCH_INTERVAL_S:
                 sys.setswitchinterval(SWITCH_INTERVAL_S)
             # An app that freezes objects itself, such as before it forks, has its own plan.
             self._freezes = gc.get_freeze_count() <= FROZEN_BY_PYTHON_MAX
@@ -76,8 +71,7 @@ class _Pauses:
             self._nodes -= 1
             if self._nodes:
                 return
-            if self.turns:
-                self.turns = False
+            if self._switch_interval_s > SWITCH_INTERVAL_S:
                 sys.setswitchinterval(self._switch_interval_s)
             if self._freezes:
                 gc.callbacks.remove(self._on_collection)
@@ -116,14 +110,3 @@ def keep_short() -> None:
 def let_be() -> None:
     """Undo one `keep_short`; the last one restores the settings that the process had."""
     _pauses.let_be()
-
-
-def begin_turn() -> None:
-    """Let no other thread interrupt this one for `TURN_S`, unless it waits for something. Call `end_turn` soon."""
-    if _pauses.turns:
-        sys.setswitchinterval(TURN_S)
-
-
-def end_turn() -> None:
-    if _pauses.turns:
-        sys.setswitchinterval(SWITCH_INTERVAL_S)

@@ -38,7 +38,6 @@ from pydrm.engine.membership.members import Members
 from pydrm.engine.membership.old_copies import OldCopies, diverged
 from pydrm.engine.membership.raft_member import RaftMember
 from pydrm.engine.participant import Participant
-from pydrm.engine.pauses import begin_turn, end_turn
 from pydrm.engine.raft.guards import LogDiverged
 from pydrm.engine.raft.raft import HEARTBEAT_S, Raft
 from pydrm.engine.requests.proposals import Proposals
@@ -314,11 +313,7 @@ class Replica:
         if raft.backlog > backlog and self._is_alone() and self._storage.directory.journal.dirty:
             self._storage.outbox.put([])  # rule 2
             return
-        begin_turn()
-        try:
-            raft.tick()
-        finally:
-            end_turn()
+        raft.tick()
         self._member.follow_voters(raft)
         for peer in self._old_copies.linked_too_early(self._transport.hellos()):
             self._transport.link_anew(peer)

@@ -3,6 +3,7 @@ What the nodes of test_ordinary_life.py run: an app to which ordinary things hap
 
     SIGUSR1   the main thread, and so the event loop, does something else as long as there is the file that
               ORDINARY_BLOCKED names. With ORDINARY_THREAD=engine the thread of the node's engine does it instead.
+              With ORDINARY_TURN=SECONDS the loop goes on instead, and computes so long in each of its turns.
     SIGUSR2   a child is forked that lives on, as the workers of a process pool do; its id is written to stdout
 
 With ORDINARY_LOOP=uvloop in the environment, the event loop is uvloop's. With ORDINARY_LOG=unread, the log is not read.
@@ -42,8 +43,17 @@ if os.environ.get("ORDINARY_LOG") == "unread":
 def block(number: int, frame: FrameType | None) -> None:
     if os.environ.get("ORDINARY_THREAD") == "engine":
         engine_loop().call_soon_threadsafe(do_something_else)
+    elif turn_s := os.environ.get("ORDINARY_TURN"):
+        asyncio.get_running_loop().call_soon_threadsafe(compute, float(turn_s))
     else:
         do_something_else()
+
+
+def compute(turn_s: float) -> None:
+    until_s = time.monotonic() + turn_s
+    while time.monotonic() < until_s:
+        pass
+    asyncio.get_running_loop().call_soon(compute, turn_s)
 
 
 def do_something_else() -> None:

@@ -20,7 +20,7 @@ from pydrm.core.state.resource import Resource
 from pydrm.testing.ports import Ports
 from tests.acceptance.editor import Editor
 from tests.acceptance.quotes import Quotes
-from tests.acceptance.scene import Scene, on_stage, with_app
+from tests.acceptance.scene import LEASE_TTL_S, Scene, on_stage, with_app
 from tests.counterparts import redis_server
 from tests.waiting import PATIENCE_S, wait_until
 
@@ -46,6 +46,28 @@ def test_a_blocked_event_loop_costs_the_lease_and_nothing_else(
         file.unlink()
         scene.settle("abc", time.monotonic())
         assert blocked.running
+        scene.verify()
+
+
+@pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+def test_an_event_loop_that_never_rests_costs_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, loop: str):
+    """An app that gets more messages than it can work on. Its many system calls keep other threads from running."""
+    monkeypatch.setenv("ORDINARY_LOOP", loop)
+    monkeypatch.setenv("ORDINARY_TURN", "0.002")
+    with on_stage(tmp_path, resources=30, program=PROGRAM) as scene:
+        scene.start_all()
+        began_s = time.monotonic()
+        busy = scene.cluster.leader()
+        client = Client(scene.cluster[scene.others(busy)[0]].admin, timeout=PATIENCE_S)
+        # No node has this label. The engine has some work for each of them, and so loses the lock in between.
+        unheld = {"kind": "websocket", "url": scene.witness.url, "requires": {"region": "none"}}
+
+        os.kill(scene.cluster[busy].pid, signal.SIGUSR1)
+        for number in range(20):
+            client.add([Resource(f"u{number}-{each}", **unheld) for each in range(50)])
+            scene.witness.watch(LEASE_TTL_S / 10)
+
+        assert scene.diary.gaps(scene.ids, began_s) == []
         scene.verify()
 
 

@@ -18,9 +18,6 @@ from pydrm.engine.pauses import (
     MIDDLE_RUN_AFTER,
     RUN_AFTER,
     SWITCH_INTERVAL_S,
-    TURN_S,
-    begin_turn,
-    end_turn,
     keep_short,
     let_be,
 )
@@ -57,29 +54,9 @@ def test_an_interval_that_is_shorter_already_stays():
     sys.setswitchinterval(0.0001)
     keep_short()
     during = sys.getswitchinterval()
-    begin_turn()
-    in_a_turn = sys.getswitchinterval()
-    end_turn()
     let_be()
 
-    assert during == in_a_turn == pytest.approx(0.0001, rel=0.02)
-
-
-def test_the_engine_is_interrupted_less_while_it_applies_entries():
-    """And other settings stay: without a node in this process, a turn changes nothing."""
-    begin_turn()
-    without_node = sys.getswitchinterval()
-    end_turn()
-    keep_short()
-    begin_turn()
-    in_a_turn = sys.getswitchinterval()
-    end_turn()
-    after = sys.getswitchinterval()
-    let_be()
-
-    assert without_node == pytest.approx(0.005)
-    assert in_a_turn == pytest.approx(TURN_S)
-    assert after == pytest.approx(SWITCH_INTERVAL_S)
+    assert during == sys.getswitchinterval() == pytest.approx(0.0001, rel=0.02)
 
 
 def test_what_survives_a_full_run_of_the_collector_is_left_out_of_the_next_one():

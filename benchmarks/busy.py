@@ -1,0 +1,102 @@
+"""
+Measures what a busy app costs its node.
+
+    python benchmarks/busy.py [--resources 10000] [--seconds 10] [--turns 0.03 0.1 0.3 1 3 inf] [--cut]
+
+Three nodes hold websockets. For each row the event loop of the leader's app computes without a rest, in turns of so
+many milliseconds. Nothing should move then. With "inf" the loop has no other turn, so the node has to give up its lease
+after `stall_timeout`. With --cut the node is also cut off from the others, and has to close all that it holds. The
+third party's record tells what was closed, and what was held twice.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import platform
+import signal
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from pydrm import ResourceManager
+from pydrm.testing.processes import ProcessCluster
+from pydrm.testing.witness import Witness
+
+NODES = ("a", "b", "c")
+TTL_S = 1.5
+TIMEOUT_S = 120.0
+# The variable with the seconds of a turn, and of all turns together.
+ORDER = "BUSY_ORDER"
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description="What a busy app costs its node.")
+    parser.add_argument("--resources", type=int, default=10_000, metavar="N")
+    parser.add_argument("--seconds", type=float, default=10.0, metavar="N", help="of each row")
+    parser.add_argument("--turns", type=float, nargs="+", default=[0.03, 0.1, 0.3, 1, 3, float("inf")], metavar="MS")
+    parser.add_argument("--cut", action="store_true", help="cut the busy node off from the others")
+    options = parser.parse_args()
+    # The stack is unwound, and so the children end.
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda number, frame: sys.exit(128 + number))
+    print(f"{options.resources} websockets on 3 nodes, leases of {TTL_S:g} s, {options.seconds:g} s for each row")
+    print(f"{os.cpu_count()} cores, {platform.machine()}, {platform.system()}, Python {platform.python_version()}\n")
+    print("| a turn takes | another leader | closed | held twice | for at most |\n|---|---|---|---|---|")
+    for turn_ms in options.turns:
+        with tempfile.TemporaryDirectory(prefix="pydrm-busy-") as name, Witness(Path(name)) as witness:
+            row = measure(witness, Path(name), turn_ms / 1000, options)
+            print(f"| {turn_ms:g} ms | " + " | ".join(row) + " |", flush=True)
+    return 0
+
+
+def measure(witness: Witness, directory: Path, turn_s: float, options: argparse.Namespace) -> list[str]:
+    os.environ[ORDER] = f"{turn_s} {options.seconds}"
+    definitions = witness.resources(options.resources)
+    program = (sys.executable, __file__, "node")
+    with ProcessCluster(
+        NODES, resources=definitions, lease_ttl_s=TTL_S, directory=directory, program=program, with_links=options.cut
+    ) as nodes:
+        ids = [str(definition["id"]) for definition in definitions]
+        if witness.wait_settled(ids, NODES, nodes.start(), timeout_s=TIMEOUT_S) == float("inf"):
+            raise SystemExit(f"not all resources are held:\n{nodes.log_tails()}")
+        time.sleep(TTL_S)
+        leader, began_s = nodes.leader(), time.monotonic()
+        os.kill(nodes[leader].pid, signal.SIGUSR1)
+        if options.cut:
+            nodes.links.isolate(leader)
+        diary = witness.watch(options.seconds + TTL_S)
+        closed = {stay.resource for stay in diary.stays() if not stay.lasts and stay.until_s > began_s}
+        overlaps = diary.overlaps(began_s)
+        longest_s = max((overlap.seconds for overlap in overlaps), default=0.0)
+        return ["no" if nodes.leader() == leader else "yes", str(len(closed)), str(len(overlaps)), f"{longest_s:.2f} s"]
+
+
+def set_up(drm: ResourceManager) -> None:
+    """The app of each node: it computes when SIGUSR1 comes."""
+    turn_s, seconds = map(float, os.environ[ORDER].split())
+
+    def compute(turn_s: float, end_s: float) -> None:
+        until_s = min(time.monotonic() + turn_s, end_s)
+        while time.monotonic() < until_s:
+            pass
+        if until_s < end_s:
+            asyncio.get_running_loop().call_soon(compute, turn_s, end_s)
+
+    def begin(number: int, frame: object) -> None:
+        asyncio.get_running_loop().call_soon_threadsafe(compute, turn_s, time.monotonic() + seconds)
+
+    signal.signal(signal.SIGUSR1, begin)
+
+
+def run_node() -> int:
+    from pydrm.cli.main import main as pydrm
+
+    sys.argv[1:] = [*sys.argv[2:], "--app", f"{Path(__file__).stem}:set_up"]
+    return pydrm()
+
+
+if __name__ == "__main__":
+    sys.exit(run_node() if sys.argv[1:2] == ["node"] else main())
