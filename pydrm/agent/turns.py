@@ -11,6 +11,9 @@
     Rule 5.  While the lease runs short, only few are opened or handed over at once. Thousands of connections that are
              opened keep the processor and the interpreter's lock from the thread that renews the lease, and without the
              lease all of them are lost.
+    Rule 6.  While the cluster reassigns the resources of a dead node in several steps, nothing is opened, for
+             `TAKEOVER_MOST_S` at most. Steps and openings share the interpreter's lock. So a step beside openings takes
+             twice as long, and each renewal waits for several steps.
 """
 
 from __future__ import annotations
@@ -30,6 +33,7 @@ FEW = 4
 # After so long without another order to hand something over, all of them are known.
 ORDERED_S = 0.1
 ORDERED_MOST_S = 1.0
+TAKEOVER_MOST_S = 2.0
 
 Turn = tuple[AssignmentKey, int]
 
@@ -58,6 +62,8 @@ class Turns:
         self._ordered = False  # whether another handoff was queued since the last `update`
         self._ordered_since = math.inf
         self._hand_off_at = -math.inf
+        self._takeover_since = math.inf
+        self._waits_for_takeover = False
 
     @property
     def any_wait(self) -> bool:
@@ -108,6 +114,8 @@ class Turns:
             self._handoffs.part = part_of(state, node)
         self._handoffs.update(state, now)
         self._wait_for_orders(now)
+        self._takeover_since = min(self._takeover_since, now) if state.index.dead else math.inf
+        self._waits_for_takeover = 0 <= now - self._takeover_since < TAKEOVER_MOST_S
         if now - min(self._opening.values(), default=now) > OPEN_SLOT_S:
             self._opening = {token: began for token, began in self._opening.items() if now - began <= OPEN_SLOT_S}
 
@@ -129,7 +137,7 @@ class Turns:
             spares: Whether the lease runs short.
         """
         most = min(FEW, self._open_concurrency) if spares else self._open_concurrency
-        if not self._to_open or len(self._opening) >= most:
+        if not self._to_open or self._waits_for_takeover or len(self._opening) >= most:
             return None
         token, key = self._to_open.popitem(last=False)
         return key, token

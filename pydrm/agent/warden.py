@@ -29,6 +29,7 @@ from pydrm.clock import Clock
 from pydrm.core.commands.handles import Report
 from pydrm.core.commands.nodes import Expire, Join, Renew
 from pydrm.core.commands.request import Request
+from pydrm.core.commands.resources import Place
 from pydrm.core.machine import Outcome
 from pydrm.core.state.assignments import Assignment, AssignmentKey
 from pydrm.core.state.changes import (
@@ -197,6 +198,8 @@ class Warden:
         if self._port.state.index.touched:
             self._shares.update(self._port.state, now)
         self._leader_duties.applied(request, outcome)
+        if isinstance(request.command, (Expire, Place)):
+            self._leader_duties.note_step(now, self._clock.now(), self._port.state.lease_ttls_s()[0])
         if isinstance(request.command, Report) and request.command.node != self._node:
             # The agent may wait for this report before it hands over more.
             self._handoffs_go_on |= bool(self._port.state.index.moving)

@@ -4,8 +4,13 @@ Which handle is opened or closed next.
 
 from __future__ import annotations
 
-from pydrm.agent.turns import FEW, OPEN_SLOT_S, ORDERED_MOST_S, ORDERED_S, Turn, Turns
+import pytest
+
+from pydrm.agent.turns import FEW, OPEN_SLOT_S, ORDERED_MOST_S, ORDERED_S, TAKEOVER_MOST_S, Turn, Turns
+from pydrm.core.commands.resources import Place
+from pydrm.core.decide.placement import STEP_ASSIGNMENTS_MAX
 from pydrm.core.state.state import State
+from tests.core.build import cluster, numbered
 
 
 def turns() -> Turns:
@@ -41,6 +46,35 @@ def test_a_limited_number_is_opened_at_once_first_come_first_served() -> None:
     assert opened(these, now=100.5) == ["r3"]
     these.update(State(), "a", 100.0 + OPEN_SLOT_S + 0.1)
     assert opened(these, now=101.1) == ["r4"]
+
+
+@pytest.mark.parametrize("is_done", [True, False])
+def test_nothing_is_opened_between_the_steps_of_a_takeover_but_not_for_long(is_done: bool) -> None:
+    house = cluster("a", "b", resources=numbered(2 * STEP_ASSIGNMENTS_MAX + 2), checked=False)
+    house.settle()
+    house.expire("b")
+    these = turns()
+    these.queue_to_open(("r1", 0), 1)
+    these.update(house.state, "a", 100.0)
+    between = opened(these, now=100.0)
+
+    if is_done:
+        house.apply(Place())
+    now = 100.1 if is_done else 100.0 + TAKEOVER_MOST_S
+    these.update(house.state, "a", now)
+
+    assert (between, opened(these, now)) == ([], ["r1"])
+
+
+def test_a_takeover_of_one_step_is_opened_at_once() -> None:
+    house = cluster("a", "b", resources=numbered(10))
+    house.expire("b")
+    these = turns()
+    these.queue_to_open(("r1", 0), 1)
+
+    these.update(house.state, "a", 100.0)
+
+    assert opened(these, now=100.0) == ["r1"]
 
 
 def test_a_resource_for_another_node_is_closed_only_while_few_are_on_their_way() -> None:

@@ -576,6 +576,22 @@ def test_the_leader_goes_on_with_placement_where_it_was_left_one_step_after_the_
     assert scene.submitted == [Place()]
 
 
+@pytest.mark.parametrize(("took_s", "rests"), [(0.05, False), (0.3, True)])
+def test_after_a_slow_step_of_placement_the_leader_waits_as_long_again(took_s: float, rests: bool):
+    """On a crowded machine renewals get through meanwhile."""
+    scene = joined()
+    scene.cluster.apply(add(*numbered(2 * STEP_ASSIGNMENTS_MAX + 1)))
+    began, outcome = scene.now, scene.cluster.apply(Place())
+    scene.clock.seconds += took_s
+    scene.warden.applied(Request(Place()), outcome, began)
+
+    scene.tick(0.9 * took_s, leads=True, applied=7)
+    sooner = Place() in scene.submitted
+    scene.tick(0.2 * took_s, leads=True, applied=7)
+
+    assert (sooner, scene.submitted.count(Place())) == (not rests, 1)
+
+
 def test_a_step_of_placement_that_was_lost_is_asked_for_again():
     scene = joined()
     scene.cluster.apply(add(*numbered(STEP_ASSIGNMENTS_MAX + 1)))

@@ -41,6 +41,8 @@ _FORM_AGAIN_S = 0.5
 _END_RECOVERY_AGAIN_S = 0.5
 _END_RECOVERY_LATER_S = 0.1
 _PLACE_AGAIN_S = 0.5
+# A step of placement is slow if applying it takes this part of the ttl.
+_SLOW_STEP = 1 / 20
 
 
 class Duty(Protocol):
@@ -79,6 +81,7 @@ class LeaderDuties:
         self._end_recovery_at = float("-inf")
         self._looked_for_work_at = -1
         self._place_at = float("-inf")  # The last Place is applied or lost by then.
+        self._rests_until = float("-inf")
 
     def note(self, change: Change, now: float) -> None:
         """Note a change that was applied at *now*. Changes of assignments need not come here."""
@@ -96,6 +99,16 @@ class LeaderDuties:
             self._place_at = float("-inf")
         elif isinstance(request.command, ForgetPublished) and isinstance(outcome.answer, Refused):
             self._published.forgot(request.command.through)
+
+    def note_step(self, began: float, now: float, lease_ttl_s: float) -> None:
+        """
+        Note that this node has applied a step of placement from *began* until *now*.
+
+        After a slow step the next one waits as long again. A renewal passes several turns of two engines, and on a
+        crowded machine it would wait for a step at each of them.
+        """
+        if now - began > _SLOW_STEP * lease_ttl_s:
+            self._rests_until = now + min(now - began, _PLACE_AGAIN_S)
 
     def restored(self, state: State, now: float) -> None:
         """Go on with *state*, which was read from a snapshot at *now*."""
@@ -158,7 +171,7 @@ class LeaderDuties:
         command led to another step, steps would pile up. After a failover of tens of thousands of resources, the nodes
         that take over would then lose their leases too, and the log would have no room for requests.
         """
-        if now < self._place_at or status.applied == self._looked_for_work_at:
+        if now < max(self._place_at, self._rests_until) or status.applied == self._looked_for_work_at:
             return
         self._looked_for_work_at = status.applied
         if unfinished(state):
