@@ -353,6 +353,9 @@ class Replica:
         return raft.backlog > 0 and raft.is_leader and self._is_alone() and not self._storage.outbox.syncing
 
     def _apply(self, entry: bytes, index: int) -> None:
+        raft = self._member.raft
+        if raft is not None and raft.outbox:
+            self._send_messages(raft)  # the commit index, so that the followers need not wait for this node
         self._applier.apply(entry, index)
         if not self._stopped:
             self._digests.applied(index)

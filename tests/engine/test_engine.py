@@ -30,6 +30,7 @@ from pydrm.core.state.answers import Answer, Done, Reason, Refused
 from pydrm.core.state.records import Definition
 from pydrm.core.state.state import State
 from pydrm.engine import REQUEST_BYTES_MAX, Engine, EngineConfig, EngineStatus, Membership, Port, RaftStatus, SystemHost
+from pydrm.engine.applier import Applier
 from pydrm.engine.disk.disk import AppendFile
 from pydrm.engine.disk.journal import Batch, Journal, open_journal
 from pydrm.engine.disk.local_disk import LocalDisk
@@ -43,6 +44,7 @@ from pydrm.engine.links.frames import (
     RequestVote,
     Vote,
 )
+from pydrm.engine.links.transport import Transport
 from pydrm.errors import ClusterRefused, ConfigurationError, DiskFailed, DrmError, Unavailable
 from pydrm.testing.ports import Ports
 from tests.engine.loops import on_a_loop
@@ -663,6 +665,36 @@ async def test_a_voter_that_comes_back_empty_is_refused_and_does_not_vote(addres
         (tmp_path / "the old disk").rename(tmp_path / "c")
         (c,) = await it.start("c")
         await until(lambda: "without it" in c.records)
+
+
+@on_a_loop
+async def test_a_leader_sends_the_commit_index_before_it_applies(
+    addresses: Addresses, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
+    """Otherwise the followers would begin to apply an entry when the leader is done with it."""
+    sent: dict[int, int] = {}  # by thread
+    known: list[bool] = []
+    send, apply = Transport.send, Applier.apply
+
+    def noted_send(self: Transport, peer: str, frame: object) -> None:
+        if isinstance(frame, Append):
+            sent[threading.get_ident()] = frame.commit_index
+        send(self, peer, frame)
+
+    def noted_apply(self: Applier, entry: bytes, index: int) -> None:
+        if b"watched" in entry and threading.get_ident() in sent:
+            known.append(sent[threading.get_ident()] >= index)
+        apply(self, entry, index)
+
+    monkeypatch.setattr(Transport, "send", noted_send)
+    monkeypatch.setattr(Applier, "apply", noted_apply)
+    async with scene(addresses, tmp_path, "ab") as it:
+        a, _ = await it.start("a", "b")
+        await a.add("watched")
+        await it.agree("a", "b")
+
+    # A former leader may be in the list, too.
+    assert any(known)
 
 
 # --- a peer that is not what it should be ----------------------------------------------------------------------------

@@ -42,7 +42,7 @@ _END_RECOVERY_AGAIN_S = 0.5
 _END_RECOVERY_LATER_S = 0.1
 _PLACE_AGAIN_S = 0.5
 # A step of placement is slow if applying it takes this part of the ttl.
-_SLOW_STEP = 1 / 20
+_SLOW_STEP = 1 / 15
 
 
 class Duty(Protocol):

@@ -93,6 +93,7 @@ class SyncObj(Protocol):
     def _applyCommand(self, command: bytes, callback: None, type: int) -> None: ...
     def _checkCommandsToApply(self) -> None: ...
     def _SyncObj__applyLogEntries(self) -> bool: ...
+    def _SyncObj__sendAppendEntries(self) -> None: ...
     def _SyncObj__setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None: ...
     def _SyncObj__doChangeCluster(self, request: tuple[str, str, Node]) -> bool: ...
     def _SyncObj__generateRaftTimeout(self) -> float: ...
@@ -188,6 +189,8 @@ def _derived(module: ModuleType, apply: Callable[[bytes, int], None], clock: Clo
 
     A tick applies one entry, and more of them until `_APPLY_S` have passed. The length of an entry does not tell how
     long applying it takes: `Place` has a few bytes and moves 500 resources, and a node that returns has hundreds.
+
+    A leader sends its commit index before it applies, not afterwards. So all nodes apply an entry at the same time.
     """
 
     class GuardedSyncObj(module.SyncObj):  # type: ignore[misc, name-defined]
@@ -198,9 +201,12 @@ def _derived(module: ModuleType, apply: Callable[[bytes, int], None], clock: Clo
             apply(data, self.raftLastApplied + 1)
 
         def _SyncObj__applyLogEntries(self) -> bool:
+            """Return whether a leader still has to send its commit index."""
             committed = self._SyncObj__raftCommitIndex
             if self.raftLastApplied >= committed:
                 return False
+            if self._isLeader():
+                self._SyncObj__sendAppendEntries()
             until_s = clock.now() + _APPLY_S
             for index in range(self.raftLastApplied + 1, committed + 1):
                 self._SyncObj__raftCommitIndex = index
@@ -208,7 +214,7 @@ def _derived(module: ModuleType, apply: Callable[[bytes, int], None], clock: Clo
                 if clock.now() >= until_s:
                     break
             self._SyncObj__raftCommitIndex = committed
-            return True
+            return False
 
     return GuardedSyncObj
 
