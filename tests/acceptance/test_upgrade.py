@@ -1,4 +1,4 @@
-"""From the first release to this version, half of the way back, forth again, all back, and for good."""
+"""From each release to this version, half of the way back, forth again, all back, and for good."""
 
 from __future__ import annotations
 
@@ -14,29 +14,29 @@ from pydrm.core.decide.protocol import PROTOCOL
 from tests.acceptance.forks import CODE_AFTER_IMPORTS
 from tests.acceptance.scene import PATIENCE_S, ROOT, Scene, on_stage
 from tests.archives import unpack
+from tests.released.stored_cluster import RELEASES
 
-FIRST_RELEASE = "42c4291"
 RESOURCES = 12
 
-# Runs the first release for a node that has a file NAME.old beside its configuration, and this version for the others.
+# Runs the release for a node that has a file NAME.old beside its configuration, and this version for the others.
 LAUNCHER = """
 import os, sys
 from pathlib import Path
 config = Path(sys.argv[2])
 if config.with_suffix(".old").exists():
     old = "import sys; sys.path.insert(0, sys.argv.pop(1)); from pydrm.cli.main import main; sys.exit(main())"
-    os.execv(sys.executable, [sys.executable, "-c", old, str(config.parent / "first-release"), *sys.argv[1:]])
+    os.execv(sys.executable, [sys.executable, "-c", old, str(config.parent / "release"), *sys.argv[1:]])
 from pydrm.cli.main import main
 sys.exit(main())
 """
 
 
-def unpack_first_release(directory: Path) -> None:
-    archive = subprocess.run(["git", "archive", FIRST_RELEASE, "pydrm"], cwd=ROOT, capture_output=True, check=False)
+def unpack_release(release: str, directory: Path) -> None:
+    archive = subprocess.run(["git", "archive", release, "pydrm"], cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
-        pytest.skip(f"this copy of the repository lacks {FIRST_RELEASE}")
+        pytest.skip(f"this copy of the repository lacks {release}")
     with tarfile.open(fileobj=BytesIO(archive.stdout)) as files:
-        unpack(files, directory / "first-release")
+        unpack(files, directory / "release")
 
 
 class Upgrade:
@@ -45,7 +45,7 @@ class Upgrade:
         self._directory = directory
 
     def start(self, *names: str, old: bool = False) -> None:
-        """Start each of *names* as the first release or as this version, all of them in place of what runs there."""
+        """Start each of *names* as the release or as this version, all of them in place of what runs there."""
         nodes = [self.scene.cluster[name] for name in names]
         for node in nodes:
             if node.running:
@@ -68,8 +68,10 @@ class Upgrade:
             assert time.monotonic() < deadline_s, answer
 
 
-def test_a_cluster_of_the_first_release_is_upgraded_goes_back_and_is_upgraded_for_good(tmp_path: Path) -> None:
-    unpack_first_release(tmp_path)
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_cluster_of_a_release_is_upgraded_goes_back_and_is_upgraded_for_good(release: str, tmp_path: Path) -> None:
+    unpack_release(release, tmp_path)
+    old = RELEASES[release]
     with on_stage(tmp_path, resources=RESOURCES, program=(*CODE_AFTER_IMPORTS, LAUNCHER), even_after_s=None) as scene:
         upgrade = Upgrade(scene, tmp_path)
         upgrade.start("a", "b", "c", old=True)
@@ -79,7 +81,7 @@ def test_a_cluster_of_the_first_release_is_upgraded_goes_back_and_is_upgraded_fo
         upgrade.start("b", old=True)
         upgrade.start("b", "c")
         upgrade.wait_told(
-            "a", "protocol 1 is in force\nprotocol 2 waits: all nodes must have been able to apply it for a day"
+            "a", f"protocol {old} is in force\nprotocol {PROTOCOL} waits: all nodes must have been able to apply it"
         )
         upgrade.start("a", "b", "c", old=True)
         upgrade.start("a", "b", "c")
@@ -89,7 +91,7 @@ def test_a_cluster_of_the_first_release_is_upgraded_goes_back_and_is_upgraded_fo
         scene.agreed()
 
         assert too_early.exit_code == 5
-        assert "c speaks protocol 1: install a newer pydrm there" in too_early.stderr
+        assert f"c speaks protocol {old}: install a newer pydrm there" in too_early.stderr
         assert (finished.exit_code, finished.stdout) == (0, f"protocol {PROTOCOL} is in force\n")
         assert scene.diary.ended(finished_s) == []
         scene.verify()

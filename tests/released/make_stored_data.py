@@ -1,16 +1,19 @@
 """
-Makes `stored_data.tar.xz`: the data directories of three nodes that were killed together, by a released pydrm.
+Stores what a release writes, for `test_stored_data.py` and `test_stored_log.py`.
 
-    python -m tests.released.make_stored_data
+    python -m tests.released.make_stored_data RELEASE
 
-Run it where `import pydrm` finds the release that is meant; `test_stored_data.py` has today's code go on with it. What
-is there stays: the data of a later release goes into an archive of its own.
+Run it in a checkout of that release, then add the release to `RELEASES`. It writes two files and overwrites neither:
+
+    stored/RELEASE.tar.xz    the data directories of three nodes that were killed together
+    stored/RELEASE.log.xz    a random log under the release's protocol, with the digest after each entry
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+import lzma
 import os
 import subprocess
 import sys
@@ -20,26 +23,66 @@ import time
 from pathlib import Path
 
 import attrs
+import msgspec
+from msgspec.structs import replace
 
 from pydrm import Hold, Resource, ResourceManager
+from pydrm.codec import encode_entry, encode_request
+from pydrm.core.commands.request import Command
+from pydrm.core.decide.protocol import PROTOCOL, in_force
 from pydrm.engine import SystemHost
+from tests.core.random_log import RandomLog
 from tests.released.receiver import Receiver
-from tests.released.stored_cluster import BYTES, DATA, HOOKS, LISTED, NODES, SHOWN, node, resources, shown, stage, until
+from tests.released.stored_cluster import (
+    BYTES,
+    HOOKS,
+    LISTED,
+    NODES,
+    SHOWN,
+    STORED,
+    node,
+    resources,
+    shown,
+    stage,
+    until,
+)
 
 # So that little data has all there is on a disk: a snapshot, and a log of several segments after it.
 SNAPSHOT_AFTER_BYTES = 24 * 1024
 SEGMENT_BYTES = 4 * 1024
 
+LOG_ENTRIES = 6000
 
-def main() -> None:
-    """Have another process store it and kill itself; then pack what is left."""
-    if DATA.exists():
-        sys.exit(f"{DATA} is there, and stays")
+
+def main(release: str) -> None:
+    """Have another process fill a cluster and kill itself; then pack its directories."""
+    data = STORED / f"{release}.tar.xz"
+    if data.exists():
+        sys.exit(f"{data} exists already")
+    (STORED / f"{release}.log.xz").write_bytes(lzma.compress(msgspec.msgpack.encode(_random_log())))
     with tempfile.TemporaryDirectory() as directory:
-        subprocess.run([sys.executable, "-m", __spec__.name, directory], check=True)  # type: ignore[name-defined]
-        with tarfile.open(DATA, "w:xz", preset=9) as archive:
+        subprocess.run([sys.executable, "-m", __spec__.name, release, directory], check=True)  # type: ignore[name-defined]
+        with tarfile.open(data, "w:xz", preset=9) as archive:
             for path in sorted(Path(directory).iterdir()):
                 archive.add(path, path.name, filter=_of_nobody)
+
+
+class _LogWithTime(RandomLog):
+    """Renewals carry the time of day, on which some decisions depend."""
+
+    wall_ms = 1_700_000_000_000
+
+    def _renew(self) -> Command:
+        self.wall_ms += self.random.randrange(20_000)
+        return replace(super()._renew(), wall_ms=self.wall_ms if in_force(self.state.settings, 2) else 0)
+
+
+def _random_log() -> list[tuple[bytes, int]]:
+    log = _LogWithTime(seed=1, newest=True)
+    return [
+        (encode_entry([encode_request(request)]), log.state.digest & 0xFFFFFFFF)
+        for request, _ in log.go_on(LOG_ENTRIES)
+    ]
 
 
 def _of_nobody(member: tarfile.TarInfo) -> tarfile.TarInfo:
@@ -58,6 +101,7 @@ async def store(directory: Path) -> None:
         failed = [attrs.asdict(row) for row in await nodes[0].webhooks.failed()]
         tokens = {view.resource: view.token for view in nodes[0].assignments()}
         kept = {**shown(nodes[0]), "failed": failed, "highest token": max(token or 0 for token in tokens.values())}
+        kept["history"] = nodes[0].history()
         (directory / SHOWN).write_text(json.dumps(kept, indent=1), encoding="utf-8")
         os._exit(0)
 
@@ -86,8 +130,11 @@ async def _fill(drm: ResourceManager, receiver: Receiver, directory: Path) -> No
     await drm.voters.add("c")
     await drm.budgets.set("feeds", connections=100, connects_per_second=50.5)
     await drm.budgets.set("api.example.com", requests_per_second=3, sessions_per_day=1000)
-    *most, last = resources()
+    *most, last = resources(PROTOCOL)
     await drm.add(most)
+    await drm.settings.set(lease_ttl=4)
+    await drm.cordon("b")
+    await drm.cordon("c")
     await drm.publish("orders.created", {"order": 1}, event_id="evt_1")
     await until(lambda: {("/hook", "evt_1"), ("/once", "evt_1")} <= set(receiver.events))
     while not await drm.webhooks.failed():
@@ -100,6 +147,8 @@ async def _fill(drm: ResourceManager, receiver: Receiver, directory: Path) -> No
 
     await drm.remove("long")
     await drm.add(last)
+    await drm.uncordon("b")
+    await drm.settings.set(lease_ttl=2.5)
     await drm.pause("feed for later", reason="until März")
     await drm.budgets.remove("api.example.com")
     await drm.budgets.set("hooks", connections=5)
@@ -116,6 +165,6 @@ def _feeds_not_open(drm: ResourceManager) -> set[str]:
 
 
 if __name__ == "__main__":
-    if sys.argv[1:]:
-        asyncio.run(store(Path(sys.argv[1])))
-    main()
+    if sys.argv[2:]:
+        asyncio.run(store(Path(sys.argv[2])))
+    main(sys.argv[1])

@@ -1,5 +1,5 @@
 """
-The cluster whose data directories are in `stored_data.tar.xz`: its nodes' app, and what they kept.
+The cluster whose data directories are in `stored/RELEASE.tar.xz`: its nodes' app, and what they kept.
 
 The directories hold where the nodes are, and nodes that start with them look for each other there. So these addresses
 are of loopback, which on Linux has 16 million, and nobody's but this cluster's; `stage` gives them to one at a time.
@@ -23,7 +23,10 @@ NODES = {"a": "127.42.42.1:7001", "b": "127.42.42.2:7001", "c": "127.42.42.3:700
 HOOKS = ("127.42.42.4", 7001)
 _STAGE = ("127.42.42.5", 7001)
 
-DATA = Path(__file__).with_name("stored_data.tar.xz")
+STORED = Path(__file__).with_name("stored")
+
+# The commit of each release, and its protocol.
+RELEASES = {"42c4291": 1, "d7b5d51": 2}
 
 # In the archive, beside the directories: what the nodes showed just before they were killed.
 SHOWN = "shown.json"
@@ -32,6 +35,8 @@ SHOWN = "shown.json"
 BYTES = b"\x00\xff"
 
 LISTED = [{"id": f"customer {number}", "kind": "feed", "number": number} for number in (1, 2, 3)]
+
+LABELS = {"a": {"region": "eu"}, "b": {"region": "eu"}, "c": {"region": "us"}}
 
 _LEFT_ALONE = ("paused", "quarantined")
 _LIMITS = ("group", "connects_per_second", "connections", "requests_per_second", "sessions_per_day")
@@ -61,12 +66,19 @@ async def stage() -> AsyncIterator[None]:
         yield
 
 
-def resources() -> list[Resource]:
+def resources(protocol: int) -> list[Resource]:
+    """The resources that a release with *protocol* stored."""
     hooks = "http://{}:{}".format(*HOOKS)
     hook = {"kind": "webhook", "topics": "orders.*", "secret": SECRET, "allow": ["127.0.0.0/8"]}
     # Where they connect to is in a variable that no node has: so to nowhere.
     nowhere = "{env:NOT_SET_ANYWHERE}"
+    placed = [
+        Resource("feed in the eu", kind="feed", requires={"region": "eu"}),
+        Resource("left feed", kind="feed", apart="pair"),
+        Resource("right feed", kind="feed", apart="pair"),
+    ]
     return [
+        *(placed if protocol >= 2 else ()),
         Resource("feed", kind="feed", account=17, ratio=1.0, budget="feeds"),
         Resource("feed in bytes", kind="feed", checkpoint="bytes", weight=2, overlap=True),
         Resource("feed by the minute", kind="feed", watermark=True, priority=5),
@@ -99,6 +111,7 @@ def node(
         data_dir=directory / name,
         quarantine=86_400,
         checkpoint_interval=0,
+        labels=LABELS[name],
         **settings,
     )
 
@@ -131,6 +144,8 @@ def shown(manager: ResourceManager) -> dict[str, Any]:
         "left alone": {row["id"]: [row["state"], row["detail"]] for row in rows if row["state"] in _LEFT_ALONE},
         "budgets": [{name: row[name] for name in _LIMITS} for row in manager.budgets.list()],
         "voters": manager.voters.names(),
+        "settings": manager.settings.get(),
+        "cordons": {row["node"]: row["cordon"] for row in manager.status()["nodes"]},
     }
 
 

@@ -1,5 +1,5 @@
 """
-What a released pydrm has stored, today's goes on with: three data directories as 42c4291 left them when it was killed.
+This version opens what each release stored: three data directories, as that release left them when it was killed.
 
 `make_stored_data.py` says how they were made, `stored_cluster.py` what is in them.
 """
@@ -24,11 +24,12 @@ from tests.archives import unpack
 from tests.released.receiver import Receiver
 from tests.released.stored_cluster import (
     BYTES,
-    DATA,
     HOOKS,
     LISTED,
     NODES,
+    RELEASES,
     SHOWN,
+    STORED,
     Opened,
     node,
     resources,
@@ -40,39 +41,52 @@ from tests.released.whereabouts import definition_of, stored_definitions
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="elsewhere loopback has one address")
 
-# All that is opened again, by the kind whose handler notes it.
-FEEDS = {"feed", "feed in bytes", "feed by the minute", "last feed", "customer 1", "customer 2", "customer 3"}
+
+@pytest.fixture(params=RELEASES)
+def release(request: pytest.FixtureRequest) -> str:
+    return request.param
 
 
 @pytest.fixture
-def stored(tmp_path: Path) -> Path:
+def all_feeds(release: str) -> set[str]:
+    """The ids of the feeds that are opened again."""
+    feeds = {resource.id for resource in defined(release) if resource.kind == "feed"}
+    return feeds - {"feed for later", "broken feed"}
+
+
+@pytest.fixture
+def stored(release: str, tmp_path: Path) -> Path:
     """The directories, restored: elsewhere, and on another boot of another host."""
-    with tarfile.open(DATA) as archive:
+    with tarfile.open(STORED / f"{release}.tar.xz") as archive:
         unpack(archive, tmp_path)
     return tmp_path
 
 
-def test_everything_that_was_stored_is_there_again(stored):
+def test_everything_that_was_stored_is_there_again(stored, release, all_feeds):
     kept = json.loads((stored / SHOWN).read_text(encoding="utf-8"))
     highest_token = kept.pop("highest token")
+    history = kept.pop("history", [])
 
     async def scene() -> None:
         async with running(stored) as (nodes, opened):
-            await until(lambda: {feed.id for feed in opened} == FEEDS)
+            await until(lambda: {feed.id for feed in opened} == all_feeds)
 
             for drm in nodes:
                 await until(lambda drm=drm: drm.status()["digest"] == nodes[0].status()["digest"])
-                assert shown(drm) | {"failed": await failed(drm)} == kept
-                assert stored_definitions(drm) == made_anew(drm)
+                today = shown(drm) | {"failed": await failed(drm)}
+                assert {name: today[name] for name in kept} == kept
+                assert facts_of(drm.history()[: len(history)]) == facts_of(history)
+                assert stored_definitions(drm) == made_anew(drm, release)
+                assert drm.status()["protocol"]["in_force"] == RELEASES[release]
             assert min(feed.token for feed in opened) > highest_token
 
     asyncio.run(scene())
 
 
-def test_each_handler_is_given_the_checkpoint_and_the_watermark_that_were_saved(stored):
+def test_each_handler_is_given_the_checkpoint_and_the_watermark_that_were_saved(stored, all_feeds):
     async def scene() -> None:
         async with running(stored) as (_, opened):
-            await until(lambda: {feed.id for feed in opened} == FEEDS)
+            await until(lambda: {feed.id for feed in opened} == all_feeds)
 
             feeds = {feed.id: feed for feed in opened}
             by_the_minute = feeds.pop("feed by the minute")
@@ -122,10 +136,18 @@ async def running(directory: Path) -> AsyncIterator[tuple[list[ResourceManager],
             await asyncio.gather(*(drm.stop() for drm in nodes))
 
 
-def made_anew(drm: ResourceManager) -> dict[str, bytes]:
+def defined(release: str) -> list[Resource]:
+    return [*resources(RELEASES[release]), *map(Resource.from_dict, LISTED)]
+
+
+def facts_of(history: list[Any]) -> list[dict[str, Any]]:
+    """The entries without their text, whose wording may change."""
+    return [{**entry, "text": ""} for entry in history]
+
+
+def made_anew(drm: ResourceManager, release: str) -> dict[str, bytes]:
     """Today's definitions of what was stored; if one were another, the next `add` would have its resource reopened."""
-    flat = [*resources(), *map(Resource.from_dict, LISTED)]
-    return {resource.id: definition_of(drm, resource) for resource in flat}
+    return {resource.id: definition_of(drm, resource) for resource in defined(release)}
 
 
 async def failed(drm: ResourceManager) -> list[dict[str, Any]]:
