@@ -12,7 +12,7 @@ from pydrm.engine import RaftStatus
 from tests.core.build import LEASE_TTL_MS, VOTERS, Cluster, join
 
 HOUR_S = 3600.0
-OLD = PROTOCOL - 1
+OLD = 1
 NAMES = [voter.name for voter in VOTERS]
 
 

@@ -137,7 +137,7 @@ def test_a_later_move_does_not_bring_a_suspicion_back():
 
 
 def test_protocol_1_knows_nothing_of_it():
-    built = house(resources=9, protocol=PROTOCOL - 1)
+    built = house(resources=9, protocol=1)
     built.apply(add("deadly"))
 
     crash_holders(built, "deadly", 4)

@@ -251,7 +251,7 @@ def test_what_is_new_is_not_proposed_before_its_protocol_is_in_force():
 
     assert isinstance(refused, ClusterRefused)
     assert refused.reason == "unsupported"
-    assert "Annotate needs protocol 3, which comes into force a day after all nodes can apply it" in str(refused)
+    assert "Annotate needs protocol 4, which comes into force a day after all nodes can apply it" in str(refused)
     assert all(node.host.alive and node.failure is None for node in cluster.nodes.values())
     assert cluster.verify() == []
 
@@ -295,7 +295,7 @@ def test_an_old_node_that_is_started_after_the_raise_stops_and_says_what_to_do()
     cluster.start("c", OLD)
     cluster.run(3.0)
 
-    stopped_as_outdated(cluster, "c", "and this pydrm can apply no more than protocol 2; start a newer pydrm here")
+    stopped_as_outdated(cluster, "c", "and this pydrm can apply no more than protocol 3; start a newer pydrm here")
     assert opened_by(cluster, "c") == opened
     cluster.start("c", new())
     cluster.settle()
@@ -324,7 +324,7 @@ def test_an_old_node_learns_of_the_raise(how: str):
     cluster.start("c", OLD)
     cluster.run(3.0)
 
-    words = "protocol 3 is in force" if how == "by the log" else "is of protocol 3"
+    words = "protocol 4 is in force" if how == "by the log" else "is of protocol 4"
     stopped_as_outdated(cluster, "c", words)
     assert cluster.verify() == []
 
@@ -352,7 +352,7 @@ def test_were_it_to_take_effect_the_old_nodes_would_stop_and_say_so(monkeypatch:
     cluster.run(4.0 + WAIT_S)
 
     assert protocols(cluster) == {3}
-    stopped_as_outdated(cluster, "c", "protocol 3 is in force, and this pydrm can apply no more than protocol 2")
+    stopped_as_outdated(cluster, "c", "protocol 4 is in force, and this pydrm can apply no more than protocol 3")
     assert len(cluster.third_party.held()) == 9
     assert cluster.verify() == []
     cluster.start("c", new())
@@ -362,7 +362,7 @@ def test_were_it_to_take_effect_the_old_nodes_would_stop_and_say_so(monkeypatch:
 
 def raise_too_early(patch: pytest.MonkeyPatch) -> None:
     """Nodes of the next version believe that all are like them, and always were."""
-    patch.setattr(module("agent.leader.upgrade"), "raisable", lambda state: 3)
+    patch.setattr(module("agent.leader.upgrade"), "raisable", lambda state: 4)
     patch.setattr(module("agent.leader.upgrade"), "seen_since", lambda *_: True)
 
 
@@ -383,5 +383,5 @@ def test_both_versions_write_an_old_command_so_that_the_other_reads_it():
     codec = module("codec")
 
     assert settings.RaiseProtocol is not RaiseProtocol
-    assert codec.encode_command(settings.RaiseProtocol(3)) == encode_command(RaiseProtocol(3))
+    assert codec.encode_command(settings.RaiseProtocol(4)) == encode_command(RaiseProtocol(4))
     assert b"note" in codec.encode_command(resources.AddResources((), note="x"))

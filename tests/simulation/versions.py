@@ -4,7 +4,7 @@ Another version of pydrm beside this one, in the same process: a copy of its who
 What an app has in its hands, the errors and `Resource`, is of this version on both sides; what is said on the wire,
 written to disk and kept in the state is of one version or the other.
 
-The next version speaks one wire format more, and has protocol 3, and with it
+The next version speaks one wire format more, and has protocol 4, and with it
     a command that nobody knew before, `Annotate`, which puts a note on a resource;
     a field more in an old command, `AddResources.note`, which it sends at all times and which counts from then on;
     a field more in an old record, `Record.note`.
@@ -63,7 +63,7 @@ def decide_remove("""
 
 _NOTE_IN_FORCE = """
 def _note(state: State, command: AddResources) -> str:
-    in_force = state.settings is not None and state.settings.protocol >= 3
+    in_force = state.settings is not None and state.settings.protocol >= 4
     return command.note if in_force else ""
 
 
@@ -89,8 +89,8 @@ PATCHES = (
     ),
     *((module, _FUTURE, _IMPORT_ANNOTATE) for module in ("core/machine.py", "codec.py")),
     ("engine/links/handshake.py", "\nWIRE_FORMAT = 1\n", "\nWIRE_FORMAT = 2\n"),
-    ("core/decide/protocol.py", "\nPROTOCOL = 2\n", "\nPROTOCOL = 3\n"),
-    ("core/decide/protocol.py", "SINCE: dict[type, int] = {\n", "SINCE: dict[type, int] = {\n    Annotate: 3,\n"),
+    ("core/decide/protocol.py", "\nPROTOCOL = 3\n", "\nPROTOCOL = 4\n"),
+    ("core/decide/protocol.py", "SINCE: dict[type, int] = {\n", "SINCE: dict[type, int] = {\n    Annotate: 4,\n"),
     ("agent/leader/upgrade.py", "\nWAIT_S = 24 * 3600.0\n", f"\nWAIT_S = {WAIT_S}\n"),
     ("core/commands/request.py", "\nCommand = (\n   ", _ANNOTATE),
     (

@@ -32,7 +32,7 @@ from pydrm.core.state.state import State
 
 __all__ = ["PROTOCOL", "SINCE", "exceeds", "in_force", "objection", "raisable", "seen_since", "speaks"]
 
-PROTOCOL = 2
+PROTOCOL = 3
 
 # Commands that came after protocol 1, and the protocol that they came with.
 SINCE: dict[type, int] = {
