@@ -40,6 +40,7 @@ class EngineConfig(msgspec.Struct, frozen=True):
 class EngineStatus(msgspec.Struct, frozen=True):
     """
     Attributes:
+        digest: That of the state as of entry `applied`.
         has_majority: Whether a majority answered lately, as far as this node can tell.
         linked: The peers that are connected.
         votes: Whether this node has a vote.
@@ -51,6 +52,7 @@ class EngineStatus(msgspec.Struct, frozen=True):
     leader: str | None = None
     term: int = 0
     applied: int = 0
+    digest: int = 0
     has_majority: bool = False
     formed: bool = False
     linked: tuple[str, ...] = ()

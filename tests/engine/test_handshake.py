@@ -77,7 +77,9 @@ def test_a_node_that_fits_is_accepted(mine: Hello, theirs: Hello):
         (
             formed("a"),
             formed("b", cluster_id="orders-2"),
-            "it was formed as orders-2, this node as orders-1: another cluster of the same name",
+            "it was formed as orders-2, this node as orders-1: another cluster of the same name. Both may hold the "
+            "same resources. Keep one: stop all nodes of the other, empty their data directories, and start them with "
+            "the peers of the cluster that you keep",
         ),
         (A, hello("b", voters=("a", "b")), "it lists the peers a, b, this node a, b, c"),
     ],

@@ -3,6 +3,7 @@
 
 Both nodes of a pair dial. The node with the larger name waits a moment first, so that two connections seldom meet. The
 pause grows, up to a bound, while a node does not answer; it is long for a node that was refused.
+While links are urgent, it stays short.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ _CONNECT_TIMEOUT_S = 1.0
 _BACKOFF_LEAST_S = 0.05
 _BACKOFF_MOST_S = 1.0
 _REFUSED_BACKOFF_S = 2.0
+_URGENT_S = 0.03
 _YIELD_S = 0.15  # how long the larger name waits for the smaller one's connection
 
 
@@ -39,6 +41,7 @@ class Dialler:
         problems: LinkProblems,
         *,
         link: Callable[[str], Link],
+        is_urgent: Callable[[], bool],
         tls_policy: TlsPolicy,
         clock: Clock,
         random: Random,
@@ -50,6 +53,7 @@ class Dialler:
             links: The links that exist; only read.
             lobby: The connections whose Hello is not accepted yet.
             link: Makes the `Link` for a connection to the node of that name.
+            is_urgent: Returns whether to redial without backoff.
         """
         self._node = node
         self._configured = dict(addresses)
@@ -59,6 +63,7 @@ class Dialler:
         self._lobby = lobby
         self._problems = problems
         self._link = link
+        self._is_urgent = is_urgent
         self._tls_policy = tls_policy
         self._clock = clock
         self._random = random
@@ -102,7 +107,10 @@ class Dialler:
             if name in self._links:
                 await asyncio.wait([self._links[name].closed])
                 pause = 0.0
-            await self._clock.sleep(pause * (0.5 + self._random.random()) + (_YIELD_S if yields else 0.0))
+            if self._is_urgent() and name not in self._problems:
+                await self._clock.sleep(_URGENT_S)
+            else:
+                await self._clock.sleep(pause * (0.5 + self._random.random()) + (_YIELD_S if yields else 0.0))
             if name in self._links:
                 continue
             for address in self._candidates(name):

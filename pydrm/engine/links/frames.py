@@ -53,6 +53,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
         members, members_revision: (name, replica id) of each voter, once the cluster is formed, as of that revision.
         oldest_version: The oldest wire format that the node speaks; 0 if that is the newest.
         log_end: The last entry of the node's log; -1 if it does not say.
+        lease_ttl_ms: The longest lease in the node's cluster; 0 if it does not know, or does not say.
+        former_lease_ms: See `OtherClusters`.
     """
 
     version: int
@@ -69,6 +71,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
     members_revision: int = 0
     oldest_version: int = 0
     log_end: int = -1
+    lease_ttl_ms: int = 0
+    former_lease_ms: int = 0
 
 
 class Refusal(msgspec.Struct, frozen=True, array_like=True, tag=2):

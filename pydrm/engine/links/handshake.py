@@ -49,7 +49,11 @@ def objection(mine: Hello, theirs: Hello, newest_boot: tuple[int, str] | None) -
     if theirs.node == mine.node:
         return f"it calls itself {theirs.node!r}, like this node; every node needs a name of its own"
     if theirs.cluster_id and mine.cluster_id and theirs.cluster_id != mine.cluster_id:
-        return f"it was formed as {theirs.cluster_id}, this node as {mine.cluster_id}: another cluster of the same name"
+        return (
+            f"it was formed as {theirs.cluster_id}, this node as {mine.cluster_id}: another cluster of the same name. "
+            "Both may hold the same resources. Keep one: stop all nodes of the other, empty their data directories, "
+            "and start them with the peers of the cluster that you keep"
+        )
     return (
         _unformed_objection(mine, theirs)
         or _amnesia(mine, theirs)

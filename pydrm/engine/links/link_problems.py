@@ -10,7 +10,7 @@ from __future__ import annotations
 from pydrm.clock import Clock
 from pydrm.log import event, get_logger
 
-__all__ = ["LinkProblems"]
+__all__ = ["LinkProblems", "printable"]
 
 _log = get_logger("pydrm.engine.complaints")
 
@@ -37,7 +37,7 @@ class LinkProblems:
     def note(self, name: str, problem: str) -> None:
         """Record that *problem* keeps the peer *name* from being linked, until it is `settled`."""
         self._problems.pop(name, None)
-        self._problems[name] = _shown(problem)
+        self._problems[name] = printable(problem)
 
     def settled(self, name: str) -> None:
         self._problems.pop(name, None)
@@ -52,8 +52,9 @@ class LinkProblems:
             if len(self._logged_at) >= _LOGGED_MAX:
                 return
         self._logged_at[about] = now
-        _log.warning("%s", _shown(message), extra=event("link.problem"))
+        _log.warning("%s", printable(message), extra=event("link.problem"))
 
 
-def _shown(text: str) -> str:
+def printable(text: str) -> str:
+    """Return *text*, which may come from a peer, shortened and without control characters."""
     return "".join(character if character.isprintable() else "?" for character in text[:_CHARACTERS_MAX])

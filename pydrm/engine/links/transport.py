@@ -19,6 +19,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 
+from msgspec.structs import replace
+
 from pydrm.address import split_address
 from pydrm.clock import Clock, Random
 from pydrm.codec import CodecError
@@ -32,8 +34,9 @@ from pydrm.engine.links.frames import (
 )
 from pydrm.engine.links.handshake import objection
 from pydrm.engine.links.link import Link
-from pydrm.engine.links.link_problems import LinkProblems
+from pydrm.engine.links.link_problems import LinkProblems, printable
 from pydrm.engine.links.lobby import Lobby
+from pydrm.engine.links.other_clusters import OtherClusters
 from pydrm.engine.links.tls import Security, Tls
 from pydrm.engine.links.tls_policy import TlsPolicy
 from pydrm.errors import ConfigurationError
@@ -83,8 +86,9 @@ class Transport:
             receive: Gets the frames of accepted peers. A ValueError closes the link.
             objection: Returns why the sender of a Hello is refused, even if the Hellos fit; "" if it is not.
         """
+        self.other_clusters = OtherClusters(clock)
         self._bind = bind
-        self._hello = hello
+        self._own_hello = hello
         self._linked = linked
         self._unlinked = unlinked
         self._receive = receive
@@ -103,6 +107,7 @@ class Transport:
             self._strangers,
             self._problems,
             link=lambda name: Link(self, dialled=name),
+            is_urgent=lambda: clock.now() < self._urgent_until,
             tls_policy=self._tls_policy,
             clock=clock,
             random=random,
@@ -111,6 +116,7 @@ class Transport:
         self._server: asyncio.Server | None = None
         self._keeping_alive: asyncio.Task[None] | None = None
         self._stopping = False
+        self._urgent_until = float("-inf")
 
     async def start(self) -> None:
         """Raises ConfigurationError if the address cannot be bound or needs TLS, or if TLS cannot be used."""
@@ -122,6 +128,7 @@ class Transport:
         except OSError as error:
             message = f"cannot listen on {self._bind}: {error.strerror or error}"
             raise ConfigurationError(message, field="bind") from error
+        self.other_clusters.listening()
         self._dialler.start()
         self._keeping_alive = asyncio.get_running_loop().create_task(self._keep_alive())
 
@@ -177,7 +184,7 @@ class Transport:
     def problem(self) -> str:
         """The reason why this node is not linked with all others, or ""."""
         mine = self._tls.problem if self._tls is not None else ""
-        return mine or self._problems.newest
+        return mine or self._problems.newest or self.other_clusters.problem
 
     def hellos(self) -> dict[str, Hello]:
         """The newest Hello of each linked peer, by name."""
@@ -187,6 +194,9 @@ class Transport:
         """The newest Hello of *peer*; None if it is not linked."""
         link = self._links.get(peer)
         return link.hello if link is not None else None
+
+    def _hello(self) -> Hello:
+        return replace(self._own_hello(), former_lease_ms=self.other_clusters.former_lease_ms)
 
     # --- listening ---------------------------------------------------------------------------------------------------
 
@@ -289,8 +299,14 @@ class Transport:
             reason = f"{link.dialled!r} was expected there"
         if (certificate := _certificate(link)) is not None and certificate.node != theirs.node:
             reason = f"it calls itself {theirs.node!r}, and its certificate is of node {certificate.node!r}"
+            self._refuse(link, theirs.node, reason)
+            return
         if reason:
             self._refuse(link, theirs.node, reason)
+            problem = printable(f"cannot link with {theirs.node}: {reason}")
+            self.other_clusters.rejected(mine, theirs, problem, dialled=bool(link.dialled))
+            if self.other_clusters.former_lease_ms != mine.former_lease_ms:
+                self.announce()
             return
         first = link.hello is None
         if first and not self._prefer(link, mine, theirs):
@@ -300,6 +316,9 @@ class Transport:
         self._newest_boot[theirs.replica_id] = (theirs.boot, theirs.nonce)
         self._dialler.note_address(theirs.node, theirs.address)
         self._problems.settled(theirs.node)
+        self.other_clusters.linked(theirs.node)
+        if theirs.node in dict(mine.members):
+            self._urgent_until = float("-inf")
         if first:
             self._strangers.leave(link)
             former = self._links.pop(theirs.node, None)
@@ -330,6 +349,11 @@ class Transport:
         if link.hello is not None and self._links.get(link.hello.node) is link:
             del self._links[link.hello.node]
             self._unlinked(link.hello.node)
+            mine = self._hello()
+            voters = dict(mine.members)
+            if link.hello.node in voters and voters.keys().isdisjoint([mine.node, *self._links]):
+                # Rule 1 of `other_clusters`.
+                self._urgent_until = self._clock.now() + mine.lease_ttl_ms / 1000
 
     def _log_certificate(self, certificate: Certificate) -> None:
         if self._serials.get(certificate.node) != certificate.serial:

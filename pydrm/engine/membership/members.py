@@ -80,6 +80,7 @@ class Members:
             members_revision=self.revision,
             oldest_version=WIRE_FORMAT_OLDEST,
             log_end=self._directory.journal.last_index,
+            lease_ttl_ms=round(self._state.lease_ttls_s()[1] * 1000),
         )
 
     def form(self, hellos: Mapping[str, Hello]) -> bool:

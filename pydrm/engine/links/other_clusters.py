@@ -1,0 +1,103 @@
+"""
+`OtherClusters`: rejected peers that belong to another cluster of the same name. Sans I/O.
+
+When all voters restart with empty disks, they form a new cluster. Non-voting nodes of the former one may still hold
+resources under their leases, and only they know the addresses of both sides.
+
+    Rule 1.  A non-voting node that has lost its links to all voters redials quickly while its lease may be valid. The
+             leader of a new cluster starts it only after it has listened for several such intervals.
+    Rule 2.  A new voter that rejects such a node tells the other voters. Their leader then waits for one lease of the
+             former cluster before it starts the new one. It waits once, so a stray node cannot block it.
+    Rule 3.  A non-voting node without quorum exits when a majority of its voters answer as members of another cluster.
+             Its own cluster cannot have a quorum then. A minority proves nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+
+from pydrm.clock import Clock
+from pydrm.core.decide.settings import LEASE_TTL_MAX_MS
+from pydrm.engine.links.frames import Hello
+from pydrm.errors import DrmError
+from pydrm.log import event, get_logger
+
+__all__ = ["OtherClusters"]
+
+_log = get_logger("pydrm.engine.transport")
+
+# A rejected peer dials again, or is dialled again, within about half of this time.
+_FORGET_S = 6.0
+# Voters usually need longer than this to find each other and elect a leader.
+_LISTEN_S = 0.1
+
+
+class OtherClusters:
+    """
+    Attributes:
+        former_lease_ms: The longest lease of a former cluster that this node met before its own started; 0 if none.
+    """
+
+    def __init__(self, clock: Clock) -> None:
+        self.former_lease_ms = 0
+        self._clock = clock
+        self._dialled_at: dict[str, float] = {}
+        self._problem = ""
+        self._problem_until = float("-inf")
+        self._listens_since = float("-inf")
+        self._start_at: float | None = None
+
+    @property
+    def problem(self) -> str:
+        """A description of the latest meeting with another cluster; "" if there was none recently."""
+        return self._problem if self._clock.now() < self._problem_until else ""
+
+    def listening(self) -> None:
+        """Record that peers can connect from now on."""
+        self._listens_since = self._clock.now()
+
+    def rejected(self, mine: Hello, theirs: Hello, problem: str, *, dialled: bool) -> None:
+        """Record that the authenticated sender of *theirs* was rejected because of *problem*."""
+        if theirs.cluster != mine.cluster or theirs.cluster_id in ("", mine.cluster_id):
+            return
+        if not mine.lease_ttl_ms:
+            # A node that does not send its lease_ttl still makes the new cluster wait, for the new lease_ttl.
+            self.former_lease_ms = max(self.former_lease_ms, min(theirs.lease_ttl_ms, LEASE_TTL_MAX_MS), 1)
+        elif mine.cluster_id:
+            self._problem, self._problem_until = problem, self._clock.now() + _FORGET_S
+        if dialled and mine.cluster_id and theirs.node in dict(mine.members):
+            self._dialled_at[theirs.node] = self._clock.now()
+
+    def linked(self, peer: str) -> None:
+        """Record that *peer* was accepted."""
+        self._dialled_at.pop(peer, None)
+
+    def delays_start(self, hellos: Mapping[str, Hello], lease_ttl_ms: int) -> bool:
+        """
+        Rules 1 and 2: return whether the leader of a new cluster has to wait before it proposes the first command.
+
+        Args:
+            hellos: Those of the linked peers.
+            lease_ttl_ms: That of the new cluster.
+        """
+        former_ms = max([self.former_lease_ms, *(hello.former_lease_ms for hello in hellos.values())])
+        now = self._clock.now()
+        if not former_ms:
+            return now < self._listens_since + _LISTEN_S
+        if self._start_at is None:
+            wait_s = min(max(former_ms, lease_ttl_ms), LEASE_TTL_MAX_MS) / 1000
+            self._start_at = self._problem_until = now + wait_s
+            self._problem = f"waiting {wait_s:g} s until the leases of a former cluster of the same name have expired"
+            _log.warning("%s", self._problem, extra=event("cluster.former"))
+        return now < self._start_at
+
+    def replacement(self, voters: Collection[str]) -> DrmError | None:
+        """Rule 3: return the error to exit with if a majority of *voters* belongs to another cluster now."""
+        since = self._clock.now() - _FORGET_S
+        gone = sorted(name for name, at in self._dialled_at.items() if name in voters and at > since)
+        if len(gone) <= len(voters) // 2:
+            return None
+        return DrmError(
+            f"the voters {', '.join(gone)} now belong to another cluster of the same name: they were recovered, or "
+            "started with empty disks. To join them, restart this node; if it has a data_dir, empty that first"
+        )
