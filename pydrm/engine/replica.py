@@ -21,7 +21,7 @@ from functools import partial
 
 from pydrm.core.commands.nodes import Join, Renew
 from pydrm.core.commands.request import Command
-from pydrm.core.commands.settings import AddVoter, RemoveVoter
+from pydrm.core.commands.settings import AddVoter, Form, RemoveVoter
 from pydrm.core.state.nodes import Incarnation
 from pydrm.core.state.state import State
 from pydrm.engine.applier import Applier
@@ -91,6 +91,7 @@ class Replica:
         self._failed = failed
         self._stopped = False
         self._elections_won = 0
+        self._form: Form | None = None
         self._storage = Storage(config, host)
         self._members = Members(config, self._storage.directory, state)
         self._old_copies = OldCopies(self._members.hello(), state)
@@ -185,7 +186,10 @@ class Replica:
     # --- the Port ----------------------------------------------------------------------------------------------------
 
     def submit(self, command: Command) -> None:
-        self._submitter.add(command)
+        if isinstance(command, Form):
+            self._form = command  # `_submit_form` decides when
+        else:
+            self._submitter.add(command)
         if isinstance(command, (Join, Renew)) and self._member.raft is not None:
             confirmation = self._old_copies.confirmation(self._clock.now(), self._member.raft.applied)
             if confirmation is not None:
@@ -278,12 +282,28 @@ class Replica:
         now = self._clock.now()
         self.proposals.give_up(now)
         self._storage.look(now)
+        self._submit_form()
         if self._member.raft is not None and not self._waits_for_disk():
             try:
                 self._tick_raft(self._member.raft, now)
             except Exception as error:  # noqa: BLE001 (a border: what the core has done is not known)
                 self._fail(error)
         self._publish(now)
+        self._fail_if_replaced()
+
+    def _submit_form(self) -> None:
+        """Start a new cluster, unless nodes of a former one may still hold resources; see `other_clusters`."""
+        form, transport = self._form, self._transport
+        if form is not None and not transport.other_clusters.delays_start(transport.hellos(), form.lease_ttl_ms):
+            self._form = None
+            self._submitter.add(form)
+
+    def _fail_if_replaced(self) -> None:
+        """Stop a non-voting node whose voters have formed another cluster."""
+        if not self.status.votes and not self.status.has_majority:
+            replacement = self._transport.other_clusters.replacement(self.status.voters)
+            if replacement is not None:
+                self._fail(replacement)
 
     def _until_next_tick(self) -> float:
         """After how many seconds to tick if nothing happens before."""
@@ -381,10 +401,12 @@ class Replica:
 
     def _publish(self, now: float) -> None:
         raft = self._member.raft
+        applied = raft.applied if raft else 0
         self.status = EngineStatus(
             leader=raft.leader if raft else None,
             term=raft.term if raft else 0,
-            applied=raft.applied if raft else 0,
+            applied=applied,
+            digest=self.status.digest if applied == self.status.applied else self.state.digest,
             has_majority=raft is not None and self._leader_tracker.has_majority(raft, now),
             formed=raft is not None,
             linked=tuple(self._transport.hellos()),

@@ -68,7 +68,7 @@ def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: 
             "voters": list(engine.voters),
             "nodes": node_rows(state, engine.voters or config.peers or [config.node]),
             "resources": resource_counts(state, fenced="" if has_lease else config.node),
-            "digest": f"{state.digest:032x}",
+            "digest": f"{engine.digest:032x}",
             "protocol": {
                 "in_force": state.settings.protocol if state.settings is not None else 0,
                 "newest": PROTOCOL,
