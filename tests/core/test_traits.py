@@ -120,6 +120,33 @@ def test_the_word_of_the_last_process_counts_until_the_next_one_has_spoken():
     assert built.loads() == {"a": 2, "b": 2}
 
 
+@pytest.mark.parametrize(("protocol", "phase"), [(2, Phase.HELD), (3, Phase.WAITING)])
+def test_a_restarted_node_gets_nothing_by_its_former_labels(protocol: int, phase: Phase):
+    built = house(2, protocol=protocol)
+    describe(built, "a")
+    describe(built, "b", labels={"region": "eu"})
+    add(built, "r", requires={"region": "eu"})
+
+    built.restart("b")
+
+    assert built.phase("r") is phase
+
+
+@pytest.mark.parametrize(("region", "phase"), [("eu", Phase.HELD), ("us", Phase.WAITING)])
+def test_a_process_that_replaces_a_living_one_is_judged_by_its_own_labels(region: str, phase: Phase):
+    built = house(2)
+    describe(built, "a")
+    describe(built, "b", labels={"region": "eu"})
+    add(built, "r", requires={"region": "eu"})
+
+    built.start("b")
+    assert built.phase("r") is Phase.WAITING
+    assert Candidates(built.state).lacks("b", built.state.needs("r")) == "yet to say which labels it has"
+    describe(built, "b", labels={"region": region})
+
+    assert built.phase("r") is phase
+
+
 # --- what fits nowhere -----------------------------------------------------------------------------------------------
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Sequence
 from copy import copy
 from functools import cached_property
 
-from pydrm.core.decide.evenness import passed_over, unsteady
+from pydrm.core.decide.evenness import passed_over, silent, unsteady
 from pydrm.core.decide.isolation import is_feared, isolated, kept_from, suspected
 from pydrm.core.decide.loads import Loads
 from pydrm.core.decide.protocol import in_force
@@ -63,7 +63,9 @@ class Candidates:
         self._state = state
         self._needs = needs or state.needs
         self._silent: tuple[str, ...] = ()
-        if state.traits:
+        if state.traits and in_force(state.settings, 3):
+            self._silent = tuple(sorted(name for name in silent(state) if name in self.nodes))
+        elif state.traits:
             self._silent = tuple([name for name in self.nodes if name not in state.traits])
         if state.traits.capacities_differ:
             said = {name: state.traits.get(name) for name in self.nodes}
@@ -239,7 +241,7 @@ class Candidates:
 
     def placeable(self) -> Collection[Needs]:
         """The needs of the resources that wait, without those that `fit_nowhere`; in no order."""
-        basis = (self._state.traits.revision, *self.nodes)
+        basis = (self._state.traits.revision, self._silent, *self.nodes)
         index = self._state.index
         return index.placeable.passing(index.waiting, lambda needs: not self.fit_nowhere(needs), basis)
 
@@ -263,8 +265,8 @@ class Candidates:
 
     def lacks(self, name: str, needs: Needs) -> str:
         """Say in words which of *needs* the node *name* lacks, such as "no label region"; "" if none."""
-        if name in self._state.traits:
-            return self._state.traits.lacks(name, needs)
+        if lacks := self._state.traits.lacks(name, needs):
+            return lacks
         return "yet to say which labels it has" if name in self.unfit(needs) else ""
 
     def relative(self, name: str, load: int) -> int:

@@ -41,6 +41,7 @@ __all__ = [
     "decide_trust",
     "forget_cleared",
     "passed_over",
+    "silent",
     "unsteady",
     "waits",
 ]
@@ -66,14 +67,14 @@ def waits(state: State) -> bool:
 def unsteady(state: State) -> tuple[str, ...]:
     """The nodes that nothing is moved to, or from, for the sake of the load (rules 3, 5, 6 and 7)."""
     apart = _set_apart(state)
-    return (*apart, *_silent(state)) if state.traits else apart
+    return (*apart, *silent(state)) if state.traits else apart
 
 
 def _set_apart(state: State) -> tuple[str, ...]:
     return (*passed_over(state), *state.cordons) if state.cordons else passed_over(state)
 
 
-def _silent(state: State) -> list[str]:
+def silent(state: State) -> list[str]:
     """The living nodes that have yet to say what they can hold."""
     said = {name: traits.incarnation for name, traits in state.traits.items()}
     return [name for name, node in state.nodes.items() if node.lives and said.get(name) != node.incarnation]

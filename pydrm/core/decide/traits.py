@@ -4,7 +4,8 @@ Traits, which nodes tell of themselves: kinds, callbacks, labels and capacity.
     Rule 1.  A node says it by a command of its own after each join, and whenever it changes.
     Rule 2.  A node that has said nothing counts as able to hold everything, but for what requires labels: while others
              have said theirs, nobody knows whether it has these.
-    Rule 3.  What a node has said counts by its name, until its next process says something else.
+    Rule 3.  What a node has said counts by its name, until its next process says something else. From protocol 3
+             on that process gets nothing that requires labels before it has spoken: it may run somewhere else.
 
 `candidates` draws the conclusions. All of this came with protocol 2.
 """
