@@ -31,6 +31,7 @@ from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.proofs import Proofs
 from pydrm.agent.reports.reporter import Reporter
 from pydrm.agent.reports.slow_calls import SlowCalls
+from pydrm.agent.staggering import Staggering
 from pydrm.agent.story import Story
 from pydrm.agent.turns import Turns
 from pydrm.clock import Clock, Random
@@ -64,6 +65,7 @@ class Agent:
         shares: This node's parts of the rates; the engine's thread writes them.
         readable: The variables and files that definitions may refer to.
         hooks: The app's functions for the beginning and the end of each hold.
+        staggering: Delays the close of a resource while another one with the same `apart` is moving.
         close_timeout_s: How long a handler may take to close politely before it is cut off.
         give_up_after: After how many failures in a row this node asks the cluster to try another node; 0: never. A
             resource's own `give_up_after` takes precedence.
@@ -94,6 +96,7 @@ class Agent:
         checkpoint_interval_s: float,
         story: Story,
         hooks: HoldHooks | None = None,
+        staggering: Staggering | None = None,
         open_concurrency: int = 64,
         close_concurrency: int = 64,
         handoff_window: int = 16,
@@ -111,6 +114,7 @@ class Agent:
         self._ledger = ledger
         self._readable = readable
         self._hooks = hooks or HoldHooks()
+        self._staggering = staggering
 
         self._incarnation = 0
         self._may_open = False
@@ -278,6 +282,8 @@ class Agent:
     def hand_over_by(self, at: float) -> None:
         """Be done with all handoffs at *at*, by this node's clock, if that can be: the rest would be dropped."""
         self._hand_over_by = at
+        if self._staggering is not None:
+            self._staggering.deadline = at
 
     async def close(self) -> int:
         """
@@ -311,7 +317,8 @@ class Agent:
             had = dict.fromkeys(self._released[key], HandleStage.GONE) | had
         state = self._cluster.state
         assignment = state.assignments.get(key)
-        wanted = desired(assignment, state.records.get(key[0]), (self._node, self._incarnation))
+        record = state.records.get(key[0])
+        wanted = desired(assignment, record, (self._node, self._incarnation))
         self._turns.unqueue({*had, *wanted})
         if assignment is not None and any(one in (Desired.OPEN, Desired.KEEP) for one in wanted.values()):
             # Not for a handle that is released: that gives its permit back anyway.
@@ -322,7 +329,9 @@ class Agent:
                 case ActionType.OPEN:
                     self._turns.queue_to_open(key, action.token)
                 case ActionType.CLOSE:
-                    assert assignment is not None
+                    assert assignment is not None and record is not None
+                    if self._staggering is not None and not self._staggering.may_close(assignment, record):
+                        continue
                     moves = assignment.phase is Phase.RELEASING and assignment.target is None
                     self._turns.queue_to_close(key, action.token, moves=moves)
                 case ActionType.CUT:

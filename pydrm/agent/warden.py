@@ -23,6 +23,7 @@ from pydrm.agent.leader.duties import LeaderDuties
 from pydrm.agent.leader.upgrade import UpgradeWait
 from pydrm.agent.lease import Lease, LeaseKeeper, Step
 from pydrm.agent.moves import Moves
+from pydrm.agent.staggering import Staggering
 from pydrm.agent.story import Story
 from pydrm.agent.suspects import warn_of_suspects
 from pydrm.clock import Clock
@@ -90,6 +91,7 @@ class Warden:
 
     Attributes:
         moves: The resources that come from one node to another.
+        staggering: Tells the agent when it may close a resource with `apart`.
         lease_left: How many seconds of the lease were left at each renewal.
         loop_lag: After how many seconds the app's loop has answered.
     """
@@ -114,6 +116,7 @@ class Warden:
         deliveries: DueDeliveries,
         shares: Shares,
         story: Story,
+        drain_timeout_s: float = 20.0,
     ) -> None:
         """
         Args:
@@ -135,6 +138,7 @@ class Warden:
         self._shares = shares
         self._story = story
         self.moves = Moves(node, story)
+        self.staggering = Staggering(drain_timeout_s, self._note_turn)
         self.lease_left = Histogram()
         self.loop_lag = Histogram()
         self._term = 0  # of the last leader
@@ -172,6 +176,8 @@ class Warden:
         for change in outcome.changes:
             # The most frequent ones first. Answers are passed on by the engine.
             if isinstance(change, AssignmentChanged):
+                record = self._port.state.records.get(change.assignment.resource)
+                self.staggering.note(change.assignment, record, change.cause, now)
                 # A report on a handle gives no node anything to do.
                 if change.cause is not Cause.REPORTED:
                     self.moves.note(change.assignment, change.cause, now)
@@ -180,10 +186,12 @@ class Warden:
                     self._note_parked(change.assignment)
             elif isinstance(change, Defined):
                 self._leader_duties.note_defined(change, now)
+                self.staggering.redefined(change.record, now)
             elif isinstance(change, (Answered, FloorRaised)):
                 continue
             elif isinstance(change, AssignmentDropped):
                 self.moves.dropped((change.resource, change.slot))
+                self.staggering.drop(change.resource, now)
                 self._note_dropped((change.resource, change.slot))
             else:
                 self._leader_duties.note(change, now)
@@ -224,6 +232,7 @@ class Warden:
         for step in self._keeper.restored(state.nodes.get(self._node), now):
             self._act(step)
         mine = set(state.held_by(self._node, self._lease.incarnation))
+        self.staggering.restored([state.assignments[key] for key in mine])
         self._changed.update(dict.fromkeys(sorted(self._mine | mine)))
         self._mine = mine
 
@@ -250,6 +259,7 @@ class Warden:
         if raising is not None:
             self._port.submit(raising)
         self._story.tell(now)
+        self.staggering.tick(now)
         if self._changed or self._handoffs_go_on:
             self._handoffs_go_on = False
             self._app.post(self._listener.changed, list(self._changed))
@@ -313,6 +323,10 @@ class Warden:
                 self._changed[key] = None
                 return
         self._note_dropped(key)
+
+    def _note_turn(self, resource: str) -> None:
+        if (resource, 0) in self._mine:
+            self._changed[resource, 0] = None
 
     def _note_parked(self, assignment: Assignment) -> None:
         record, holder = self._port.state.records.get(assignment.resource), assignment.holder

@@ -105,6 +105,7 @@ class RunningNode:
             deliveries=watch,
             shares=shares,
             story=story,
+            drain_timeout_s=config.drain_timeout,
         )
         self._upgrade_file = UpgradeFile(config.data_dir, host, self.warden.upgrade_wait)
         self._new_lease_end = partial(
@@ -143,6 +144,7 @@ class RunningNode:
             ledger=LedgerAccess(self.deliveries, self.publishing),
             readable=Readable(config.readable_variables, config.readable_directories),
             hooks=hooks,
+            staggering=self.warden.staggering,
             shares=shares,
             give_up_after=config.give_up_after,
             quarantine_s=config.quarantine,
