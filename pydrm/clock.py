@@ -21,7 +21,7 @@ class Clock(Protocol):
         """Seconds since an arbitrary start. Never goes back, and counts the time in which the host is suspended."""
 
     def wall(self) -> float:
-        """Seconds since the epoch, to show to people. It may jump, so no decision depends on it."""
+        """Seconds since the epoch. It may jump, so no lease depends on it."""
 
     async def sleep(self, seconds: float) -> None:
         """Return after *seconds*; other tasks of the caller's loop run meanwhile."""

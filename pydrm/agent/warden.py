@@ -23,6 +23,7 @@ from pydrm.agent.leader.duties import LeaderDuties
 from pydrm.agent.leader.upgrade import UpgradeWait
 from pydrm.agent.lease import Lease, LeaseKeeper, Step
 from pydrm.agent.moves import Moves
+from pydrm.agent.resuming import Resuming
 from pydrm.agent.staggering import Staggering
 from pydrm.agent.story import Story
 from pydrm.agent.suspects import warn_of_suspects
@@ -134,6 +135,7 @@ class Warden:
         self._keeper = LeaseKeeper(lease, node, address=address, new_nonce=new_nonce, role=role)
         self._deliveries = deliveries
         self._leader_duties = LeaderDuties(round(lease_ttl_s * 1000), even_after_s)
+        self._resuming = Resuming()
         self.upgrade_wait = UpgradeWait(node)
         self._shares = shares
         self._story = story
@@ -226,6 +228,7 @@ class Warden:
         waiting = chain.from_iterable(queue.copy() for queue in state.index.waiting.values())
         self.moves.restored((assignment.key for assignment in waiting), now)
         self._deliveries.restored(state, now)
+        self._resuming.restored()
         # Also those that have none any more.
         self._budgeted.update(dict.fromkeys([*self._shares.groups(), *state.budgets]))
         self._shares.restored(state, now)
@@ -253,6 +256,9 @@ class Warden:
             due = replace(due, wall_ms=round(self._clock.wall() * 1000))
         if due is not None:
             self._port.submit(due)
+        if self._lease.incarnation and (ages := self._resuming.due(self._port.state)) is not None:
+            self._leader_duties.resume(self._port.state, ages, now)
+            self._deliveries.resume(self._port.state, ages, now)
         for command in self._leader_duties.due(now, status, self._port.state, self._membership):
             self._port.submit(command)
         raising = self.upgrade_wait.due(now, status, self._port.state)

@@ -16,6 +16,7 @@ import msgspec
 from msgspec import Struct
 
 from pydrm.core.sections import Section
+from pydrm.core.state.changes import Marks
 from pydrm.core.state.evenness import Evenness
 from pydrm.core.state.events import Event
 from pydrm.core.state.settings import Settings
@@ -40,7 +41,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True):
     The single values of a state, and the size and digest of each section.
 
     Attributes:
-        clocks, lost_lease_ms, evenness: As in `State`.
+        clocks, marks, lost_lease_ms, evenness: As in `State`.
         per_node: As in `State`.
         was_older: As in `TraitsTable`.
         counts: The number of records in each section.
@@ -53,6 +54,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True):
     counts: dict[Section, int]
     digests: dict[Section, bytes]
     clocks: dict[str, int] = {}
+    marks: Marks = ()
     lost_lease_ms: int = 0
     evenness: Evenness | None = None
     was_older: bool = False
@@ -96,6 +98,7 @@ def take(state: State) -> Picture:
         counts={section: len(table) for section, table in tables.items()},
         digests={section: tables[section].digest.to_bytes(16, "big") for section in _DIGESTS if section in tables},
         clocks=dict(state.clocks),
+        marks=state.marks,
         lost_lease_ms=state.lost_lease_ms,
         evenness=state.evenness if state.evenness != Evenness() else None,
         was_older=state.traits.was_older,

@@ -37,6 +37,7 @@ class Restoring:
         self._state = State()
         self._state.set_settings(head.settings)
         self._state.clocks = dict(head.clocks)
+        self._state.marks = head.marks
         self._state.lost_lease_ms = head.lost_lease_ms
         self._state.evenness = head.evenness or Evenness()
         self._state.per_node = dict(head.per_node)

@@ -2,11 +2,13 @@
 `DueDeliveries`: when each webhook delivery is due, by this node's own clock. Sans I/O.
 
 Every node counts a delay from when it applied the change that set it. So the next holder of a subscription knows the
-time already, and need not begin to count anew. The engine's thread writes; `due_at` and `watched` serve the app's loop.
+time already, and need not begin to count anew. After a restart `resume` deducts the time that has passed. The engine's
+thread writes; `due_at` and `watched` serve the app's loop.
 """
 
 from __future__ import annotations
 
+from pydrm.core.decide.timeline import Ages
 from pydrm.core.state.changes import Change
 from pydrm.core.state.events import Delivery, DeliveryState
 from pydrm.core.state.ledger_changes import DeliveryChanged, DeliveryDropped, SubscriptionEnded
@@ -51,6 +53,18 @@ class DueDeliveries:
             old = before.get(delivery.resource, {}).get(delivery.event)
             if old is not None and old[0] == delivery.attempt and delivery.delay_ms:
                 self._due_at[delivery.resource][delivery.event] = old
+
+    def resume(self, state: State, ages: Ages, now: float) -> None:
+        """Shorten each delay to what is left of it; see `resuming`."""
+        for resource, delays in self._due_at.items():
+            for event, (attempt, at) in delays.items():
+                delivery = state.ledger.delivery(resource, event)
+                assert delivery is not None
+                rest_s = max(delivery.delay_ms / 1000 - ages.age_s(delivery.number), 0.0)
+                if now + rest_s < at:
+                    delays[event] = (attempt, now + rest_s)
+                    if resource in self.watched:
+                        self._news.append(delivery)
 
     def news(self) -> list[Delivery]:
         """Return the deliveries of watched subscriptions that became due, or due after a delay, since the last call."""

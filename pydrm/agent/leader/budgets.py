@@ -4,8 +4,8 @@
 As with leases, each node counts from when it applied the beginning itself, and each command names the holdback or the
 hour that it ends.
 
-A node that restarts counts a holdback anew from its full length. So the leader replaces a long one from time to time by
-what is left of it. Otherwise a holdback of a day would never end where the nodes are restarted twice a day.
+After a restart `resume` deducts the time that has passed, from protocol 3 on. The leader also replaces a long holdback
+from time to time by what is left of it. That works under any protocol, and keeps the duration in the state current.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from math import ceil
 
 from pydrm.agent.leader.timetable import Timetable
 from pydrm.core.commands.budgets import EndHoldback, EndHour, HoldBack
+from pydrm.core.decide.timeline import Ages
 from pydrm.core.state.budgets import Budget
 from pydrm.core.state.changes import BudgetChanged, BudgetDropped, Change
 from pydrm.core.state.nodes import Node
@@ -51,6 +52,14 @@ class BudgetWatch:
             self._put(group, {}, now)
         for budget in state.budgets.values():
             self._note_budget(budget, now)
+
+    def resume(self, state: State, ages: Ages, now: float) -> None:
+        """Shorten each holdback and each hour to what is left of it."""
+        for group, budget in state.budgets.items():
+            for holdback in budget.holdbacks:
+                rest_s = holdback.duration_ms / 1000 - ages.age_s(holdback.number)
+                self._ends.advance(EndHoldback(group, holdback.number), now + rest_s)
+            self._ends.advance(EndHour(group, budget.hour), now + HOUR_S - ages.age_s(budget.hour))
 
     def due(self, now: float, leads_since: float | None) -> list[EndHoldback | EndHour]:
         """Return the commands for the holdbacks and hours that are over; none unless this node leads."""

@@ -26,6 +26,7 @@ from pydrm.core.commands.resources import Place
 from pydrm.core.commands.settings import EndRecovery, Form
 from pydrm.core.decide.placement import unfinished
 from pydrm.core.decide.recovery import longest_lease_s
+from pydrm.core.decide.timeline import Ages
 from pydrm.core.machine import Outcome
 from pydrm.core.state.answers import Refused
 from pydrm.core.state.changes import Change, Defined
@@ -115,6 +116,11 @@ class LeaderDuties:
         for duty in self._duties:
             duty.restored(state, now)
         self._evenness.restored(state, now)
+
+    def resume(self, state: State, ages: Ages, now: float) -> None:
+        """Shorten the long timers to what is left of them; see `resuming`. Leases are never shortened."""
+        for watch in (self._quarantines, self._budgets, self._published):
+            watch.resume(state, ages, now)
 
     def due(self, now: float, status: RaftStatus, state: State, membership: Membership) -> Iterator[Command]:
         """Yield the commands that this node is to propose now; none unless it leads."""

@@ -2,7 +2,7 @@
 `PublishedWatch`: when the ids of published events may be forgotten. Sans I/O.
 
 An id is remembered for `PUBLISHED_WINDOW_S`, so that an event which is published again in that time is recognized.
-Each node counts from when it applied the event.
+Each node counts from when it applied the event. After a restart `resume` deducts the time that has passed.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import math
 from collections import deque
 
 from pydrm.core.commands.ledger import ForgetPublished
+from pydrm.core.decide.timeline import Ages
 from pydrm.core.state.changes import Change
 from pydrm.core.state.ledger_changes import IdRemembered
 from pydrm.core.state.state import State
@@ -50,6 +51,14 @@ class PublishedWatch:
         newest = next(reversed(state.ledger.published.values()), None)
         if newest is not None and (not self._published or self._published[-1][0] < newest.number):
             self._published.append((newest.number, now))
+
+    def resume(self, state: State, ages: Ages, now: float) -> None:
+        """Date the ids by the marks of the timeline, as far as these go."""
+        oldest = next(iter(state.ledger.published.values()), None)
+        numbers = [number - 1 for number, _ in ages.marks if oldest is not None and number > oldest.number]
+        if numbers:
+            newer = [entry for entry in self._published if entry[0] > numbers[-1]]
+            self._published = deque([*((number, now - ages.age_s(number)) for number in numbers), *newer])
 
     def due(self, now: float, leads_since: float | None) -> list[ForgetPublished]:
         """Return the command that forgets ids older than the window; nothing unless this node leads."""

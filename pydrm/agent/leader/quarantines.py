@@ -2,12 +2,14 @@
 `QuarantineWatch`: ends the quarantine of resources that no node could open. Sans I/O.
 
 As with leases, each node counts from when it applied the quarantine itself, and the command names the quarantine.
+After a restart `resume` deducts the time that has passed.
 """
 
 from __future__ import annotations
 
 from pydrm.agent.leader.timetable import Timetable
 from pydrm.core.commands.resources import EndQuarantine
+from pydrm.core.decide.timeline import Ages
 from pydrm.core.state.changes import Change, Defined, Undefined
 from pydrm.core.state.records import ParkedCause, Record
 from pydrm.core.state.state import State
@@ -37,6 +39,13 @@ class QuarantineWatch:
             self._forget(resource)
         for resource in state.quarantined:
             self._note_record(state.records[resource], now)
+
+    def resume(self, state: State, ages: Ages, now: float) -> None:
+        """Shorten each quarantine to what is left of it."""
+        for resource, number in state.quarantined.items():
+            parked = state.records[resource].parked
+            assert parked is not None
+            self._ends.advance((resource, number), now + parked.duration_ms / 1000 - ages.age_s(number))
 
     def due(self, now: float, leads_since: float | None) -> list[EndQuarantine]:
         """Return commands for quarantines that are over, a limited number at once; none unless this node leads."""

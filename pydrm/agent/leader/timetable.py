@@ -48,6 +48,11 @@ class Timetable(Generic[K]):
         else:
             heapq.heappush(self._heap, (*entry, key))
 
+    def advance(self, key: K, at: float) -> None:
+        """Make *key* due at *at*, if it is in the table and due later."""
+        if key in self._entries and at < self.at(key):
+            self.put(key, at)
+
     def drop(self, key: K) -> None:
         self._entries.pop(key, None)
 

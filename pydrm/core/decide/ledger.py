@@ -32,6 +32,7 @@ from pydrm.core.commands.ledger import (
 )
 from pydrm.core.decide.decision import Decision, current, refused
 from pydrm.core.decide.ledger_draft import LedgerDraft
+from pydrm.core.decide.protocol import in_force
 from pydrm.core.state import events
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.assignments import Holder, Phase
@@ -137,6 +138,7 @@ def _claim_one(state: State, draft: LedgerDraft, node: str, incarnation: int, cl
             token=claim.token,
             once=claim.once,
             delay_ms=0,
+            number=0,
         )
     )
 
@@ -149,7 +151,7 @@ def decide_settle(state: State, command: SettleDeliveries) -> Decision:
     for settlement in command.settlements:
         delivery = draft.delivery((settlement.resource, settlement.event))
         if delivery is not None and _may_settle(delivery, command, settlement):
-            _settle_one(draft, delivery, settlement)
+            _settle_one(state, draft, delivery, settlement)
     return Decision(Done(), tuple(draft.changes))
 
 
@@ -165,7 +167,7 @@ def _may_settle(delivery: Delivery, command: SettleDeliveries, settlement: Settl
     )
 
 
-def _settle_one(draft: LedgerDraft, delivery: Delivery, settlement: Settlement) -> None:
+def _settle_one(state: State, draft: LedgerDraft, delivery: Delivery, settlement: Settlement) -> None:
     match settlement.verdict:
         case Verdict.DELIVERED:
             draft.drop(delivery.key)
@@ -178,6 +180,7 @@ def _settle_one(draft: LedgerDraft, delivery: Delivery, settlement: Settlement) 
                     delay_ms=max(settlement.delay_ms, 0),
                     reason=settlement.reason[:REASON_CHARACTERS_MAX],
                     series=delivery.series,
+                    number=draft.number() if settlement.delay_ms > 0 and in_force(state.settings, 3) else 0,
                 )
             )
         case Verdict.DEAD:

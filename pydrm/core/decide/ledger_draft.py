@@ -57,7 +57,7 @@ class LedgerDraft:
                 DeliveryState.DEAD,
                 attempt=delivery.attempt,
                 reason=reason[:REASON_CHARACTERS_MAX],
-                died=self.number(),
+                number=self.number(),
                 series=delivery.series,
             )
         )

@@ -9,6 +9,7 @@ from pydrm.core.decide.decision import Decision, current, refused
 from pydrm.core.decide.evenness import after_join, after_loss, changes_to
 from pydrm.core.decide.forgetting import surplus
 from pydrm.core.decide.settings import is_name
+from pydrm.core.decide.timeline import after_renewal
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Change, ClockRead, LeaseEnded, NodeChanged, SessionEnded, WatermarkDropped
 from pydrm.core.state.nodes import Node, NodeState, Role
@@ -86,7 +87,9 @@ def decide_renew(state: State, command: Renew) -> Decision:
     if command.count <= node.count:
         return refused(Reason.STALE, f"renewal {node.count} was applied first")
     renewed = NodeChanged(replace(node, count=command.count, ttl_ms=command.ttl_ms))
-    return Decision(Done(), (renewed, ClockRead(node.name, command.wall_ms)) if command.wall_ms else (renewed,))
+    if not command.wall_ms:
+        return Decision(Done(), (renewed,))
+    return Decision(Done(), (renewed, ClockRead(node.name, command.wall_ms), *after_renewal(state, command)))
 
 
 def decide_expire(state: State, command: Expire) -> Decision:

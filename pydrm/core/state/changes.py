@@ -43,12 +43,14 @@ __all__ = [
     "FloorRaised",
     "Formed",
     "LeaseEnded",
+    "Marks",
     "NodeChanged",
     "NodeForgotten",
     "RecoveryBegun",
     "RecoveryEnded",
     "SessionEnded",
     "SettingsChanged",
+    "TimeMarked",
     "Uncordoned",
     "Undefined",
     "VotersChanged",
@@ -127,6 +129,15 @@ class ClockRead(msgspec.Struct, frozen=True, gc=False):
 
     node: str
     wall_ms: int
+
+
+Marks = tuple[tuple[int, int], ...]  # (number, milliseconds since the epoch), ascending
+
+
+class TimeMarked(msgspec.Struct, frozen=True, gc=False):
+    """The timeline has changed; see `decide.timeline`."""
+
+    marks: Marks
 
 
 class LeaseEnded(msgspec.Struct, frozen=True, gc=False):
@@ -250,6 +261,7 @@ Change = (
     | Uncordoned
     | Described
     | ClockRead
+    | TimeMarked
     | LeaseEnded
     | Defined
     | Undefined

@@ -77,7 +77,8 @@ class Delivery(msgspec.Struct, frozen=True, gc=False, array_like=True):
         once: CLAIMED: if this claim is never settled, the delivery must not be tried again.
         delay_ms: DUE: how long to wait before the next attempt, in milliseconds from when this was applied.
         reason: The last error, in words.
-        died: DEAD: a number from the same counter as the tokens; a later death has a higher one.
+        number: From the same counter as the tokens. DEAD: a later death has a higher one. DUE: it dates the delay, from
+            protocol 3 on; see `decide.timeline`.
         series: The last attempt before the delivery was replayed; 0: it never was.
     """
 
@@ -91,12 +92,17 @@ class Delivery(msgspec.Struct, frozen=True, gc=False, array_like=True):
     once: bool = False
     delay_ms: int = 0
     reason: str = ""
-    died: int = 0
+    number: int = 0
     series: int = 0
 
     @property
     def key(self) -> DeliveryKey:
         return (self.resource, self.event)
+
+    @property
+    def died(self) -> int:
+        """The number of a dead delivery; 0 for any other."""
+        return self.number if self.state is DeliveryState.DEAD else 0
 
     def parts(self) -> tuple[object, ...]:
         return (
@@ -110,7 +116,7 @@ class Delivery(msgspec.Struct, frozen=True, gc=False, array_like=True):
             self.once,
             self.delay_ms,
             self.reason,
-            self.died,
+            self.number,
             self.series,
         )
 

@@ -95,7 +95,7 @@ class Ledger:
                 return event.number
             case DeliveryChanged(delivery=delivery):
                 self.put(delivery)
-                return delivery.died
+                return delivery.number
             case DeliveryDropped(resource=resource, event=number):
                 self._drop(resource, number)
             case SubscriptionEnded(resource=resource, number=number):

@@ -33,12 +33,14 @@ from pydrm.core.state.changes import (
     FloorRaised,
     Formed,
     LeaseEnded,
+    Marks,
     NodeChanged,
     NodeForgotten,
     RecoveryBegun,
     RecoveryEnded,
     SessionEnded,
     SettingsChanged,
+    TimeMarked,
     Uncordoned,
     Undefined,
     VotersChanged,
@@ -90,6 +92,7 @@ class State:
         audit: The newest `AUDIT_ENTRIES_MAX` releases by force.
         history: The newest events of the resources.
         clocks: The newest time that each living node has told, in milliseconds since the epoch.
+        marks: When the numbers of `next_number` were given out; see `decide.timeline`.
         lost_lease_ms: While recovering: how long a lease may run that the lost log granted, if an operator said so.
         evenness: Which nodes wait for their share of the resources.
         cordons: The nodes that are to get nothing new, by name; also nodes that are down.
@@ -116,6 +119,7 @@ class State:
         self.audit: Table[int, AuditEntry] = Table()
         self.history = History()
         self.clocks: dict[str, int] = {}
+        self.marks: Marks = ()
         self.lost_lease_ms = 0
         self.evenness = Evenness()
         self.cordons: Table[str, Cordon] = Table()
@@ -143,6 +147,8 @@ class State:
         )
         if self.history.is_kept:
             parts = (*parts, self.history.rows.digest, sorted(self.clocks.items()))
+        if self.marks:
+            parts = (*parts, "marks", self.marks)
         # Before protocol 2 it never changes, and older nodes do not know it.
         if self.evenness != Evenness():
             parts = (*parts, self.evenness.parts())
@@ -340,6 +346,8 @@ def evolve(state: State, change: Change) -> None:
             state.cordons.drop(node_name)
         case ClockRead(node=node_name, wall_ms=wall_ms):
             state.clocks[node_name] = wall_ms
+        case TimeMarked(marks=marks):
+            state.marks = marks
         case SessionEnded(node=node_name, incarnation=incarnation):
             state.sessions.end((node_name, incarnation))
         case SettingsChanged(settings=settings, was_older=was_older):
