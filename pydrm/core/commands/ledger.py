@@ -85,6 +85,7 @@ class Settlement(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     Attributes:
         delay_ms: AGAIN: how long to wait before the next attempt.
         reason: The error, in words.
+        early: AGAIN: the attempt was made before it was due, and uses up no step of the schedule; since protocol 3.
     """
 
     resource: str
@@ -94,6 +95,7 @@ class Settlement(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     verdict: Verdict
     delay_ms: int = 0
     reason: str = ""
+    early: bool = False
 
 
 class SettleDeliveries(msgspec.Struct, frozen=True, gc=False):

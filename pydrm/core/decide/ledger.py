@@ -151,6 +151,8 @@ def decide_settle(state: State, command: SettleDeliveries) -> Decision:
     for settlement in command.settlements:
         delivery = draft.delivery((settlement.resource, settlement.event))
         if delivery is not None and _may_settle(delivery, command, settlement):
+            if settlement.early and in_force(state.settings, 3):
+                delivery = replace(delivery, series=delivery.series + 1)
             _settle_one(state, draft, delivery, settlement)
     return Decision(Done(), tuple(draft.changes))
 

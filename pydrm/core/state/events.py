@@ -79,7 +79,7 @@ class Delivery(msgspec.Struct, frozen=True, gc=False, array_like=True):
         reason: The last error, in words.
         number: From the same counter as the tokens. DEAD: a later death has a higher one. DUE: it dates the delay, from
             protocol 3 on; see `decide.timeline`.
-        series: The last attempt before the delivery was replayed; 0: it never was.
+        series: The last attempt before the delivery was replayed, or 0; plus one for each early attempt.
     """
 
     resource: str
