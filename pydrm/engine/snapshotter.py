@@ -2,9 +2,11 @@
 `Snapshotter`: takes snapshots, sends them to nodes that are far behind, installs those of others, and shortens the log.
 
 A snapshot is taken when the log since the last one is longer than that snapshot, so that reading the snapshot saves
-time. Length is in bytes; see `entries` for how an entry counts. The picture of the state is taken between two entries,
-and written while the log goes on. When it is on disk, older entries are removed: in memory all but a tail, which spares
-peers that are a little behind a whole snapshot; on disk those before the older of the two snapshots that are kept.
+time. Length is measured in bytes (see `entries`) and in entries: an idle cluster writes many small ones.
+
+The state is captured between two entries, and written while the log grows. When it is on disk, older entries are
+removed: in memory all but a tail, which saves peers that are slightly behind a whole snapshot; on disk those before the
+older of the two snapshots that are kept.
 """
 
 from __future__ import annotations
@@ -40,6 +42,10 @@ SnapshotFrame = SnapshotOffer | SnapshotWant | SnapshotPiece | SnapshotDone
 _TAIL_IN_USE_BYTES_MAX = 256 * 1024 * 1024
 _AGAIN_S = 10.0
 
+# Replaying this many small entries takes about half a second. One takes longer than restoring a kilobyte of a snapshot.
+_LOG_ENTRIES_MIN = 2000
+_SNAPSHOT_BYTES_PER_ENTRY = 1024
+
 
 class Snapshotter:
     """Belongs to the engine's loop. Files are written and read on a thread of its own."""
@@ -60,7 +66,7 @@ class Snapshotter:
         """
         Args:
             journal_disk: The thread on which the journal is written. Its old segments are removed there.
-            log_bytes_min: A snapshot is taken only when the log is longer than this.
+            log_bytes_min: A shorter log is replaced by a snapshot only if it has many entries.
             tail_bytes: How much of the log before a snapshot stays in memory.
             arrived: Gets the state that another node sent, read and checked, to be put in force at once.
             outdated: Called if that state needs a newer version of pydrm.
@@ -145,7 +151,8 @@ class Snapshotter:
         if raft.applied <= done or self._installing is not None:
             return False
         size = newest.size if newest is not None else 0
-        return self._wanted or self._journal.bytes_after(done) > max(self._log_bytes_min, size)
+        has_many = raft.applied - done > max(_LOG_ENTRIES_MIN, size // _SNAPSHOT_BYTES_PER_ENTRY)
+        return self._wanted or has_many or self._journal.bytes_after(done) > max(self._log_bytes_min, size)
 
     def _take(self, raft: Raft, state: State) -> None:
         if state.settings is None:

@@ -139,6 +139,14 @@ async def test_many_tiny_entries_make_one_due_too():
         assert await is_taken(world, it, [b"b%d" % number for number in range(50)])
 
 
+@on_a_loop
+async def test_two_thousand_entries_make_one_due_however_short_the_log_is():
+    """An idle cluster would otherwise replay for seconds after a restart."""
+    async with side("a", "a") as (world, it):
+        assert not await is_taken(world, it, [b"a%d" % number for number in range(1990)])
+        assert await is_taken(world, it, [b"b%d" % number for number in range(20)])
+
+
 # --- the follower's side ---------------------------------------------------------------------------------------------
 
 

@@ -95,7 +95,7 @@ class Disk(Files, Protocol):
 
     Attributes:
         segment_bytes: From this size on a file that only grows is continued in a new one.
-        log_bytes: A snapshot replaces the log only when the log is longer than this.
+        log_bytes: A shorter log is replaced by a snapshot only if it has many entries.
         tail_bytes: How much of the log before a snapshot stays in memory, for peers that are a little behind.
     """
 
