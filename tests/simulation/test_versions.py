@@ -99,7 +99,7 @@ def partly_upgraded() -> SimulatedCluster:
         restart(cluster, name, version)
         cluster.run(2.0)
     assert leader(cluster) in "ab"
-    assert protocols(cluster) == {2}
+    assert protocols(cluster) == {3}
     assert opened_by(cluster, "c") >= 3
     return cluster
 
@@ -111,7 +111,7 @@ def upgraded() -> SimulatedCluster:
         restart(cluster, name, new())
         cluster.run(1.0)
     cluster.run(2 * WAIT_S)
-    assert protocols(cluster) == {3}
+    assert protocols(cluster) == {4}
     return cluster
 
 
@@ -157,7 +157,7 @@ def test_nodes_are_upgraded_one_by_one_while_resources_come_and_go(order: str):
     cluster.add(Resource("late", kind="held"), via="b")
     cluster.run(1.0)
 
-    assert seen == [{2}, {2}, {3}]
+    assert seen == [{3}, {3}, {4}]
     assert ask(cluster, "a", "annotate", "r1", "seen") is None
     assert notes(cluster, "r1") == {"seen"}
     assert notes(cluster, "late") == {NOTE}
@@ -172,7 +172,7 @@ def test_an_upgrade_is_survived_under_kills_and_partitions(seed: int):
         trouble = RandomFaults(cluster, TROUBLE)
         trouble.run(4.0)
         for name in cluster.random.sample("abc", 3):
-            assert protocols(cluster) <= {1, 2}
+            assert protocols(cluster) <= {1, 2, 3}
             if cluster.random.random() < 0.5:
                 cluster.stop(name)
             trouble.run(1.0)
@@ -182,7 +182,7 @@ def test_an_upgrade_is_survived_under_kills_and_partitions(seed: int):
         cluster.settle()
         cluster.run(2 * WAIT_S)
 
-        assert protocols(cluster) == {3}
+        assert protocols(cluster) == {4}
         assert cluster.verify() == []
 
 
@@ -208,7 +208,7 @@ def test_a_node_can_go_back_until_the_protocol_is_raised():
         restart(cluster, name, version)
         come_and_go(cluster, numbers, 3.0)
 
-    assert protocols(cluster) == {2}
+    assert protocols(cluster) == {3}
     cluster.settle()
     assert cluster.verify() == []
 
@@ -236,7 +236,7 @@ def test_the_snapshot_of_a_new_leader_is_read_by_an_old_follower(monkeypatch: py
     assert installed != []
     assert cluster.nodes["c"].state.digest == cluster.nodes["a"].state.digest
     cluster.settle()
-    assert protocols(cluster) == {2}
+    assert protocols(cluster) == {3}
     assert cluster.verify() == []
 
 
@@ -315,7 +315,7 @@ def test_an_old_node_learns_of_the_raise(how: str):
             cluster.kill("c")  # joined as new, it is not waited for
             cluster.run(3.0)
     cluster.run(2 * WAIT_S)
-    assert protocols(cluster) == {3}
+    assert protocols(cluster) == {4}
     if how != "by the log":
         come_and_go(cluster, numbers, 12.0)
     cluster.kill("c")
@@ -336,7 +336,7 @@ def test_a_raise_that_comes_too_early_is_refused_by_all(monkeypatch: pytest.Monk
 
     cluster.run(3.0)
 
-    assert protocols(cluster) == {2}
+    assert protocols(cluster) == {3}
     assert all(node.host.alive for node in cluster.nodes.values())
     assert cluster.verify() == []
 
@@ -351,7 +351,7 @@ def test_were_it_to_take_effect_the_old_nodes_would_stop_and_say_so(monkeypatch:
 
     cluster.run(4.0 + WAIT_S)
 
-    assert protocols(cluster) == {3}
+    assert protocols(cluster) == {4}
     stopped_as_outdated(cluster, "c", "protocol 4 is in force, and this pydrm can apply no more than protocol 3")
     assert len(cluster.third_party.held()) == 9
     assert cluster.verify() == []
