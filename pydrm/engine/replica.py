@@ -103,6 +103,7 @@ class Replica:
             unlinked=self._unlinked,
             receive=self._receive,
             objection=self._old_copies.objection,
+            knows_voters=lambda: self._member.knows_voters,
             clock=host.clock,
             random=host.random,
             security=config.security,
@@ -211,7 +212,6 @@ class Replica:
         self._participant.formed(self, self._members.membership(self._transport.hellos()))
         if self.state.settings is not None:
             self._participant.restored(self._clock.now())
-        self._transport.announce()
 
     def _linked(self, peer: str, hello: Hello) -> None:
         try:
@@ -367,7 +367,7 @@ class Replica:
 
     def _goes_on(self, raft: Raft, now: float, *, has_applied: bool) -> bool:
         """Whether the next tick has more to do at once."""
-        if has_applied and (raft.backlog or self._submitter.waits or self._submitter.next_at <= now):
+        if has_applied and (raft.backlog or self._submitter.waits or min(self._submitter.next_at, raft.next_at) <= now):
             return True
         # In memory there is no disk to wait for; with one, rule 2.
         return raft.backlog > 0 and raft.is_leader and self._is_alone() and not self._storage.outbox.syncing

@@ -9,11 +9,11 @@ from __future__ import annotations
 import pytest
 
 from pydrm.engine.disk.journal import Journal
-from pydrm.engine.links.frames import SnapshotOffer
+from pydrm.engine.links.frames import RequestVote, SnapshotOffer, TimeoutNow, Vote, decode_frame
 from pydrm.engine.raft import raft
-from pydrm.engine.raft.elections import Elections
 from pydrm.engine.raft.messages import heartbeat
 from pydrm.engine.raft.raft import Raft
+from pydrm.engine.raft.voter_changes import VoterChanges
 from tests.engine.raft_world import World
 
 
@@ -314,7 +314,7 @@ def test_two_of_five_elect_no_leader_however_they_were_restarted():
 
 def test_without_the_guard_two_of_five_elect_a_leader(monkeypatch: pytest.MonkeyPatch):
     """The test of the test: members that the log added count only once they are known to be committed."""
-    monkeypatch.setattr(Raft, "_proved_by_later_changes", lambda it: 0)
+    monkeypatch.setattr(VoterChanges, "proved_index", lambda it: 0)
     monkeypatch.setattr(Journal, "getRaftCommitIndex", lambda journal: 1)
 
     assert ever_led(grown_to_five_and_two_are_back())
@@ -360,8 +360,8 @@ def test_a_former_single_voter_does_not_lead_alone_again():
 
 
 def test_without_the_guard_it_leads_alone(monkeypatch: pytest.MonkeyPatch):
-    """The test of the test: PySyncObj stands, and commits all it has, before it applies any of that."""
-    monkeypatch.setattr(Elections, "tick_without_standing", lambda it: it._core.tick())
+    """The test of the test: it stands, and commits all it has, before it applies any of that."""
+    monkeypatch.setattr(Raft, "_may_stand", Raft.votes)
 
     assert leads_unlinked(alone_at_first_and_back_when_the_others_went_on())
 
@@ -478,3 +478,123 @@ def test_a_node_with_a_later_term_than_the_leader_causes_a_new_election():
 
     assert applied(world, "c")[-1] == command
     world.verify()
+
+
+# --- no decision under an outdated list of voters --------------------------------------------------------------------
+
+
+def test_a_node_that_replays_through_old_lists_of_voters_asks_for_no_vote():
+    """Wherever its election timeout expires, also between two readings of the clock within one tick."""
+    world = led_by_a("abcde", voters="abc")
+    submit(world, 60)
+    for voter in "de":
+        world.change_voters("a", voter)
+        world.calm(1.0)
+    for name in "abcde":
+        world.crash(name)
+    a = world.members["a"]
+    a.apply_s = 0.02  # one entry for each tick
+    a.start()
+    world.start("b")
+    term = a.running.term
+
+    for readings in range(50):
+        a.running._core.election_due_at = world.clock.seconds + 0.0001 * (readings % 8 - 0.5)
+        a.tick()
+        a.disk_catches_up()
+
+    assert a.voters == list("abc")
+    assert (a.running.term, list(world.under_way["a", "b"])) == (term, [])
+
+
+def test_an_order_to_stand_waits_until_the_voters_that_were_applied_count():
+    world = led_by_a("abcde", voters="abc")
+    b = world.members["b"]
+    for voter in "de":
+        world.change_voters("a", voter)
+        for _ in range(5):  # b gets all of it, and never ticks
+            for name in "acde":
+                world.members[name].tick()
+                world.members[name].disk_catches_up()
+            b.disk_catches_up()
+            for way in world.ways:
+                world.deliver(*way)
+    b.receive("a", TimeoutNow(b.running.term))
+    assert (world.members["a"].voters, b.voters) == (list("abcde"), list("abc"))
+
+    while b.running.term == world.members["a"].running.term:
+        b.tick()
+    b.disk_catches_up()
+    b.disk_catches_up()
+
+    asked = [
+        name for name in "acde" if RequestVote in [type(decode_frame(data)) for data in world.under_way["b", name]]
+    ]
+    assert asked == list("acde")
+
+
+@pytest.mark.parametrize(("voter", "impostors", "leads"), [("c", (), True), ("c", ("c",), False), ("w", (), False)])
+def test_only_the_vote_of_a_listed_replica_counts(voter, impostors, leads):
+    world = led_by_a("abcw", voters="abc")
+    b = world.members["b"]
+    b.running.set_impostors(impostors)
+    b.receive("a", TimeoutNow(b.running.term))
+    b.tick()
+
+    b.receive(voter, Vote(b.running.term))
+
+    assert b.running.is_leader is leads
+
+
+def test_acknowledgements_of_another_replica_with_a_voters_name_commit_nothing():
+    world = led_by_a()
+    world.isolate("b")
+    world.members["a"].running.set_impostors({"c"})
+
+    command = world.submit("a")
+    world.calm(0.5)
+
+    assert command not in applied(world, "a")
+
+
+def test_voters_learn_of_a_removal_from_the_removed_node_and_elect_a_leader():
+    """It has the longest log, so it grants no vote, and it cannot stand itself."""
+    world = led_by_a("abcd")
+    a = world.members["a"]
+    world.change_voters("a", "d")
+    a.tick()
+    a.disk_catches_up()
+    for name in "bcd":
+        world.deliver("a", name)
+        world.members[name].tick()
+        world.members[name].disk_catches_up()
+        world.deliver(name, "a")
+    for name in "bc":
+        world.cut("a", name)
+    world.submit("a")
+    world.calm(0.1)
+    world.crash("a")
+    assert [world.members[name].voters for name in "bcd"] == [list("abcd"), list("abcd"), list("abc")]
+
+    world.calm(3.0)
+
+    assert world.leaders in (["b"], ["c"])
+
+
+def test_a_stall_while_a_change_is_appended_does_not_block_later_changes(monkeypatch: pytest.MonkeyPatch):
+    world = led_by_a("abcde", voters="abc")
+    stalls = iter([0.0, 0.1])
+
+    def stalling():
+        world.clock.seconds += next(stalls, 0.0)
+        return world.clock.now()
+
+    core = world.members["a"].running._core._syncobj
+    with monkeypatch.context() as patch:
+        patch.setitem(type(core).doTick.__globals__, "monotonicTime", stalling)
+        world.change_voters("a", "d")
+    world.calm(1.0)
+    world.change_voters("a", "e")
+    world.calm(1.0)
+
+    assert (world.leaders, world.members["a"].voters) == (["a"], list("abcde"))

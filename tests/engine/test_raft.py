@@ -557,8 +557,9 @@ def test_an_acknowledgement_does_not_have_sent_again_what_is_under_way():
         world.submit("a")
         tick(world, "a")
     for _ in range(10):
-        crossed += entries_under_way(world, "a", "b")[:1]
-        deliver(world, "a", "b", 1)
+        before = entries_under_way(world, "a", "b")
+        deliver(world, "a", "b", 1)  # an entry, or a heartbeat between two
+        crossed += before[: len(before) - len(entries_under_way(world, "a", "b"))]
         deliver(world, "b", "a")
         tick(world, "a", after_s=0.1)
     crossed += entries_under_way(world, "a", "b")

@@ -17,6 +17,7 @@ from pydrm.engine.raft import guards
 from pydrm.engine.raft.messages import heartbeat
 from pydrm.engine.raft.raft import Raft
 from pydrm.engine.raft.syncobj import Core
+from pydrm.engine.raft.voter_changes import VoterChanges
 from pydrm.testing.simulation import SimulatedCluster
 from tests.engine.test_lagging import (
     ever_led,
@@ -133,7 +134,7 @@ def a_snapshot_is_offered_to_somebody_with_a_longer_log() -> list[str]:
 
 
 def without_votes_from_the_log(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Raft, "_proved_by_later_changes", lambda it: 0)
+    patch.setattr(VoterChanges, "proved_index", lambda it: 0)
     patch.setattr(Journal, "getRaftCommitIndex", lambda journal: 1)
 
 

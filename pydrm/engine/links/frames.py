@@ -119,11 +119,17 @@ class Forward(msgspec.Struct, frozen=True, array_like=True, tag=14):
 
 
 class PreVote(msgspec.Struct, frozen=True, array_like=True, tag=15):
-    """Asks whether the receiver would vote for the sender in *term*. See `prevote`."""
+    """
+    Asks whether the receiver would vote for the sender in *term*. See `prevote`.
+
+    Attributes:
+        committed: Index and term of an entry that the sender knows to be committed; (0, 0) if it does not say.
+    """
 
     term: int
     last_index: int
     last_term: int
+    committed: tuple[int, int] = (0, 0)
 
 
 class PreVoteAnswer(msgspec.Struct, frozen=True, array_like=True, tag=16):
@@ -131,11 +137,13 @@ class PreVoteAnswer(msgspec.Struct, frozen=True, array_like=True, tag=16):
     Attributes:
         term: That of the PreVote.
         own_term: The sender's own term; 0 if it does not say.
+        committed: As in the PreVote.
     """
 
     term: int
     granted: bool
     own_term: int = 0
+    committed: tuple[int, int] = (0, 0)
 
 
 class SnapshotOffer(msgspec.Struct, frozen=True, array_like=True, tag=17):

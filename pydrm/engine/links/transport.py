@@ -72,6 +72,7 @@ class Transport:
         unlinked: Callable[[str], None],
         receive: Callable[[str, Frame], None],
         objection: Callable[[Hello], str] = _no_objection,
+        knows_voters: Callable[[], bool] = lambda: True,
         clock: Clock,
         random: Random,
         security: Security = _ON_LOOPBACK,
@@ -85,6 +86,8 @@ class Transport:
                 that changes.
             receive: Gets the frames of accepted peers. A ValueError closes the link.
             objection: Returns why the sender of a Hello is refused, even if the Hellos fit; "" if it is not.
+            knows_voters: Returns False while this node's Hello has an outdated list of voters. Meanwhile new
+                connections are closed without a verdict, and the dialler tries again.
         """
         self.other_clusters = OtherClusters(clock)
         self._bind = bind
@@ -93,6 +96,7 @@ class Transport:
         self._unlinked = unlinked
         self._receive = receive
         self._objection = objection
+        self._knows_voters = knows_voters
         self._clock = clock
         self._links: dict[str, Link] = {}
         self._strangers = Lobby()
@@ -216,7 +220,7 @@ class Transport:
     # --- before the Hello --------------------------------------------------------------------------------------------
 
     def link_opened(self, link: Link) -> None:
-        if self._stopping or not self._strangers.admit(link, self._clock.now()):
+        if self._stopping or not self._knows_voters() or not self._strangers.admit(link, self._clock.now()):
             link.abort()
         elif self._tls is not None:
             link.secure(self._tls.channel(dials=bool(link.dialled)))
@@ -294,7 +298,13 @@ class Transport:
         if link.hello is not None and link.hello.node != theirs.node:
             raise CodecError(f"{link.hello.node!r} calls itself {theirs.node!r} now")
         mine = self._hello()
-        reason = self._objection(theirs) or objection(mine, theirs, self._newest_boot.get(theirs.replica_id))
+        if self._knows_voters():
+            reason = self._objection(theirs) or objection(mine, theirs, self._newest_boot.get(theirs.replica_id))
+        elif link.hello is not None and link.hello.cluster_id == theirs.cluster_id:
+            reason = ""  # the link is checked again when the list is current
+        else:
+            link.refuse("")
+            return
         if link.dialled and link.dialled != theirs.node:
             reason = f"{link.dialled!r} was expected there"
         if (certificate := _certificate(link)) is not None and certificate.node != theirs.node:

@@ -9,6 +9,8 @@
     Rule 5.  So does a leader whose disk is slow if another voter's is quick: what it sends to the others waits for its
              disk, renewals of their leases included. The time until the node does it again doubles, so leadership does
              not go to and fro.
+    Rule 6.  A voter is a name and a replica id. Whenever the list changes, by an entry or by a snapshot, the linked
+             peers are checked against it again. No new link is made while the log proves that the list is old.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from pydrm.core.state.nodes import NodeState
 from pydrm.core.state.state import State
 from pydrm.engine.disk.data_directory import DataDirectory
 from pydrm.engine.links.frames import Hello
+from pydrm.engine.links.handshake import objection
 from pydrm.engine.links.transport import Transport
 from pydrm.engine.membership.members import Members
 from pydrm.engine.raft.raft import Raft
@@ -71,6 +74,7 @@ class RaftMember:
         self._clock = clock
         self._random = random
         self._voters_revision = 0
+        self._announces = False  # whether the peers still have to be told the list
         self._handed_over_at = float("-inf")
         self._leaves_as_slow = False
         self._slow_again_at = float("-inf")
@@ -98,10 +102,14 @@ class RaftMember:
             clock=self._clock,
             random=self._random,
         )
-        self._voters_revision = self._members.revision
-        self._transport.expect(self._members.addresses)
         for peer, hello in self._transport.hellos().items():
             self.linked(peer, hello)
+        self._use_voters(self.raft)
+
+    @property
+    def knows_voters(self) -> bool:
+        """Rule 6: whether the list of voters is the newest one that this node's disk proves."""
+        return self._directory.empty if self.raft is None else not self.raft.voters_are_outdated
 
     def follow_voters(self, raft: Raft) -> None:
         """
@@ -111,16 +119,36 @@ class RaftMember:
         To be called after each tick of *raft*.
         """
         if self._members.revision == self._voters_revision:
+            if self._announces and raft.applied >= raft.commit_index:
+                self._use_voters(raft)  # the remaining changes were rejected
             return
         voters = self._members.voting
         _log.info("the voters are %s now", ", ".join(voters), extra=event("voters.changed"))
         if raft.votes == (self._me in voters):
-            self._voters_revision = self._members.revision
-            self._transport.expect(self._members.addresses)
             raft.set_voters(voters)
+            self._use_voters(raft)
         else:
             self.start_raft(raft.applied)
+
+    def _use_voters(self, raft: Raft) -> None:
+        """Dial the voters, tell the peers the list, and close the links that it rules out (rule 6)."""
+        self._voters_revision = self._members.revision
+        self._transport.expect(self._members.addresses)
+        self._find_impostors(raft)
+        if not self.knows_voters:
+            self._announces = True
+            return
+        self._announces = False
         self._transport.announce()
+        mine = self._members.hello()
+        for peer, hello in self._transport.hellos().items():
+            if objection(mine, hello, None):
+                self._transport.link_anew(peer)
+
+    def _find_impostors(self, raft: Raft) -> None:
+        # They stay linked if they know a newer list, in which they may be voters or even the leader.
+        voters, hellos = self._members.voters, self._transport.hellos()
+        raft.set_impostors({name for name in hellos.keys() & voters if hellos[name].replica_id != voters[name]})
 
     def hand_over_if_unfit(self, raft: Raft, now: float, *, quicker: Collection[str]) -> None:
         """
@@ -155,6 +183,7 @@ class RaftMember:
     def linked(self, peer: str, hello: Hello) -> None:
         """Let `Raft` reach *peer*, if it is of the same cluster."""
         if self.raft is not None and hello.cluster_id == self._directory.identity.cluster_id:
+            self._find_impostors(self.raft)
             self.raft.connected(peer)
             self._connected()
 

@@ -1,8 +1,8 @@
 """
 `Elections`: when this node stands for election, how it answers others that want to stand, and how it hands over.
 
-PySyncObj's core counts the votes. Before the core may stand, this module asks the other voters whether this node would
-win (see `prevote`), and postpones the core's election until a majority has agreed.
+PySyncObj's core counts the votes, and restarts the election timeout when it hears a leader. It never sees that timeout
+expire. When it does, this module asks the other voters whether this node would win (see `prevote`).
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import math
 from collections.abc import Iterable
 
 import msgspec
+from msgspec.structs import replace
 
 from pydrm.clock import Clock, Random
 from pydrm.engine.disk.journal import Journal
@@ -79,22 +80,21 @@ class Elections:
         self._timeouts = timeouts
         self._clock = clock
         self._pre_votes = PreVotes(len(peers.voters), loyalty_s)
+        self._stood_in: int | None = None  # the term, while the voters are the same as then
         self._handed_over_at = -math.inf
         self._waits_since = -math.inf
-        if peers.voters == [name]:
-            core.election_due_at = clock.now()  # there is no other voter to wait for
-        else:
-            core.election_due_at -= patience_s
+        core.election_due_at -= patience_s
 
     @property
     def next_at(self) -> float:
         """When this node wants to stand for election, unless it hears a leader before."""
-        return self._core.election_due_at
+        return -math.inf if self.wins_alone else self._core.election_due_at
 
     def voters_changed(self) -> None:
-        """To be called after the voters of `Peers` have changed."""
+        """Discard the votes and pre-votes that were requested under the former list. Call it after `Peers` changed."""
         self._timeouts.voters = self._peers.voters
-        self._pre_votes.voters = len(self._peers.voters)
+        self._pre_votes.set_voters(len(self._peers.voters))
+        self._stood_in = None
 
     def note_leader(self) -> None:
         """Record a sign of life of the leader."""
@@ -102,28 +102,22 @@ class Elections:
 
     # --- standing ----------------------------------------------------------------------------------------------------
 
-    def pre_votes_due(self) -> list[tuple[str, PreVote]]:
-        """
-        Return the pre-vote requests to send, with their receivers, if this node wants to stand now.
+    @property
+    def wins_alone(self) -> bool:
+        """Whether this node is the only voter and does not lead yet."""
+        return self._peers.voters == [self._name] and not self._core.is_leader()
 
-        To be called before each tick of the core. If there are any, the core's election is postponed. None are due if
-        the leader has ordered this node to stand.
-        """
+    def pre_votes_due(self, commit_index: int) -> list[tuple[str, PreVote]]:
+        """Return the pre-vote requests to send, with their receivers, if the election timeout has expired."""
         self._timeouts.term = self._core.term
-        if not self._would_stand():
+        now = self._clock.now()
+        if self._core.is_leader() or now <= self._core.election_due_at:
             return []
+        self._core.election_due_at = now + self._core.new_election_timeout()
         _, last_index, last_term = self._journal[-1]
-        question = self._pre_votes.ask(self._core.term + 1, last_index, last_term)
-        # Postpone the core's election. `stand` brings it forward once a majority has agreed.
-        self._core.election_due_at = self._clock.now() + self._core.new_election_timeout()
-        return [(peer, question) for peer in self._peers.voters if peer != self._name]
-
-    def _would_stand(self) -> bool:
-        """Whether the core would stand at its next tick, by a timeout and against other voters."""
-        others = self._name in self._peers.voters and len(self._peers.voters) > 1
-        if self._core.is_leader() or not others or self._core.ordered_to_stand:
-            return False
-        return self._clock.now() > self._core.election_due_at
+        request = self._pre_votes.ask(self._core.term + 1, last_index, last_term)
+        request = replace(request, committed=self._index_and_term(commit_index))
+        return [(peer, request) for peer in self._peers.voters if peer != self._name]
 
     def would_win(self, peer: str, answer: PreVoteAnswer) -> bool:
         """Record a pre-vote. Returns whether a majority has agreed now, so that this node should `stand`."""
@@ -136,8 +130,13 @@ class Elections:
         # The core answers no request of an older term. Without this, each election would come only one term closer.
         if self._pre_votes.highest_term > self._core.term:
             self._core.enter_term(self._pre_votes.highest_term)
-        self._core.election_due_at = 0
+        self._core.election_due_at = -math.inf
         self._core.tick()
+        self._stood_in = self._core.term
+
+    def counts_votes_of(self, term: int) -> bool:
+        """Whether this node stood in *term* under the current list of voters."""
+        return term == self._stood_in
 
     def tick_without_standing(self) -> None:
         """Have the core do everything that is due except stand for election."""
@@ -146,12 +145,18 @@ class Elections:
         self._core.tick()
         self._core.election_due_at = deadline
 
-    def answer(self, question: PreVote) -> PreVoteAnswer:
+    def answer(self, question: PreVote, commit_index: int) -> PreVoteAnswer:
         """Return this node's answer to a peer that wants to stand."""
         _, last_index, last_term = self._journal[-1]
         leads, now = self._core.is_leader(), self._clock.now()
         term = self._core.term
-        return self._pre_votes.answer(question, now, leads=leads, term=term, last_index=last_index, last_term=last_term)
+        vote = self._pre_votes.answer(question, now, leads=leads, term=term, last_index=last_index, last_term=last_term)
+        return replace(vote, committed=self._index_and_term(min(commit_index, question.last_index)))
+
+    def _index_and_term(self, index: int) -> tuple[int, int]:
+        """Return *index* and the term of that entry; (0, 0) if the log does not have it."""
+        position = index - self._journal.base[0]
+        return self._journal[position][1:] if 0 <= position < len(self._journal) else (0, 0)
 
     # --- handing over ------------------------------------------------------------------------------------------------
 

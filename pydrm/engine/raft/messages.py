@@ -22,7 +22,7 @@ __all__ = ["Message", "from_core", "heartbeat", "to_core", "wants_snapshot"]
 Message = dict[str, Any]
 
 
-def to_core(frame: Append | NextIndex | RequestVote | Vote | TimeoutNow) -> Message:
+def to_core(frame: Append | NextIndex | RequestVote | Vote) -> Message:
     """Return *frame* as a message to the core."""
     match frame:
         case Append():
@@ -50,8 +50,6 @@ def to_core(frame: Append | NextIndex | RequestVote | Vote | TimeoutNow) -> Mess
             }
         case Vote():
             return {"type": "response_vote", "term": frame.term}
-        case TimeoutNow():
-            return {"type": "timeout_now", "term": frame.term}
 
 
 def heartbeat(term: int) -> Message:

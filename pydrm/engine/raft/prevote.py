@@ -19,18 +19,22 @@ class PreVotes:
     Sans I/O; *now* in seconds of one clock.
 
     Attributes:
-        voters: How many voters there are, this node included.
         highest_term: The highest term of the voters that have agreed. Only an election in a later term can be won.
     """
 
     def __init__(self, voters: int, loyalty_s: float) -> None:
         """*loyalty_s*: for how long after a sign of life a leader must not be replaced."""
-        self.voters = voters
+        self._voters = voters
         self.highest_term = 0
         self._loyalty_s = loyalty_s
         self._heard_leader_at = float("-inf")
         self._asked_for = -1
         self._granted: set[str] = set()
+
+    def set_voters(self, voters: int) -> None:
+        """Set the number of voters, this node included. Responses to earlier requests no longer count."""
+        self._voters = voters
+        self._asked_for = -1
 
     def note_leader(self, now: float) -> None:
         """Record a sign of life of the leader."""
@@ -48,7 +52,7 @@ class PreVotes:
             return False
         self._granted.add(peer)
         self.highest_term = max(self.highest_term, answer.own_term)
-        return 2 * (1 + len(self._granted)) > self.voters
+        return 2 * (1 + len(self._granted)) > self._voters
 
     def answer(
         self, question: PreVote, now: float, *, leads: bool, term: int, last_index: int, last_term: int

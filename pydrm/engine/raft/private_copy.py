@@ -80,7 +80,6 @@ class SyncObj(Protocol):
     _SyncObj__raftElectionDeadline: float
     _SyncObj__newAppendEntriesTime: float
     _SyncObj__noopIDx: int
-    _SyncObj__transferInProgress: bool
     _SyncObj__raftMatchIndex: dict[Node, int]
     _SyncObj__raftNextIndex: dict[Node, int]
     _SyncObj__lastResponseTime: dict[Node, float]

@@ -4,7 +4,10 @@
 The algorithm is PySyncObj's core (`syncobj`). `Raft` ticks when it is called, puts its messages into an outbox, passes
 every message through the guards, keeps the log in our journal, and applies entries as bytes through one function.
 
-    Voters.     A changed list of voters counts once it is applied: see `voter_changes`.
+    Voters.     A changed list of voters counts once it is applied: see `voter_changes`. The caller passes the new list
+                to `set_voters` after the tick that applied it.
+    Elections.  The core never starts one by its own timer. `Elections.stand` is the only way, and `_may_stand` guards
+                each call of it.
     Lagging.    A peer that needs an entry from before the log's beginning is disconnected for the core until it has a
                 snapshot: see `lagging` and `caught_up`.
 """
@@ -12,7 +15,7 @@ every message through the guards, keeps the log in our journal, and applies entr
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 import msgspec
 
@@ -90,7 +93,8 @@ class Raft:
         self._proved: int | None = None
         self._answered: tuple[str, NextIndex] | None = None
         self._answer_again_at = 0.0
-        self._order_to_stand: tuple[str, TimeoutNow] | None = None  # the leader's, while this node may not stand yet
+        self._order_to_stand: tuple[str, TimeoutNow] | None = None  # the leader's, until this node may stand
+        self._impostors: Collection[str] = ()
         voters = sorted(voters)
         timeouts = StaggeredTimeouts(name, voters, random)
         others = [voter for voter in voters if voter != name]
@@ -112,7 +116,7 @@ class Raft:
         applied = max(applied, FIRST_INDEX)  # the first entry is empty
         self._core.applied = applied
         # The journal has to know it as well: a snapshot may be taken before any leader is heard.
-        journal.setRaftCommitIndex(self._proved_by_later_changes())
+        journal.setRaftCommitIndex(self._changes.proved_index())
         self._committed = max(applied, journal.getRaftCommitIndex())
 
     # --- how it stands -----------------------------------------------------------------------------------------------
@@ -159,7 +163,14 @@ class Raft:
         """When this node must tick even if nothing happens: to send a heartbeat, or to stand for election."""
         if self.is_leader:
             return self._core.heartbeat_due_at if self._peers.any_connected else math.inf
-        return self._elections.next_at if self.votes else math.inf
+        if not self.votes:
+            return math.inf
+        return self._elections.next_at if self._order_to_stand is None else -math.inf
+
+    @property
+    def voters_are_outdated(self) -> bool:
+        """Whether the log has a committed change of the voters that is not applied yet."""
+        return self.applied < self.commit_index and self._changes.any_up_to(self.commit_index)
 
     # --- ticking and submitting --------------------------------------------------------------------------------------
 
@@ -169,14 +180,14 @@ class Raft:
             self._peers.reconnect_all()  # if this node leads again, it starts afresh with each peer
         else:
             self._acknowledgements.count()
-        self.outbox += self._elections.pre_votes_due()
         self._limit_commit()
-        # A single voter would win and commit its log before it applies an entry that gives other nodes votes.
-        if not self.votes or (len(self._peers.voters) == 1 and self.applied < self.commit_index):
-            self._elections.tick_without_standing()
-        else:
-            self._core.tick()
-        self._stand_if_ordered()
+        # Before anything is applied, because a change of the voters reaches `set_voters` only after this tick.
+        if self._may_stand and (self._take_order() or self._elections.wins_alone):
+            self._elections.stand()
+            return
+        if self._may_stand:
+            self.outbox += self._elections.pre_votes_due(self.commit_index)
+        self._elections.tick_without_standing()
 
     def _limit_commit(self) -> None:
         """
@@ -202,9 +213,6 @@ class Raft:
         else:
             self._core.submit(entry)
 
-    def _proved_by_later_changes(self) -> int:
-        return self._changes.proved_index()
-
     # --- who votes ---------------------------------------------------------------------------------------------------
 
     def set_voters(self, voters: Sequence[str]) -> None:
@@ -216,6 +224,15 @@ class Raft:
         assert (self._name in voters) == self.votes
         self._peers.set_voters(voters)
         self._elections.voters_changed()
+
+    def set_impostors(self, peers: Collection[str]) -> None:
+        """Count no vote or acknowledgement of *peers*: each has the name of a voter, but another data directory."""
+        self._impostors = peers
+        for peer in peers:
+            self._acknowledgements.forget(peer)
+
+    def _counts(self, peer: str) -> bool:
+        return peer in self._peers.voters and peer not in self._impostors
 
     def connected(self, peer: str) -> None:
         """Send to *peer* from now on."""
@@ -231,7 +248,7 @@ class Raft:
 
     def note_answer(self, peer: str) -> None:
         """Count the *lagging* voter *peer* for this leader's majority: it has answered in this term."""
-        if self.is_leader and peer in self._peers.voters:
+        if self.is_leader and self._counts(peer):
             self._core.set_answered_at(peer, self._clock.now())
 
     def note_leader(self, peer: str, term: int) -> bool:
@@ -276,15 +293,21 @@ class Raft:
         """See `Elections.hand_over`."""
         self._elections.hand_over(candidates, waits=waits)
 
-    def _stand_if_ordered(self) -> None:
-        """
-        Carry out the leader's order to stand for election, once this node may stand.
+    def _take_order(self) -> bool:
+        """Return whether the current leader has ordered this node to stand for election, and forget the order."""
+        order, self._order_to_stand = self._order_to_stand, None
+        return order is not None and order == (self.leader, TimeoutNow(self.term))
 
-        The core ignores an order of a former leader.
+    def _note_commit(self, index: int, term: int) -> None:
         """
-        if self._order_to_stand is not None and self._may_stand:
-            (peer, frame), self._order_to_stand = self._order_to_stand, None
-            self._core.receive(peer, to_core(frame))
+        Learn from a pre-vote that the entry with *index* and *term* is committed; see rule 5 in `voter_changes`.
+
+        Only if that commits a change of the voters. Applying other entries would just delay the election.
+        """
+        is_news = not self.is_leader and index > self.commit_index and self.holds(index, term)
+        if is_news and self._changes.any_up_to(index):
+            self._journal.setRaftCommitIndex(index)
+            self._committed = index
 
     @property
     def _may_stand(self) -> bool:
@@ -311,22 +334,26 @@ class Raft:
                 return self._followed() != before
             case NextIndex():
                 known = self._acknowledgements.of(peer)
-                if guards.of_this_term(frame, self.term):
+                if guards.of_this_term(frame, self.term) and peer not in self._impostors:
                     self._receive_next_index(peer, frame)
                 return self._acknowledgements.of(peer) != known and (self.may_commit or self.handing_over)
             case Forward(command=command):
                 _check(command)
                 if self.is_leader:
                     self.submit(command[1:])
-            case RequestVote() | Vote():
+            case RequestVote():
                 self._core.receive(peer, to_core(frame))
+            case Vote():
+                if self._counts(peer) and self._may_stand and self._elections.counts_votes_of(frame.term):
+                    self._core.receive(peer, to_core(frame))
             case TimeoutNow():
                 self._order_to_stand = (peer, frame)
-                self._stand_if_ordered()
             case PreVote():
-                self.outbox.append((peer, self._elections.answer(frame)))
+                self._note_commit(*frame.committed)
+                self.outbox.append((peer, self._elections.answer(frame, self.commit_index)))
             case PreVoteAnswer():
-                if self._elections.would_win(peer, frame) and self._may_stand:
+                self._note_commit(*frame.committed)
+                if self._counts(peer) and self._elections.would_win(peer, frame) and self._may_stand:
                     self._elections.stand()
             case _:
                 raise ValueError(f"{type(frame).__name__} is not a message of the consensus")

@@ -25,13 +25,11 @@ class Core:
         tick: Do everything that is due: stand for election, commit, apply, send.
         is_leader: Whether this node believes that it leads.
         new_election_timeout: Draw one, in seconds.
-        append_submitted: On the leader, append the submitted commands without waiting for the next tick.
     """
 
     tick: Callable[[], None]
     is_leader: Callable[[], bool]
     new_election_timeout: Callable[[], float]
-    append_submitted: Callable[[], None]
 
     def __init__(
         self,
@@ -52,6 +50,7 @@ class Core:
             apply: Gets each committed entry and its index, in order, and must not raise.
             dice: PySyncObj uses it for election timeouts only.
         """
+        self._journal = journal
         self._nodes: dict[str, Peer] = {}
         self._transport = WireTransport(wire)
         voters = [self._node(name) for name in others]
@@ -60,7 +59,6 @@ class Core:
         self.tick = self._syncobj.doTick
         self.is_leader = self._syncobj._isLeader
         self.new_election_timeout = self._syncobj._SyncObj__generateRaftTimeout
-        self.append_submitted = self._syncobj._checkCommandsToApply
 
     def _node(self, name: str) -> Peer:
         if name not in self._nodes:
@@ -110,6 +108,12 @@ class Core:
         """Have the leader append *entry*, from the next tick on. No callback is given: PySyncObj loses some (S7)."""
         self._syncobj._applyCommand(entry, None, REGULAR[0])
 
+    def append(self, entry: bytes) -> None:
+        """On the leader, append and send *entry* now. PySyncObj's queue can keep it for any number of ticks."""
+        self._syncobj._checkCommandsToApply()  # entries that were submitted earlier normally go first
+        self._journal.add(REGULAR + entry, self._journal.last_index + 1, self.term)
+        self._syncobj._SyncObj__sendAppendEntries()
+
     # --- elections ---------------------------------------------------------------------------------------------------
 
     @property
@@ -125,11 +129,6 @@ class Core:
     @election_due_at.setter
     def election_due_at(self, at: float) -> None:
         self._syncobj._SyncObj__raftElectionDeadline = at
-
-    @property
-    def ordered_to_stand(self) -> bool:
-        """Whether the leader has ordered this node to stand for election, and it has not done so yet."""
-        return self._syncobj._SyncObj__transferInProgress
 
     def order_to_stand(self, peer: str) -> None:
         """As the leader, order *peer* to stand for election now; only if it is known to have the whole log."""

@@ -7,7 +7,9 @@
     Rule 3.  A second change in the log proves that the first was committed. So when a log is read again, it is applied
              up to the last change but one at once. `Engine` proposes each change twice for that reason.
     Rule 4.  A node that is asked for its vote gives it, even if its log does not name it as a voter: the node that asks
-             may know a newer list.
+             may know a newer list. The candidate counts only votes of the replicas on its own list.
+    Rule 5.  Pre-votes and their responses name a committed entry. So voters learn that a change is committed even if
+             only the removed node, which cannot lead, has heard it.
 
 So no two lists of voters that are in use at once differ by more than one voter (Ongaro, "Consensus: Bridging Theory and
 Practice", 2014, sections 4.1 and 4.2.2).
@@ -43,7 +45,6 @@ class VoterChanges:
         self._acknowledgements = acknowledgements
         self._journal = journal
         self._elections = elections
-        self._queued_in: int | None = None
 
     def submit(self, entry: bytes) -> None:
         """
@@ -52,8 +53,7 @@ class VoterChanges:
         A change that comes too early, or for a node that is too far behind, is dropped; its proposer repeats it. Before
         this leader's own vote is removed it hands leadership over.
         """
-        ready = self._core.applied >= self._core.first_index_of_term and self._queued_in != self._core.term
-        if not ready or self._not_applied():
+        if self._core.applied < self._core.first_index_of_term or self._not_applied():
             return
         name, goes = voter_to_change(entry)
         if goes and name == self._name and len(self._peers.voters) > 1:
@@ -62,11 +62,11 @@ class VoterChanges:
         lacks = self._journal[-1][1] - self._acknowledgements.of(name)
         if not goes and name not in self._peers.voters and lacks > _LACKING_MAX:
             return  # it would count for majorities to which it cannot contribute yet
-        self._queued_in = self._core.term
-        self._core.submit(entry)
-        self._core.append_submitted()
-        if self._not_applied():
-            self._queued_in = None  # it is in the log, where `_not_applied` finds it
+        self._core.append(entry)
+
+    def any_up_to(self, index: int) -> bool:
+        """Whether the log has a change at or before *index* that is not applied yet."""
+        return any(change <= index for change in self._not_applied())
 
     def proved_index(self) -> int:
         """Rule 3: up to which entry the changes in the log prove it to be committed; 0 if they do not."""
