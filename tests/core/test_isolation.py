@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from pydrm.core.commands.resources import Move, Place
 from pydrm.core.decide.evenness import passed_over
 from pydrm.core.decide.isolation import suspected
-from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.state.evenness import Evenness
 from pydrm.manager.unheld import Unheld
 from tests.core.build import LEASE_TTL_MS, VOTERS, add

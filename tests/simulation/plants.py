@@ -40,7 +40,10 @@ from pydrm.core.state.nodes import NodeState
 from pydrm.engine import applier, outbox
 from pydrm.engine.links import handshake
 from pydrm.engine.membership import members
+from pydrm.engine.membership.raft_member import RaftMember
 from pydrm.engine.raft.acknowledgements import Acknowledgements
+from pydrm.engine.raft.elections import Elections
+from pydrm.engine.raft.raft import Raft
 from pydrm.errors import Unavailable
 from pydrm.handlers.webhook.courier import Courier
 from pydrm.sources import comparison
@@ -221,6 +224,41 @@ def empty_voter_counts(patch: pytest.MonkeyPatch) -> None:
 
     patch.setattr(members, "formation", forget_the_replica_id)
     patch.setattr(members.Members, "voting", property(lambda it: list(it.voters)))
+
+
+def core_stands_by_its_own_timer(patch: pytest.MonkeyPatch) -> None:
+    """Postpone the core's election by one reading of the clock and let it decide by the next, also in a replay."""
+    tick = Elections.tick_without_standing
+
+    def racing(self):
+        if self._name not in self._peers.voters or self.wins_alone:
+            return tick(self)
+        if (now := self._clock.now()) > self._core.election_due_at:
+            self._core.election_due_at = now + self._core.new_election_timeout()
+        return self._core.tick()
+
+    patch.setattr(Elections, "tick_without_standing", racing)
+    patch.setattr(RaftMember, "knows_voters", True)  # without links the core would not stand
+
+
+def links_outlive_a_snapshot(patch: pytest.MonkeyPatch) -> None:
+    """Count votes by name, and check no link against the list of voters that a snapshot brings."""
+    start_raft = RaftMember.start_raft
+
+    def unchecked(self, applied):
+        with pytest.MonkeyPatch.context() as meanwhile:
+            if self.raft is not None and applied > self.raft.applied:
+                meanwhile.setattr(self._transport, "announce", lambda: None)
+                meanwhile.setattr(self._transport, "link_anew", lambda peer: None)
+            start_raft(self, applied)
+
+    patch.setattr(RaftMember, "start_raft", unchecked)
+    patch.setattr(Raft, "set_impostors", lambda self, peers: None)
+
+
+def pre_votes_tell_no_commit(patch: pytest.MonkeyPatch) -> None:
+    """Leave the voters unaware of a committed removal that only the removed node has heard of."""
+    patch.setattr(Raft, "_note_commit", lambda self, index, term: None)
 
 
 def open_claims_are_tried_again(patch: pytest.MonkeyPatch) -> None:
@@ -430,6 +468,9 @@ PLANTS: tuple[Plant, ...] = (
     requests_are_not_deduplicated,
     request_ids_begin_again,
     empty_voter_counts,
+    core_stands_by_its_own_timer,
+    links_outlive_a_snapshot,
+    pre_votes_tell_no_commit,
     open_claims_are_tried_again,
     request_before_its_claim_is_committed,
     what_fails_is_forgotten,

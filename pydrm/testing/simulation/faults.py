@@ -21,6 +21,7 @@ from pydrm.testing.simulation.host import SimHost
 from pydrm.testing.simulation.listing import LIES, REMOVED, TAKEN
 from pydrm.testing.simulation.profiles import PROFILES
 from pydrm.testing.simulation.stage import SOURCE
+from pydrm.testing.simulation.voter_faults import VoterFaults
 
 __all__ = ["Life", "Misfortune", "RandomFaults", "live"]
 
@@ -59,9 +60,11 @@ def live(
     Simulate one life: *seconds* with faults, then a while without, then the check of what was promised.
 
     Args:
+        nodes: The number of voters; at least five in a profile that grows and shrinks their set.
         rest_s: For how many seconds nothing may move at the end.
         set_up, kind: Registers a handler of your own, and its kind; see `check_handler`.
     """
+    nodes = max(nodes, 5) if "resize" in PROFILES[profile] else nodes
     with SimulatedCluster(seed, nodes=nodes, workers=workers, set_up=set_up) as cluster:
         RandomFaults(cluster, PROFILES[profile], kind=kind).run(seconds)
         cluster.settle()
@@ -74,7 +77,8 @@ class RandomFaults:
     Does random things to a cluster.
 
     Args:
-        rates: How many times a second each fault happens on average, by the name of the method without its underscore.
+        rates: How many times a second each fault happens on average, by the name of its method here (without the
+            underscore) or in `VoterFaults`.
         kind: That of the resources.
     """
 
@@ -91,17 +95,19 @@ class RandomFaults:
         self._revoting = False
         self._forgotten = ""
         self._takes: bool | None = None
+        self._voter_faults = VoterFaults(cluster, self._random) if "resize" in rates else None
         if "change_traits" in rates:
             for name in sorted(cluster.nodes):
                 self._change(name)
 
     def run(self, seconds: float) -> None:
         """Let *seconds* pass, in which the app is used and faults happen."""
-        for _ in range(round(seconds / _SLICE_S)):
+        end = self._cluster.scheduler.now + seconds
+        while self._cluster.scheduler.now < end - _SLICE_S / 2:
             self._use()
             for what, rate in self._rates.items():
                 if self._random.random() < rate * _SLICE_S:
-                    getattr(self, f"_{what}")()
+                    (getattr(self._voter_faults, what, None) or getattr(self, f"_{what}"))()
             self._bring_back()
             self._cluster.run(_SLICE_S)
             if self._cluster.is_broken:
@@ -285,6 +291,10 @@ class RandomFaults:
     def _block_engine(self) -> None:
         # As a terminal, a full pipe or a finalizer of the app does. At most longer than the lease.
         self._cluster.block_engine(self._anyone(), 0.1 + 12 * self._random.random())
+
+    def _starve(self) -> None:
+        # Deadlines then often fall between two readings of the clock.
+        self._cluster.starve(self._anyone(), 2 * self._random.random(), 0.002 * self._random.random())
 
     def _disk_stalls(self) -> None:
         # What the node has sent meanwhile is on other disks, and not on its own if it dies.

@@ -20,6 +20,7 @@ __all__ = ["SimHost"]
 
 _SYNC_S = 0.0003
 _EPOCH_S = 1_700_000_000.0
+_READING_S = 1e-7
 
 
 class SimHost:
@@ -52,6 +53,7 @@ class SimHost:
         self.sync_s = _SYNC_S
         self.died: Callable[[], None] = lambda: None
         self.exits: Callable[[int, str], None] = lambda code, why: None
+        self._engine_stepped: Callable[[], None] = lambda: None
         self.clock = _Clock(self)
         self.disk = SimDisk(Random(random.random()))
         self._seeds = random
@@ -66,6 +68,7 @@ class SimHost:
         """Start a new process with new loops. The disk and the clock stay."""
         self.app = self._make_loop("app")
         self.aside = self._make_loop("engine")
+        self.aside._after_event = lambda: self._engine_stepped()
         # A generator for this process alone. Its leftovers are collected at an unknown time, and must not use up random
         # numbers of the next process.
         self.random = Random(self._seeds.random())
@@ -77,6 +80,7 @@ class SimHost:
         self._disk_stalls_until = float("-inf")
         self._on_resume: list[Callable[[], None]] = []
         self._dies_writing = False
+        self._starved_until, self._starved_reading_s = float("-inf"), 0.0
 
     def _make_loop(self, name: str) -> SimLoop:
         # mypy takes it for abstract: the methods that it lacks raise NotImplementedError, and pydrm calls none of them.
@@ -169,6 +173,10 @@ class SimHost:
         if self.app.held_up and not self.paused and self.scheduler.now >= self._app_busy_until:
             self.app.go_on()
 
+    def starve(self, seconds: float, reading_s: float) -> None:
+        """For *seconds*, let up to *reading_s* pass at each reading of the clock, as in a process short of CPU time."""
+        self._starved_until, self._starved_reading_s = self.scheduler.now + seconds, reading_s
+
     def set_rate(self, rate: float) -> None:
         self._clock_base = (self.scheduler.now, self.clock.now())
         self.rate = rate
@@ -195,8 +203,13 @@ class SimHost:
         return seconds / self.rate
 
     def local_time(self) -> float:
+        """Read the clock. Time passes meanwhile, for all hosts alike, so no two readings are equal."""
+        scheduler = self.scheduler
+        if scheduler.now < self._starved_until:
+            scheduler.now += self._seeds.random() * self._starved_reading_s
+        scheduler.now += _READING_S
         since, reading = self._clock_base
-        return reading + (self.scheduler.now - since) * self.rate
+        return reading + (scheduler.now - since) * self.rate
 
     def wall_time(self) -> float:
         return _EPOCH_S + self.local_time() + self.wall_jump_s

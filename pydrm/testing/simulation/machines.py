@@ -87,6 +87,11 @@ class Machines(Stage):
         self._note(f"block {name}'s engine for {seconds:.3f} s")
         self.nodes[name].host.block_engine(seconds)
 
+    def starve(self, name: str, seconds: float, reading_s: float) -> None:
+        """Starve *name*'s process of CPU time; see `SimHost.starve`."""
+        self._note(f"starve {name} for {seconds:.3f} s")
+        self.nodes[name].host.starve(seconds, reading_s)
+
     def stall_disk(self, name: str, seconds: float) -> None:
         """Let *name*'s disk stand still for *seconds*: writes that begin meanwhile end after that."""
         self._note(f"stall {name}'s disk for {seconds:.3f} s")

@@ -9,6 +9,7 @@ import attrs
 
 from pydrm.core import invariants
 from pydrm.core.state.state import State
+from pydrm.engine.replica import Replica
 from pydrm.manager.manager import ResourceManager
 from pydrm.manager.node import RunningNode
 from pydrm.testing.simulation.host import SimHost
@@ -54,6 +55,7 @@ class SimulatedNode:
     is_old_copy: bool = False
     settings: dict[str, Any] = attrs.Factory(dict)
     lacks_kind: bool = False
+    _voter_changes: int = attrs.field(default=0, init=False)  # those that its process is making
 
     @property
     def state(self) -> State | None:
@@ -77,14 +79,19 @@ class SimulatedNode:
     @property
     def replica_id(self) -> str:
         """The id of its data directory; "" while no process has the directory open."""
-        replica = self._node.engine._replica if self._node is not None else None
+        replica = self._replica
         return replica.replica_id if replica is not None else ""
 
     @property
     def log_end(self) -> int | None:
         """The last entry of its log; None while it takes no part in the cluster."""
-        replica = self._node.engine._replica if self._node is not None else None
+        replica = self._replica
         return replica._storage.directory.journal.last_index if replica is not None and replica.status.formed else None
+
+    @property
+    def _replica(self) -> Replica | None:
+        node = self._node
+        return node.engine._replica if node is not None else None
 
     @property
     def _node(self) -> RunningNode | None:

@@ -50,7 +50,16 @@ class Requests(Stage):
 
     def change_voters(self, change: str, name: str, *, via: str) -> None:
         """Have *via* "add", "remove" or "replace" the voter *name*. The outcome is in the trace."""
-        self._tell(via, f"{change} voter {name}", lambda manager: getattr(manager.voters, change)(name, timeout=10))
+        node = self.nodes[via]
+
+        async def request(manager: ResourceManager) -> None:
+            node._voter_changes += 1
+            try:
+                await getattr(manager.voters, change)(name, timeout=10)
+            finally:
+                node._voter_changes -= 1
+
+        self._tell(via, f"{change} voter {name}", request)
 
     # --- how ---------------------------------------------------------------------------------------------------------
 

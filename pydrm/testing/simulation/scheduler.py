@@ -1,7 +1,8 @@
 """
 `Scheduler` and `SimLoop`: virtual time, and asyncio event loops that run in it.
 
-The loops of all nodes share one queue of events, ordered by time and then by age. An event itself takes no time.
+The loops of all nodes share one queue of events, ordered by time and then by age. An event takes a microsecond, and
+more if it reads a clock; see `SimHost.local_time`.
 
 A loop can be held up, because its node is paused or its app is busy. Its events then wait; they run when the loop goes
 on, late, as in a process that was stopped.
@@ -68,6 +69,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         self._gone = False
         self.name = name
         self.held_up = False
+        self._after_event: Callable[[], None] | None = None
         self._scheduler = scheduler
         self._clock = clock
         self._network = network
@@ -89,6 +91,8 @@ class SimLoop(asyncio.AbstractEventLoop):
             handle._run()
         finally:
             events._set_running_loop(None)
+        if self._after_event is not None:
+            self._after_event()
 
     def go_on(self) -> None:
         """Continue after the loop was held up: the events that have waited run now, in their order."""

@@ -14,6 +14,7 @@ from pydrm.testing.simulation.list_judge import ListJudge
 from pydrm.testing.simulation.listing import SimListing, SimOrigin
 from pydrm.testing.simulation.network import SimNetwork
 from pydrm.testing.simulation.node import SimulatedNode
+from pydrm.testing.simulation.raft_judge import RaftJudge
 from pydrm.testing.simulation.receiver import SimPoster, SimReceiver
 from pydrm.testing.simulation.scheduler import Scheduler
 from pydrm.testing.simulation.third_party import SimThirdParty
@@ -78,6 +79,7 @@ class Stage:
         self._peers = {name: self._addresses[name] for name in voters}
         self.nodes = {name: self._make_node(name) for name in names}
         self._judge = Judge(self.nodes.values(), self.third_party)
+        self._raft_judge = RaftJudge(self.nodes.values(), self._judge.object)
         self.acknowledged = self._judge.acknowledged
         self.uncertain = self._judge.uncertain
         self._list_judge = ListJudge(
@@ -101,6 +103,7 @@ class Stage:
         host = SimHost(name, self.scheduler, self.network, Random(self.random.random()), self.third_party)
         node = SimulatedNode(name, host)
         host.died = lambda: self._died(node)
+        host._engine_stepped = lambda: self._raft_judge.check(node)
         host.exits = lambda code, why: self._note(f"{name}: {why}")
         return node
 
