@@ -148,6 +148,7 @@ class Config:
         path = path if path is not None else unquoted(environ.get("PYDRM_CONFIG", "")) or None
         config = _checked(RawSettings.read(_NAMES, given, environ, Path(path) if path is not None else None))
         _warn_of_open_admin(config)
+        _warn_of_missing_peers(config, environ)
         return config
 
 
@@ -278,3 +279,22 @@ def _warn_of_open_admin(config: Config) -> None:
             config.admin,
             extra=event("admin.open_to_all", node=config.node),
         )
+
+
+def _warn_of_missing_peers(config: Config, environ: Mapping[str, str]) -> None:
+    """Warn if a cluster of one looks like a replica whose list of peers got lost."""
+    if config.peers:
+        return
+    if "PYDRM_PEERS" in environ:
+        cause = "PYDRM_PEERS is empty"
+    elif config.is_given("bind"):
+        cause = "bind is set without peers"
+    else:
+        return
+    logger.warning(
+        "%s, so %s is a cluster of one: if other replicas run like this, EACH of them holds every resource. List all "
+        "voters in peers; for a cluster of one, remove PYDRM_PEERS and bind",
+        cause,
+        config.node,
+        extra=event("config.no_peers", node=config.node),
+    )

@@ -390,6 +390,25 @@ def test_an_open_admin_address_beyond_loopback_is_logged_as_a_warning(caplog: py
     assert "10.0.0.1:8001" in caplog.messages[0]
 
 
+@pytest.mark.parametrize(
+    ("environ", "causes"),
+    [
+        ({"PYDRM_PEERS": ""}, ["PYDRM_PEERS is empty"]),
+        ({"PYDRM_BIND": "127.0.0.1:7001"}, ["bind is set without peers"]),
+        ({}, []),
+        ({"PYDRM_BIND": "127.0.0.1:7001", "PYDRM_PEERS": "a=127.0.0.1:7001"}, []),
+    ],
+)
+def test_a_replica_that_has_lost_its_peers_is_accepted_with_a_warning(
+    environ: dict[str, str], causes: list[str], caplog: pytest.LogCaptureFixture
+) -> None:
+    """Each such replica would be a cluster of one, and hold every resource."""
+    with caplog.at_level(logging.WARNING):
+        Config.load(None, environ, cluster="orders", node="a")
+
+    assert [message.partition(", so a is a cluster of one")[0] for message in caplog.messages] == causes
+
+
 @pytest.mark.parametrize("missing", ["tls_cert", "tls_key", "tls_ca"])
 def test_some_files_of_tls_without_the_others_are_refused(missing: str) -> None:
     files = {"tls_cert": "a.pem", "tls_key": "a.key", "tls_ca": "ca.pem"}
