@@ -102,7 +102,8 @@ class Unavailable(DrmError):
     """
     No majority answered within the deadline.
 
-    The request may or may not take effect later; add and remove are safe to repeat.
+    The request may still take effect, even after a later request that has succeeded, and can then undo that one. Add
+    and remove are idempotent: repeat the call until it succeeds before you make another change to the same resource.
 
     Attributes:
         unsent: Whether the request was certainly never sent, so that it will never take effect.

@@ -115,7 +115,7 @@ class Engine:
             timeout: In seconds.
 
         Raises:
-            Unavailable: There was no answer in time. The command may still take effect.
+            Unavailable: There was no answer in time. The command may still take effect, even after later ones.
             ClusterRefused: The command is larger than `REQUEST_BYTES_MAX` (reason "too-large"), or it
                 cannot be decoded again ("invalid").
         """
@@ -168,7 +168,16 @@ class Engine:
         deadline = self._host.clock.now() + timeout
         answer = await self.propose(command, timeout=timeout)
         if not isinstance(answer, Refused):
-            await self._prove(command, deadline)
+            try:
+                await self._prove(command, deadline)
+            except Unavailable as error:
+                change = "has a vote now" if isinstance(command, AddVoter) else "is removed from the voters"
+                late = Unavailable(
+                    f"{command.name} {change}, but the new voters have not confirmed that in time. Keep the data "
+                    "directories of all former voters until the cluster has quorum"
+                )
+                late.stopped = error.stopped
+                raise late from error
         return answer
 
     async def _prove(self, command: Command, deadline: float) -> None:

@@ -149,7 +149,9 @@ def test_after_its_deadline_a_request_fails_with_an_unknown_outcome():
     callers.proposals.give_up(START + 2)
 
     assert before == []
-    assert callers.reasons() == [("x", "no majority answered within the deadline; it may still take effect. Repeat it")]
+    [(caller, reason)] = callers.reasons()
+    assert caller == "x"
+    assert "it may still take effect, even after a later change, which it would undo" in reason
     assert callers.due(START + 3) == [request("y", 2, 1)]
     callers.proposals.applied(RequestId(*CLIENT, 1, 1), Done())
     assert len(callers.told) == 1
@@ -174,7 +176,7 @@ def test_a_caller_whose_request_was_never_sent_is_told_so():
     callers.proposals.give_up(START + 2)
     callers.proposals.joined(CLIENT)
 
-    assert callers.reasons() == [("x", "no majority could be reached within the deadline; nothing was sent")]
+    assert callers.reasons() == [("x", "no majority could be reached within the deadline. Repeat it")]
     assert callers.due() == []
 
 

@@ -127,9 +127,13 @@ class Proposals:
         self._gave_up_at = now
         for proposal in [p for p in self._unsent if p.deadline <= now]:
             self._unsent.remove(proposal)
-            proposal.resolve(Unavailable("no majority could be reached within the deadline; nothing was sent"))
+            # This says nothing about the outcome of the call: earlier requests of it may be committed.
+            proposal.resolve(Unavailable("no majority could be reached within the deadline. Repeat it"))
         for sequence in [s for s, p in self._sent.items() if p.deadline <= now]:
-            message = "no majority answered within the deadline; it may still take effect. Repeat it"
+            message = (
+                "no majority answered within the deadline; it may still take effect, even after a later change, which "
+                "it would undo. Repeat it"
+            )
             self._sent.pop(sequence).resolve(Unavailable(message))
 
     def abandon(self, error: BaseException) -> None:
