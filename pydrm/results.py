@@ -43,7 +43,7 @@ class AssignmentView:
         slot: Always 0.
         state: "waiting", "opening", "open", "retrying", "failed", "stuck", "releasing", "removing", "paused" or
             "quarantined"; "closed" if the holder is the node that was asked, and has closed the resource because its
-            lease is over.
+            lease is over; "unknown" instead of "open" if that node has no lease and another one was the holder.
         holder: The name of the node that holds the resource; None if no node does.
         token: The holder's fencing token; None without a holder.
         detail: The last error, the reason of a pause or a quarantine, or why no node can hold the resource; or "".
@@ -274,7 +274,9 @@ class ClusterStatus(TypedDict):
         leader: None while there is none.
         term: The term of the Raft group.
         applied: The newest entry of the log that this node has applied.
-        digest: A hash of the state. Nodes that have applied the same entry have the same one.
+        tolerated_voter_failures: How many more voters may fail before the cluster loses its quorum. Voters that are
+            down, stopping or not linked with this node count as failed; 0 without quorum.
+        digest: A hash of the state as of entry `applied`. Nodes that have applied the same entry have the same one.
         problem: What keeps the node or its cluster from working, in words; or "".
     """
 
@@ -285,6 +287,7 @@ class ClusterStatus(TypedDict):
     applied: int
     has_majority: bool
     voters: list[str]
+    tolerated_voter_failures: int
     nodes: list[NodeRow]
     resources: ResourceCounts
     digest: str

@@ -19,6 +19,14 @@ groups:
           summary: "{{ $labels.instance }} has no majority, and holds nothing"
           page: docs/monitoring.md#pydrmnomajority
 
+      - alert: PydrmNoRedundancy
+        expr: max by (job) (pydrm_tolerated_voter_failures) == 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the cluster cannot survive the failure of another voter"
+          page: docs/monitoring.md#pydrmnoredundancy
+
       - alert: PydrmUnheld
         expr: max by (job) (pydrm_cluster_unheld_seconds) > 30
         labels: {severity: page}

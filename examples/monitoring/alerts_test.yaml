@@ -31,6 +31,7 @@ tests:
     alert_rule_test:
       - {eval_time: 30m, alertname: PydrmNodeDown}
       - {eval_time: 30m, alertname: PydrmNoMajority}
+      - {eval_time: 30m, alertname: PydrmNoRedundancy}
       - {eval_time: 30m, alertname: PydrmUnheld}
       - {eval_time: 30m, alertname: PydrmFailing}
       - {eval_time: 30m, alertname: PydrmHeldBack}
@@ -68,6 +69,23 @@ tests:
         exp_alerts:
           - exp_labels: {instance: b, job: pydrm, severity: page}
             exp_annotations: {summary: "b has no majority, and holds nothing", page: docs/monitoring.md#pydrmnomajority}
+
+  - name: PydrmNoRedundancy
+    interval: 1m
+    input_series:
+      - series: 'pydrm_tolerated_voter_failures{job="pydrm", instance="a"}'
+        values: 1x9 0x30
+      - series: 'pydrm_tolerated_voter_failures{job="pydrm", instance="b"}'
+        values: 0x40
+    alert_rule_test:
+      - {eval_time: 15m, alertname: PydrmNoRedundancy}
+      - eval_time: 30m
+        alertname: PydrmNoRedundancy
+        exp_alerts:
+          - exp_labels: {job: pydrm, severity: ticket}
+            exp_annotations:
+              summary: the cluster cannot survive the failure of another voter
+              page: docs/monitoring.md#pydrmnoredundancy
 
   - name: PydrmUnheld
     interval: 1m

@@ -44,6 +44,7 @@ from pydrm.engine import Engine, EngineConfig, Host, Mailbox, Security, TlsFiles
 from pydrm.errors import DrmError, Unavailable
 from pydrm.log import event, get_logger
 from pydrm.manager.handover import Handover
+from pydrm.manager.quorum import Quorum, missing_votes
 from pydrm.manager.upgrade_file import UpgradeFile
 
 __all__ = ["RunningNode"]
@@ -184,6 +185,10 @@ class RunningNode:
         """Whether the node was asked to stop, or has failed. It may have ended since."""
         return self._stopping.is_set()
 
+    @property
+    def quorum(self) -> Quorum:
+        return Quorum.seen_by(self.name, self.engine.state, self.engine.status())
+
     async def until_begun(self, timeout: float) -> None:
         """Return when the engine takes requests, when the node has failed, or after *timeout* seconds."""
         if not self._begun.is_set():
@@ -287,6 +292,19 @@ class RunningNode:
                 node = self._config.node
                 logger.log(level, "waiting to join: %s", self.waits_for, extra=event("node.joining", node=node))
                 level = logging.INFO
+        if self._config.role == "voter" and self._config.peers:
+            await self._warn_of_missing_vote()
+
+    async def _warn_of_missing_vote(self) -> None:
+        """Warn once each time that this node turns out to run without a vote."""
+        warned = ""
+        while True:
+            if self.lease.valid(self._clock.now()):
+                warning = missing_votes(self.engine.state).get(self.name, "")
+                if warning and not warned:
+                    logger.warning("%s", warning, extra=event("node.no_vote", node=self.name))
+                warned = warning
+            await self._clock.sleep(PROGRESS_S)
 
     @property
     def waits_for(self) -> str:

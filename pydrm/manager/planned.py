@@ -113,14 +113,14 @@ class Planned:
         """
         Tell which resources the node *without* hands over when it stops, how long that takes, and whether it is safe.
 
-        Changes nothing.
+        Changes nothing. It is safe only if this node has quorum, and enough other voters are linked and not stopping.
 
         Raises:
             ClusterRefused: There is no such node (reason "not-found").
             Unavailable: This manager does not run.
         """
         node = self._running()
-        return plan_of(node.engine.state, without, node.engine.status().voters)
+        return plan_of(node.engine.state, without, node.quorum)
 
     @on_its_loop
     async def balance(self, *, timeout: Timeout = 10) -> None:

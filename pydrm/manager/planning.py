@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
 from pydrm.core.decide.departure import Departure, Objections, departure
 from pydrm.core.state.assignments import Assignment
 from pydrm.core.state.budgets import Budget
-from pydrm.core.state.nodes import Node
 from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused
+from pydrm.manager.quorum import Quorum
 from pydrm.results import Plan
 
 __all__ = ["plan_of"]
@@ -20,12 +20,9 @@ __all__ = ["plan_of"]
 _PACE = 500
 
 
-def plan_of(state: State, node: str, voters: Collection[str]) -> Plan:
+def plan_of(state: State, node: str, quorum: Quorum) -> Plan:
     """
     Return the plan for a stop of *node*.
-
-    Args:
-        voters: The nodes with a vote.
 
     Raises:
         ClusterRefused: There is no such node (reason "not-found").
@@ -39,7 +36,7 @@ def plan_of(state: State, node: str, voters: Collection[str]) -> Plan:
     groups = Counter(one.assignment.group for one in leaving if one.assignment.group)
     budgets = {group: budget for group in groups if (budget := state.budgets.get(group)) is not None}
     problems = [
-        *_votes_missing(nodes, node, voters),
+        *filter(None, [quorum.problem_of_stopping(node)]),
         *_without_takers(state, node, [one.assignment for one in leaving if one.taker is None]),
         *(f"{name} is cordoned, and would get {to[name]} of them" for name in sorted(to) if name in state.cordons),
         *_sessions_missing(budgets, groups),
@@ -56,17 +53,6 @@ def plan_of(state: State, node: str, voters: Collection[str]) -> Plan:
         "unheld": unheld,
         "seconds": _seconds(state, len(leaving), budgets, groups),
     }
-
-
-def _votes_missing(nodes: dict[str, Node], node: str, voters: Collection[str]) -> Iterator[str]:
-    """Yield why the other nodes could not go on without *node*."""
-    up = [name for name in voters if name in nodes and nodes[name].lives]
-    needed = len(voters) // 2 + 1
-    left = len([name for name in up if name != node])
-    if node in voters and left < needed:
-        down = sorted(set(voters).difference(up))
-        others = f", and {', '.join(down)} {'is' if len(down) == 1 else 'are'} down" if down else ""
-        yield f"no majority would be left: of {len(voters)} voters, {needed} have to run{others}"
 
 
 def _without_takers(state: State, node: str, unheld: Sequence[Assignment]) -> Iterator[str]:

@@ -24,6 +24,10 @@ def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now:
         now: The time on the node's clock, in seconds.
     """
     status = node.engine.status() if node is not None else None
+    has_majority = status is not None and status.has_majority
+    has_lease = node is not None and node.lease.valid(now)
+    # A lease bridges an election. Without both, the state is out of date.
+    knows_cluster = (has_majority or has_lease) and node is not None and node.engine.state.settings is not None
     lost = {
         "late": counts.dropped_messages,
         "overflow": counts.overflowed_messages,
@@ -34,9 +38,10 @@ def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now:
         cluster=config.cluster,
         node=config.node,
         is_leader=status is not None and status.leader == config.node,
-        has_majority=status is not None and status.has_majority,
-        has_lease=node is not None and node.lease.valid(now),
-        held=_held(node) if node is not None else {},
+        has_majority=has_majority,
+        has_lease=has_lease,
+        tolerated_voter_failures=node.quorum.tolerated_failures if node is not None else 0,
+        held=_held(node) if node is not None and has_lease else {},
         moves=node.warden.moves.taken.by_label() if node is not None else {},
         reconnects=node.agent.limiter.reconnects.by_label() if node is not None else {},
         refusals=node.agent.limiter.refusals.by_label() if node is not None else {},
@@ -47,7 +52,7 @@ def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now:
         lease_left=node.warden.lease_left if node is not None else Histogram(),
         loop_lag=node.warden.loop_lag if node is not None else Histogram(),
         syncs=node.engine.syncs if node is not None else Histogram(),
-        whole=_whole(config, node, now) if node is not None and node.engine.state.settings is not None else None,
+        whole=_whole(config, node, now) if node is not None and knows_cluster else None,
     )
 
 

@@ -10,6 +10,7 @@ from pydrm.core.state.state import State
 from pydrm.core.suspects import suspicion
 from pydrm.handlers.counts import Counts
 from pydrm.manager.node import RunningNode
+from pydrm.manager.quorum import missing_votes
 from pydrm.manager.rows import node_rows, recovery_problem, resource_counts
 from pydrm.manager.wishes import unkept_wishes
 from pydrm.results import ClusterStatus
@@ -34,6 +35,7 @@ def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: 
         "applied": 0,
         "has_majority": False,
         "voters": [],
+        "tolerated_voter_failures": 0,
         "nodes": [],
         "resources": resource_counts(State()),
         "digest": f"{0:032x}",
@@ -57,6 +59,7 @@ def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: 
         own_problem,
         recovery_problem(state, engine.leader),
         str(suspicion(state) or ""),
+        *(missing_votes(state).values() if has_lease else ()),
         unkept_wishes(state),
     ]
     status.update(
@@ -66,6 +69,7 @@ def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: 
             "applied": engine.applied,
             "has_majority": engine.has_majority,
             "voters": list(engine.voters),
+            "tolerated_voter_failures": node.quorum.tolerated_failures,
             "nodes": node_rows(state, engine.voters or config.peers or [config.node]),
             "resources": resource_counts(state, fenced="" if has_lease else config.node),
             "digest": f"{engine.digest:032x}",

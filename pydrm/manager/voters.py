@@ -8,6 +8,7 @@ voters to survive the loss of two. All other nodes can be workers, which have no
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from pydrm.agent.reports.refusal import error_of
 from pydrm.clock import Clock
@@ -70,14 +71,26 @@ class Voters:
         Once this has returned, the other voters do not need that node any more, even after a power cut of all.
 
         Raises:
-            ClusterRefused: The node has no vote (reason "not-found"), or it is the last voter ("invalid").
+            ClusterRefused: The node has no vote (reason "not-found"), or it is the last voter ("invalid"). Or the
+                remaining voters that are linked with this node and not stopping would have no quorum ("conflict").
             Unavailable: No majority answered in time: repeat the call.
         """
-        await self._change(
-            lambda node, left_s: node.engine.remove_voter(name, timeout=left_s),
-            seconds_of(timeout),
-            done=lambda voters: name not in voters,
-        )
+        await self._change(partial(self._remove, name), seconds_of(timeout), done=lambda voters: name not in voters)
+
+    async def _remove(self, name: str, node: RunningNode, timeout: float) -> Answer:
+        deadline = self._clock.now() + timeout
+        # Without quorum the guard cannot be checked, and a proposal would be committed by whichever voter returns.
+        while not (node.quorum.exists and node.has_joined):
+            if self._clock.now() >= deadline:
+                raise Unavailable(f"no quorum, so the removal of {name} was not proposed ({node.waits_for})")
+            await self._clock.sleep(_POLL_S)
+            node = self._running()
+        if problem := node.quorum.problem_of_removing(name):
+            raise ClusterRefused(
+                f"{name} keeps its vote, because {problem}. Start or remove the unavailable voters first",
+                reason="conflict",
+            )
+        return await node.engine.remove_voter(name, timeout=max(deadline - self._clock.now(), 0.0))
 
     @on_its_loop
     async def replace(self, name: str, *, timeout: Timeout = 60) -> None:
@@ -88,8 +101,8 @@ class Voters:
         Safe to repeat, also after an interruption between these steps.
 
         Raises:
-            ClusterRefused: The node is a worker or this node (reason "conflict"), it is the last voter ("invalid"), or
-                no voter ever had this name ("not-found").
+            ClusterRefused: As for `remove`. Or the node is a worker or this node (reason "conflict"), or no voter ever
+                had this name ("not-found").
             Unavailable: The node was not linked in time, or no majority answered. The steps that were done stay done.
         """
         # `add` would refuse this node too, but only after its vote is gone.

@@ -46,6 +46,11 @@ def _node(reading: Reading) -> Iterator[Metric]:
     yield info
     yield _gauge("pydrm_has_majority", "Whether this node is in touch with a majority.", reading.has_majority)
     yield _gauge("pydrm_has_lease", "Whether this node may hold resources.", reading.has_lease)
+    yield _gauge(
+        "pydrm_tolerated_voter_failures",
+        "How many more voters may fail before the cluster loses its quorum.",
+        reading.tolerated_voter_failures,
+    )
     yield _gauge("pydrm_is_leader", "Whether this node leads.", reading.is_leader)
     yield _gauges("pydrm_held_resources", "Resources that this node holds.", "condition", reading.held)
     yield _counters("pydrm_moves", "Resources that came to this node from another one.", "reason", reading.moves)

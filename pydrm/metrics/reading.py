@@ -36,13 +36,13 @@ class Reading:
     """
     Attributes:
         cluster, node: Their names.
-        is_leader, has_majority, has_lease: As in `ResourceManager.status`.
+        is_leader, has_majority, has_lease, tolerated_voter_failures: As in `ResourceManager.status`.
         held: The number of resources that the node holds, by condition.
         moves: How many resources have come from another node to this one, by reason.
         reconnects, refusals: How often this node has opened a resource again, and was told "not now", by third party.
         lost_messages: The number of messages that did not reach the app, by reason.
         lease_left: How much of the lease was left at each renewal.
-        whole: None before the node knows its cluster.
+        whole: None while the node has neither quorum nor a lease.
     """
 
     cluster: str
@@ -50,6 +50,7 @@ class Reading:
     is_leader: bool
     has_majority: bool
     has_lease: bool
+    tolerated_voter_failures: int
     held: Mapping[str, int]
     moves: Mapping[str, int]
     reconnects: Mapping[str, int]

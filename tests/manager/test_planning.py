@@ -14,10 +14,12 @@ from pydrm.core.commands.resources import Move
 from pydrm.core.decide.departure import goes_on
 from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.state import State
+from pydrm.engine import EngineStatus
 from pydrm.errors import ClusterRefused
 from pydrm.manager import planned as planned_methods
 from pydrm.manager.draining import left_at
 from pydrm.manager.planning import plan_of
+from pydrm.manager.quorum import Quorum
 from pydrm.results import LeftRow, Plan
 from tests.core.build import add
 from tests.core.house import House, house
@@ -29,7 +31,8 @@ VOTERS = ["a", "b", "c"]
 
 
 def planned(built: House, node: str = "b", voters: list[str] | None = None) -> Plan:
-    return plan_of(built.state, node, VOTERS if voters is None else voters)
+    status = EngineStatus(has_majority=True, linked=tuple(built.state.nodes), voters=tuple(voters or VOTERS))
+    return plan_of(built.state, node, Quorum.seen_by("a", built.state, status))
 
 
 @pytest.mark.parametrize(("nodes", "resources"), [(3, 90), (3, 100), (5, 77)])
@@ -60,7 +63,14 @@ def test_it_is_not_safe_without_a_majority():
     plan = planned(built)
 
     assert plan["problems"] == ["no majority would be left: of 3 voters, 2 have to run, and c is down"]
-    assert planned(built, "b", ["a", "c", "d"])["is_safe"]
+    assert planned(built, "b", ["a"])["is_safe"]
+
+
+def test_it_is_not_safe_while_another_voter_stops():
+    built = house(resources=9)
+    built.drain("c")
+
+    assert planned(built)["problems"] == ["no majority would be left: of 3 voters, 2 have to run, and c is stopping"]
 
 
 def test_it_is_not_safe_if_no_other_node_may_hold_something():

@@ -7,9 +7,12 @@ from collections.abc import Awaitable, Callable, Iterator
 import pytest
 
 from pydrm.clock import Clock
+from pydrm.core.commands.request import Command
+from pydrm.engine import Engine
 from pydrm.errors import ClusterRefused, DrmError
 from pydrm.manager.manager import ResourceManager
 from pydrm.testing.simulation import SimulatedCluster
+from tests.simulation.build import leader
 
 
 def ask(cluster: SimulatedCluster, name: str, request: Callable[[ResourceManager], Awaitable[None]]) -> str:
@@ -107,6 +110,56 @@ def test_without_a_majority_nothing_is_changed(cluster: SimulatedCluster):
 
     assert answer.startswith("Unavailable")
     assert voters(cluster, "a") == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize("change", ["remove", "replace"])
+@pytest.mark.parametrize(("dead_s", "why"), [(0.1, "unreachable"), (5.0, "down")])
+def test_a_vote_that_the_quorum_needs_is_kept(cluster: SimulatedCluster, change: str, dead_s: float, why: str):
+    """c is dead, and the operator types b. The lease of c may still be valid."""
+    victim = next(name for name in "cb" if name != leader(cluster))
+    other = "b" if victim == "c" else "c"
+    cluster.kill(victim)
+    cluster.run(dead_s)
+
+    answer = ask(cluster, "a", lambda drm: getattr(drm.voters, change)(other))
+
+    assert answer.startswith(f"conflict: {other} keeps its vote, because no majority would be left")
+    assert f"{victim} is {why}" in answer
+    assert ask(cluster, "a", lambda drm: drm.voters.remove(victim)) == "done"
+    assert voters(cluster, "a") == ["a", other]
+
+
+def test_a_removal_without_quorum_is_not_committed_by_the_voter_that_returns(cluster: SimulatedCluster):
+    cluster.kill("b")
+    cluster.kill("c")
+    cluster.run(3.0)
+
+    answer = ask(cluster, "a", lambda drm: drm.voters.remove("c", timeout=1))
+    assert answer.startswith("Unavailable: no quorum, so the removal of c was not proposed")
+    cluster.change_voters("remove", "c", via="a")
+    cluster.run(0.5)
+    cluster.start("c")
+    cluster.run(10.0)
+
+    assert voters(cluster, "a") == ["a", "b", "c"]
+
+
+def test_the_error_after_a_committed_removal_says_that_it_is_done(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+):
+    """The quorum is lost between the commit and its confirmation."""
+    prove = Engine._prove
+
+    async def prove_without_quorum(engine: Engine, command: Command, deadline: float) -> None:
+        cluster.partition(["a"], ["b", "c", "w1"])
+        await prove(engine, command, deadline)
+
+    monkeypatch.setattr(Engine, "_prove", prove_without_quorum)
+
+    answer = ask(cluster, "a", lambda drm: drm.voters.remove("c", timeout=5))
+
+    assert answer.startswith("Unavailable: c is removed from the voters, but")
+    assert voters(cluster, "a") == ["a", "b"]
 
 
 def test_two_changes_at_the_same_time_both_take_effect(cluster: SimulatedCluster):

@@ -31,7 +31,8 @@ function showStatus(status) {
   setText(part("seen"), `seen by ${status.node}, ${status.leader && status.has_majority ? `led by ${status.leader}` : "without a leader"}`);
   const connection = part("connection");
   connection.dataset.is = status.has_majority ? "live" : "lost";
-  setText(connection, status.has_majority ? "live" : `no majority answers ${node}: this is what it knew last`);
+  const fragile = status.voters.length > 1 && status.tolerated_voter_failures === 0 ? ", but no other voter may fail" : "";
+  setText(connection, status.has_majority ? `live${fragile}` : `no majority answers ${node}: this is what it knew last`);
   const problem = part("problem");
   problem.hidden = !status.problem;
   setText(problem, status.problem);
@@ -67,9 +68,9 @@ const COUNTS = {
   parked: ["paused or quarantined", "paused or quarantined"],
 };
 
-function showCounts({ has_majority, resources }) {
-  // A node without a lease has closed what it holds.
-  const opening = has_majority ? resources.held - resources.open - resources.failing : 0;
+function showCounts({ lease, resources }) {
+  // A node without a lease reports nothing as open.
+  const opening = lease.valid ? resources.held - resources.open - resources.failing : 0;
   const counts = { ...resources, opening };
   const list = part("counts");
   if (!list.children.length) {

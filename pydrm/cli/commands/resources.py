@@ -29,6 +29,7 @@ STATES = (
     "paused",
     "quarantined",
     "closed",
+    "unknown",
 )
 
 

@@ -40,6 +40,9 @@ def print_status(seen: Mapping[str, Any]) -> None:
     counts = seen["resources"]
     print(f"cluster    {seen['cluster']}, seen by {seen['node']}: {majority}")
     print(f"leader     {seen['leader'] or 'none'} in term {seen['term']}, {seen['applied']} entries applied")
+    # A node of an older version does not send it.
+    if seen["has_majority"] and (tolerated := seen.get("tolerated_voter_failures")) is not None:
+        print(f"voters     {', '.join(seen['voters'])}: the quorum survives the failure of {tolerated or 'none'}")
     print(
         f"resources  {counts['total']}: {counts['held']} held ({counts['open']} open, {counts['failing']} failing), "
         f"{counts['unheld']} unheld, {counts['moving']} moving, "

@@ -1,0 +1,99 @@
+"""What status, metrics and plans say about the quorum."""
+
+from __future__ import annotations
+
+import pytest
+
+from pydrm import ResourceManager
+from pydrm.metrics.exposition import exposed
+from pydrm.testing.simulation import SimulatedCluster
+from tests.metrics.test_metrics import values
+from tests.simulation.build import TTL_S, holding, leader
+
+
+def manager(cluster: SimulatedCluster, name: str) -> ResourceManager:
+    found = cluster.nodes[name].manager
+    assert found is not None
+    return found
+
+
+def metrics(drm: ResourceManager) -> dict[str, float]:
+    return values(exposed(drm.collector()))
+
+
+def test_each_voter_that_dies_is_one_tolerated_failure_less():
+    """At once, while its lease is still valid. Non-voting nodes do not count."""
+    cluster = holding(0, nodes=5, workers=1)
+    followers = [name for name in "abcde" if name != leader(cluster)]
+    drm = manager(cluster, followers.pop())
+    seen = []
+
+    for name in ["w1", *followers]:
+        cluster.kill(name)
+        cluster.run(0.3)
+        seen.append((drm.status()["tolerated_voter_failures"], metrics(drm)["pydrm_tolerated_voter_failures"]))
+
+    assert seen == [(2, 2), (1, 1), (0, 0), (0, 0)]
+
+
+def test_a_plan_does_not_count_on_a_dead_voter_whose_lease_is_valid():
+    cluster = holding(3)
+    asked = leader(cluster)
+    dead, other = sorted(set("abc") - {asked})
+    assert manager(cluster, asked).plan(without=other)["is_safe"]
+
+    cluster.kill(dead)
+    cluster.run(0.3)
+
+    [problem] = manager(cluster, asked).plan(without=other)["problems"]
+    assert problem.endswith(f"{dead} is unreachable")
+
+
+def test_without_quorum_no_plan_is_safe_and_no_metric_counts_open_resources():
+    cluster = holding(4, workers=1)
+    drm = manager(cluster, "a")
+    assert (metrics(drm)["pydrm_held_resources open"], metrics(drm)["pydrm_cluster_resources open"]) == (1, 4)
+
+    cluster.kill("b")
+    cluster.kill("c")
+    cluster.run(2 * TTL_S)
+
+    assert [drm.plan(without=name)["is_safe"] for name in cluster.nodes] == [False] * 4
+    assert [name for name in metrics(drm) if name.startswith(("pydrm_held", "pydrm_cluster"))] == []
+
+
+def test_a_voter_without_a_vote_is_a_problem_and_warns_once(caplog: pytest.LogCaptureFixture):
+    cluster = holding(0, workers=1)
+    warning = "c is configured as a voter but has no vote. Run on another node: pydrm nodes add c"
+
+    cluster.change_voters("remove", "c", via="a")
+    cluster.run(16.0)
+
+    assert [manager(cluster, name).status()["problem"] for name in cluster.nodes] == [warning] * 4
+    assert [record.levelname for record in caplog.records if warning in record.getMessage()] == ["WARNING"]
+    cluster.change_voters("add", "c", via="a")
+    cluster.run(2.0)
+    assert [manager(cluster, name).status()["problem"] for name in cluster.nodes] == [""] * 4
+
+
+def test_the_digest_in_the_status_is_that_of_the_applied_index(monkeypatch: pytest.MonkeyPatch):
+    """Another thread may ask for the status while the engine is in the middle of a tick."""
+    cluster = holding(0)
+    drm = manager(cluster, "a")
+    assert drm._node is not None
+    warden, digests = drm._node.warden, {}
+    applied = warden.applied
+
+    def applied_and_asked(*arguments) -> None:
+        applied(*arguments)
+        status = drm.status()
+        digests.setdefault(status["applied"], set()).add(status["digest"])
+
+    monkeypatch.setattr(warden, "applied", applied_and_asked)
+    for _ in range(40):
+        cluster.run(0.05)
+        status = manager(cluster, "b").status()
+        digests.setdefault(status["applied"], set()).add(status["digest"])
+
+    assert len(digests) > 3
+    assert {len(seen) for seen in digests.values()} == {1}
