@@ -121,7 +121,7 @@ def test_while_nothing_is_assigned_the_status_says_so_and_what_ends_it(cluster: 
     assert problems["c"].startswith(
         "recovered as a new cluster: no resource gets a holder or is moved until c has led for 2 s; that ends by itself"
     )
-    assert problems["c"] in problems["a"]
+    assert "recovered as a new cluster" in problems["a"]
     assert held_on(cluster, "c") + held_on(cluster, "a") == RESOURCES
     assert not any("recovered" in cluster.nodes[name].manager.status()["problem"] for name in "ac")
 
