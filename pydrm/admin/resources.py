@@ -46,6 +46,11 @@ async def _apply(request: web.Request) -> web.Response:
     return answer(await _added(request, resources))
 
 
+@ROUTES.get("/v1/applied/configured")
+async def _configured(request: web.Request) -> web.Response:
+    return answer({"ids": await request.app[MANAGER].applied.configured()})
+
+
 @ROUTES.post("/v1/applied/remove")
 async def _remove_applied(request: web.Request) -> web.Response:
     timeout = timeout_of(request)

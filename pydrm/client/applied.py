@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from pydrm.client.ids import PART_IDS_MAX, id_of
 from pydrm.client.nodes import OF_CLIENT, Nodes
+from pydrm.errors import ClusterRefused
 from pydrm.time_limit import Timeout
 
 if TYPE_CHECKING:
@@ -33,9 +34,20 @@ class Applied:
         add_in_parts(self._nodes, resources, timeout, on_progress, path="/v1/applied")
 
     def remove(self, *ids: str | Resource, timeout: Timeout = OF_CLIENT) -> list[str]:
-        """Remove those resources among *ids* that `add` has added, and nobody else since; return their ids."""
+        """Remove those resources among *ids* that `pydrm apply --prune` may remove; return their ids."""
         removed: list[str] = []
         for start in range(0, len(ids), PART_IDS_MAX):
             part = [id_of(id) for id in ids[start : start + PART_IDS_MAX]]
             removed += self._nodes.post("/v1/applied/remove", {"ids": part}, timeout).value["ids"]
         return removed
+
+    def configured(self) -> list[str]:
+        """Return the ids of the resources that nodes added from their configuration, and nobody else since."""
+        try:
+            ids: list[str] = self._nodes.get("/v1/applied/configured")["ids"]
+        except ClusterRefused as refused:
+            # A node of version 0.1.0 has no such route, and its cluster does not record them.
+            if refused.reason != "not-found":
+                raise
+            return []
+        return ids

@@ -2,13 +2,16 @@
 `Applied`: adds and removes resources for `pydrm apply`, which has to know later which of them it has added.
 
     Rule 1.  A resource that the cluster lacks belongs to the source `APPLIED` from then on.
-    Rule 2.  Any other resource gets its new definition as by `ResourceManager.add`, and is the app's.
-    Rule 3.  Only what belongs to that source is removed. The cluster checks this when it applies the command, so a
-             resource that the app adds at the same moment stays.
+    Rule 2.  So does one that a node added from its configuration. Any other resource gets its new definition as by
+             `ResourceManager.add`, and is the app's.
+    Rule 3.  Only what belongs to that source is removed, and what a node added from its configuration if the source's
+             field `listed` has its id. The cluster checks the owner when it applies the command, so a resource that the
+             app adds at the same moment stays.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial
 
@@ -19,13 +22,16 @@ from pydrm.core.commands.resources import AddResources, RemoveResources
 from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.records import Definition
 from pydrm.core.state.resource import Resource, flatten
+from pydrm.core.state.state import State
 from pydrm.engine import definition_of
 from pydrm.errors import ClusterRefused, Unavailable
 from pydrm.manager.calls import Timeout, on_its_loop, seconds_of
 from pydrm.manager.definitions import PART_DEFINITIONS_MAX, DefinitionBuilder, checked_id, parts
 from pydrm.manager.node import RunningNode
 from pydrm.manager.proposing import CallersProposer
-from pydrm.sources.names import APPLIED, APPLIED_KIND
+from pydrm.manager.rows import defined_resource
+from pydrm.sources.comparison import kept_definition
+from pydrm.sources.names import APPLIED, APPLIED_KIND, listed_in
 
 __all__ = ["Applied"]
 
@@ -33,7 +39,7 @@ POLL_S = 0.02
 
 
 class Applied:
-    """The type of `ResourceManager.applied`. Both methods are safe to repeat."""
+    """The type of `ResourceManager.applied`. All methods are safe to repeat."""
 
     _part = "applied"
 
@@ -68,7 +74,7 @@ class Applied:
     @on_its_loop
     async def remove(self, *ids: str | Resource, timeout: Timeout = 10) -> list[str]:
         """
-        Remove those resources among *ids* that belong to the source `APPLIED`; return their ids.
+        Remove those resources among *ids* that `pydrm apply --prune` may remove (rule 3); return their ids.
 
         Raises:
             ClusterRefused: As for `add`.
@@ -76,12 +82,21 @@ class Applied:
         """
         deadline = self._clock.now() + seconds_of(timeout)
         wanted = list(dict.fromkeys(map(checked_id, ids)))
+        state = self._running().engine.state
+        listed = set(listed_in(defined_resource(state, APPLIED)))
+        wanted = [id for id in wanted if id in listed or not _is_configured(state, id)]
         left: set[str] = set()
         for start in range(0, len(wanted), PART_DEFINITIONS_MAX):
             part = tuple(wanted[start : start + PART_DEFINITIONS_MAX])
             done = await self._propose(partial(RemoveResources, part), deadline)
             left.update(done.missing, done.foreign)
         return [id for id in wanted if id not in left]
+
+    @on_its_loop
+    async def configured(self) -> list[str]:
+        """Return the ids of the resources that nodes added from their configuration, and nobody else since; sorted."""
+        state = self._running().engine.state
+        return await asyncio.to_thread(lambda: sorted(id for id in state.records if _is_configured(state, id)))
 
     async def _propose(self, command: Callable[[HandleRef], Command], deadline: float) -> Done:
         """Propose a command under the present token of the source, which may move meanwhile."""
@@ -120,6 +135,11 @@ class Applied:
         assignment = state.assignments.get((APPLIED, 0))
         holder = assignment.holder if assignment is not None else None
         return None if holder is None else HandleRef(APPLIED, 0, holder.token)
+
+
+def _is_configured(state: State, id: str) -> bool:
+    definition = kept_definition(state, id)
+    return definition is not None and definition.configured and id != APPLIED
 
 
 def _add(definitions: tuple[Definition, ...], source: HandleRef) -> AddResources:

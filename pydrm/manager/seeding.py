@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from pydrm.clock import Clock
 from pydrm.config.config import Config
 from pydrm.config.difference import changed_fields
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.protocol import in_force, raisable
 from pydrm.core.state.nodes import NodeState
 from pydrm.core.state.records import SOURCE_PREFIX
 from pydrm.core.state.state import State
@@ -74,6 +74,7 @@ async def add_configured(
     absent = [item for item in (*config.resources, *config.sources) if item.id not in node.engine.state.records]
     if absent:
         await _wait_for_company(config, node, clock)
+        await _wait_for_newest_protocol(node, clock)
         definitions = await builder.definitions(absent)
         while not await _try(proposer.add(definitions, REQUEST_TIMEOUT_S, if_absent=True), running):
             await clock.sleep(POLL_S)
@@ -134,6 +135,13 @@ async def _wait_for_protocol(node: RunningNode, clock: Clock) -> None:
                 extra=event("config.differs", node=node.name),
             )
             return
+        await clock.sleep(POLL_S)
+
+
+async def _wait_for_newest_protocol(node: RunningNode, clock: Clock) -> None:
+    """Wait briefly if a new cluster is about to raise its protocol: only then does it record who added a resource."""
+    deadline = clock.now() + COMPANY_TIMEOUT_S
+    while node.warden.upgrade_wait.is_over and raisable(node.engine.state) is not None and clock.now() < deadline:
         await clock.sleep(POLL_S)
 
 

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
-from pydrm.core.state.records import SOURCE_PREFIX
+from pydrm.core.state.records import APPLIED, SOURCE_PREFIX
+from pydrm.core.state.resource import Resource
 
-__all__ = ["APPLIED", "APPLIED_KIND"]
+__all__ = ["APPLIED", "APPLIED_KIND", "listed_in"]
 
-# The id of the source, and the name of its kind.
-APPLIED = "pydrm.apply"
 APPLIED_KIND = f"{SOURCE_PREFIX}{APPLIED}"
+
+
+def listed_in(source: Resource | None) -> list[str]:
+    """Return the ids that earlier runs of `pydrm apply` have listed, from the definition of the source `APPLIED`."""
+    ids = source.get("listed") if source is not None else None
+    return [id for id in ids if isinstance(id, str)] if isinstance(ids, (list, tuple)) else []

@@ -26,6 +26,9 @@ class FakeApplied:
         await self._manager.add(*resources, timeout=timeout)
         self._manager.brought_by |= dict.fromkeys(new, APPLIED)
 
+    async def configured(self) -> list[str]:
+        return []
+
     async def remove(self, *ids: str, timeout: float) -> list[str]:
         mine = [id for id in ids if self._manager.brought_by.get(id) == APPLIED]
         return await self._manager.remove(*mine, timeout=timeout)

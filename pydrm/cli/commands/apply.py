@@ -21,7 +21,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("config", metavar="CONFIG.toml")
     parser.add_argument("--dry-run", action="store_true", help="only print what would change")
     parser.add_argument(
-        "--prune", action="store_true", help="also remove what an earlier `apply` has added and the file has no more"
+        "--prune", action="store_true", help="also remove what an earlier `apply` has listed and the file no longer has"
     )
     add_client_options(parser)
 

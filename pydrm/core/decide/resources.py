@@ -6,6 +6,8 @@ Decisions about resources: adding, removing, and releasing by force.
              the others. So a holder that was frozen, while the source went to another node, changes nothing.
     Rule 3.  A definition that differs only in weight, overlap or owner takes effect in place, under the same revision:
              no handle depends on these, so none is closed for them. A handler keeps the weight that it was opened with.
+    Rule 4.  A resource that a node added from its configuration (`if_absent`) has no owner, but the source `APPLIED`
+             may take it over or remove it. That ends when the app adds it. It came with protocol 3.
 """
 
 from __future__ import annotations
@@ -22,11 +24,12 @@ from pydrm.core.decide.decision import Decision, refused
 from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement import admit
+from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.assignments import Assignment, Holder, Phase
 from pydrm.core.state.audit import AuditEntry
 from pydrm.core.state.changes import Audited, Cause
-from pydrm.core.state.records import REASON_CHARACTERS_MAX, Definition, ParkedCause, Record
+from pydrm.core.state.records import APPLIED, REASON_CHARACTERS_MAX, Definition, ParkedCause, Record
 from pydrm.core.state.resource import WEIGHT_MAX
 from pydrm.core.state.state import State
 
@@ -48,11 +51,13 @@ def decide_add(state: State, command: AddResources) -> Decision:
     newcomers: list[Assignment] = []
     foreign = []
     done = {"created": 0, "updated": 0, "unchanged": 0}
+    configured = command.if_absent and not owner and in_force(state.settings, 3)
     for given in command.definitions:
         if owner and _is_foreign(state, given.id, owner):
             foreign.append(given.id)
             continue
-        definition = given if given.source == owner else replace(given, source=owner)
+        is_as_given = given.source == owner and given.configured == configured
+        definition = given if is_as_given else replace(given, source=owner, configured=configured)
         done[_add_one(state, draft, newcomers, definition, command.if_absent)] += 1
     admit(state, draft, newcomers)
     answer = Done(created=done["created"], updated=done["updated"], unchanged=done["unchanged"], foreign=tuple(foreign))
@@ -76,9 +81,14 @@ def _owner(state: State, source: HandleRef | None) -> str | Refused:
 def _is_foreign(state: State, id: str, owner: str) -> bool:
     """Whether the app or another source owns it. A resource that is being removed for good has no owner any more."""
     record = state.records.get(id)
-    if record is None or record.owner == owner:
+    if record is None or _may_write(owner, record):
         return False
     return record.following is not None or state.assignments[id, 0].phase is not Phase.REMOVING
+
+
+def _may_write(source: str, record: Record) -> bool:
+    """Whether *source* may replace or remove the resource (rules 2 and 4)."""
+    return record.owner == source or (source == APPLIED and (record.following or record.definition).configured)
 
 
 def _add_one(state: State, draft: Draft, newcomers: list[Assignment], definition: Definition, if_absent: bool) -> str:
@@ -119,7 +129,7 @@ def _add_one(state: State, draft: Draft, newcomers: list[Assignment], definition
 
 def _needs_no_handle(old: Definition, new: Definition) -> bool:
     """Whether the definitions differ only in fields that no handle depends on (rule 3)."""
-    return replace(old, weight=new.weight, overlap=new.overlap, source=new.source) == new
+    return replace(old, weight=new.weight, overlap=new.overlap, source=new.source, configured=new.configured) == new
 
 
 def decide_remove(state: State, command: RemoveResources) -> Decision:
@@ -135,7 +145,7 @@ def decide_remove(state: State, command: RemoveResources) -> Decision:
         if record is None:
             missing.append(name)
             continue
-        if owner and record.owner != owner:
+        if owner and not _may_write(owner, record):
             foreign.append(name)
             continue
         removed += 1

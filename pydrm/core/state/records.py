@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import force_setattr
 
 __all__ = [
+    "APPLIED",
     "REASON_CHARACTERS_MAX",
     "SOURCE_PREFIX",
     "Definition",
@@ -27,6 +28,9 @@ REASON_CHARACTERS_MAX = 200
 # The kinds of sources begin with this. Only a source can own other resources.
 SOURCE_PREFIX = "source."
 
+# The id of the source that owns what `pydrm apply` has added.
+APPLIED = "pydrm.apply"
+
 
 class Definition(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """
@@ -40,6 +44,8 @@ class Definition(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
         topics: The patterns of the events that it subscribes to: see `topics`. They are in *fields* too, where only the
             kind can read them.
         group: The group whose budget it uses; "": none.
+        configured: A node added it from its configuration, and nobody has added it since. The deciders write it, from
+            protocol 3 on.
     """
 
     id: str
@@ -50,6 +56,7 @@ class Definition(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     source: str = ""
     topics: tuple[str, ...] = ()
     group: str = ""
+    configured: bool = False
 
     def __post_init__(self) -> None:
         # There are few kinds and groups, and msgspec makes new strings for each definition that it reads.
@@ -67,6 +74,7 @@ class Definition(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
         parts += (("source", self.source),) if self.source else ()
         parts += (("topics", *self.topics),) if self.topics else ()
         parts += (("group", self.group),) if self.group else ()
+        parts += (("configured",),) if self.configured else ()
         return parts
 
 
