@@ -27,6 +27,7 @@ from pydrm.results import AssignmentView, NodeRow, ReleaseRow, ResourceCounts, R
 
 __all__ = [
     "CLOSED",
+    "UNKNOWN",
     "AssignmentView",
     "assignment_views",
     "audit_rows",
@@ -39,6 +40,7 @@ __all__ = [
 
 
 CLOSED = "closed"
+UNKNOWN = "unknown"
 
 # What the end of a lease does not change.
 _LASTING = (Condition.FAILED, Condition.STUCK)
@@ -55,7 +57,8 @@ def assignment_views(
     Return all assignments, or those of *keys* in that order; keys without an assignment are left out.
 
     Args:
-        fenced: The name of this node, if its lease is over. It has closed all that the state still has as held there.
+        fenced: The name of this node, if its lease is over. It has closed all that the state still has as held there,
+            and cannot know what is open elsewhere.
     """
     found = state.assignments.values() if keys is None else [state.assignments.get(key) for key in keys]
     unheld = Unheld(state)
@@ -128,7 +131,7 @@ def resource_counts(state: State, *, fenced: str = "") -> ResourceCounts:
     return {
         "total": total,
         "held": held,
-        "open": conditions[Condition.OPEN],
+        "open": 0 if fenced else conditions[Condition.OPEN],
         "failing": failing,
         "unheld": unheld,
         "moving": moving,
@@ -230,6 +233,9 @@ def _view(assignment: Assignment, state: State, fenced: str, unheld: Unheld) -> 
         if _is_closed(holder, fenced):
             lost = f"{fenced} has lost its lease, and closed it; ask another node who holds it now"
             return AssignmentView(assignment.resource, assignment.slot, CLOSED, holder.node, holder.token, lost)
+        if fenced and holder.condition is Condition.OPEN:
+            stale = f"{fenced} has no lease, and may not know whether it is still open; ask another node"
+            return AssignmentView(assignment.resource, assignment.slot, UNKNOWN, holder.node, holder.token, stale)
         opens = holder.condition is Condition.READY
         shown = Condition.OPENING.value if opens else holder.condition.value
     next_try = holder.next_try_ms / 1000 if holder.next_try_ms else None

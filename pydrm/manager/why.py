@@ -11,7 +11,7 @@ from pydrm.core.state.records import ParkedCause, Record
 from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused
 from pydrm.manager.history import history_of
-from pydrm.manager.rows import CLOSED, assignment_views
+from pydrm.manager.rows import CLOSED, UNKNOWN, assignment_views
 from pydrm.manager.unheld import Unheld
 from pydrm.results import Explanation, HistoryEntry
 
@@ -35,7 +35,7 @@ def why_of(state: State, resource: str, *, fenced: str = "") -> Explanation:
         raise ClusterRefused(f"there is no resource {resource!r}", reason="not-found")
     [view] = assignment_views(state, [assignment.key], fenced=fenced)
     since, here = _given(history_of(state, resource)) if view.holder else (None, "")
-    because, remedy = (view.detail, "") if view.state == CLOSED else _state_of(state, record, assignment)
+    because, remedy = (view.detail, "") if view.state in (CLOSED, UNKNOWN) else _state_of(state, record, assignment)
     return {
         "id": resource,
         "state": view.state,

@@ -203,7 +203,7 @@ def test_a_retried_resource_shows_the_error_and_the_next_try() -> None:
 
 def test_what_a_node_without_a_lease_has_closed_is_not_open() -> None:
     """The state is older than the end of the lease."""
-    for condition, state in ((Condition.OPEN, "open"), (Condition.RETRYING, "retrying")):
+    for condition, state in ((Condition.OPEN, "unknown"), (Condition.RETRYING, "retrying")):
         built = cluster("a", resources=["r1"])
         reported(built, "r1", condition)
 
@@ -213,5 +213,6 @@ def test_what_a_node_without_a_lease_has_closed_is_not_open() -> None:
             "a has lost its lease, and closed it; ask another node who holds it now",
         )
         assert [row["state"] for row in resource_rows(built.state, fenced="b")] == [state]
+        assert resource_counts(built.state, fenced="b")["open"] == 0
         counts = resource_counts(built.state, fenced="a")
         assert (counts["held"], counts["open"], counts["failing"]) == (1, 0, 0)
