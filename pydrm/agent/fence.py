@@ -11,12 +11,14 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+from asyncio.trsock import TransportSocket
 from threading import Lock
 from typing import Any, Protocol
 
+from pydrm.agent.unsent import discard_unsent
 from pydrm.forks import keep_from_children
 
-__all__ = ["SHARED", "Fence", "Sock", "shut"]
+__all__ = ["SHARED", "Fence", "Sock", "cuttable", "shut"]
 
 # The token of connections that several handles share. No handle has it: tokens begin at 1.
 SHARED = 0
@@ -81,7 +83,7 @@ class Fence:
             if len(others) < _FEW or len(others) >= self._forget_at:
                 others = tuple([old for old in others if old.fileno() != -1])
                 self._forget_at = 2 * len(others)
-            handles[token] = (*others, _cuttable(sock))
+            handles[token] = (*others, cuttable(sock))
             return True
 
     def called(self, token: int, resource: str) -> None:
@@ -128,7 +130,7 @@ class Fence:
 
 def shut(sock: Sock) -> bool:
     """
-    Cut *sock*: nothing is sent or received on it any more. Return whether that stays so.
+    Cut *sock*: nothing is sent or received on it any more, not even queued data. Return whether that stays so.
 
     A socket that is not connected yet can still be connected after it was shut.
 
@@ -137,12 +139,15 @@ def shut(sock: Sock) -> bool:
     try:
         if sock.fileno() != -1:
             sock.shutdown(socket.SHUT_RDWR)
+            # A simulated connection has no real descriptor.
+            if isinstance(sock, (socket.socket, TransportSocket, _Numbered)):
+                discard_unsent(sock.fileno)
     except Exception:  # noqa: BLE001 (a border: whatever one socket raises, the others must be cut)
         return False
     return True
 
 
-def _cuttable(sock: Sock) -> Sock:
+def cuttable(sock: Sock) -> Sock:
     """Return *sock*, or an object that can be cut in its place."""
     # uvloop's transports give a `PseudoSocket`: its `shutdown` raises TypeError, and it does not notice when the
     # transport closes the descriptor.

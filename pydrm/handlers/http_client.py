@@ -33,6 +33,7 @@ from yarl import URL
 
 from pydrm.agent.hold import Hold
 from pydrm.errors import Fenced
+from pydrm.handlers.abort import stop_sending
 from pydrm.handlers.connect import ProxyRefused, Target, connect_to, connect_to_proxy, proxy_authorization, proxy_for
 from pydrm.handlers.http_exchange import BodyTooLong, HttpResponse, RequestFailed, read_head
 from pydrm.handlers.route import DIRECT, Route
@@ -300,6 +301,12 @@ class _Protocol(ResponseHandler):
             if len(self.received) >= HEADER_BYTES_MAX or b"\r\n\r\n" in self.received:
                 self.received = None
         super().data_received(data)
+
+    def close(self) -> None:
+        # A request that timed out or was cancelled must not arrive later, after those of the next holder.
+        if self.transport is not None:
+            stop_sending(self.transport)
+        super().close()
 
 
 class _Connector(aiohttp.BaseConnector):

@@ -31,6 +31,7 @@ from websockets.headers import build_authorization_basic, build_host
 from websockets.http11 import Response
 
 from pydrm.agent.hold import Hold
+from pydrm.handlers.abort import stop_sending
 from pydrm.handlers.dial import dial
 from pydrm.handlers.websocket import by_websockets
 from pydrm.handlers.websocket.connection import LEAVE_TIMEOUT_S, WebsocketConnection, write_limit
@@ -129,7 +130,8 @@ def _listener(response: picows.WSUpgradeResponse, endpoint: Endpoint, subprotoco
         # `Pings` sends them: those of picows time out while a callback is slow.
         ping_interval=None,
         ping_timeout=None,
-        close_timeout=LEAVE_TIMEOUT_S,
+        # Its own timeout would leave queued data to the kernel; `leave` and `fail` abort instead.
+        close_timeout=None,
         # `_ClientConnection` limits it.
         max_queue=None,
         write_limit=write_limit(endpoint),
@@ -228,6 +230,7 @@ class _PicowsConnection:
             self._connection.pings.stop()
         if self._closing is not None:
             self._closing.cancel()
+        stop_sending(self._transport.underlying_transport)
         self._transport.disconnect(graceful=False)
 
     def ping(self) -> None:
@@ -235,7 +238,14 @@ class _PicowsConnection:
             self._transport.send_ping(PING)
 
     def fail(self, code: int, reason: str) -> None:
-        self._closing = asyncio.create_task(self._connection.close(code=code, reason=reason))
+        self._closing = asyncio.create_task(self._close_or_abort(code, reason))
+
+    async def _close_or_abort(self, code: int, reason: str) -> None:
+        try:
+            async with asyncio.timeout(LEAVE_TIMEOUT_S):
+                await self._connection.close(code=code, reason=reason)
+        except TimeoutError:
+            self.abort()
 
 
 def _refused(error: picows.WSHandshakeError) -> InvalidHandshake:
