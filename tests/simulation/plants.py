@@ -215,6 +215,8 @@ def request_ids_begin_again(patch: pytest.MonkeyPatch) -> None:
 def empty_voter_counts(patch: pytest.MonkeyPatch) -> None:
     """Let a voter that has lost its disk vote as if it were the former one."""
     patch.setattr("pydrm.engine.links.transport.objection", lambda *_: "")
+    patch.setattr("pydrm.engine.membership.raft_member.objection", lambda *_: "")
+    patch.setattr(Raft, "set_impostors", lambda self, peers: None)
 
     def forget_the_replica_id(mine, heard):
         formed = [hello for hello in heard.values() if hello.cluster_id]
