@@ -22,6 +22,7 @@ from pydrm.core.commands.ledger import (
     SettleDeliveries,
 )
 from pydrm.core.commands.nodes import (
+    Assess,
     Cordon,
     Describe,
     Drain,
@@ -144,6 +145,7 @@ _NUMBERS: dict[type, int] = {
     Uncordon: 42,
     Move: 43,
     Describe: 44,
+    Assess: 50,
 }
 
 _RENEWAL = bytes((0x93, _NUMBERS[Renew]))

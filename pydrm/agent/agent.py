@@ -30,6 +30,7 @@ from pydrm.agent.reopening import Reopening
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.proofs import Proofs
 from pydrm.agent.reports.reporter import Reporter
+from pydrm.agent.reports.self_check import SelfCheck
 from pydrm.agent.reports.slow_calls import SlowCalls
 from pydrm.agent.staggering import Staggering
 from pydrm.agent.story import Story
@@ -151,6 +152,16 @@ class Agent:
         )
         self._reopening = Reopening()
         self._proofs = Proofs(cluster, clock)
+        self._self_check = SelfCheck(
+            node,
+            lambda: self._incarnation,
+            cluster,
+            handles=lambda: (one for handles in reversed(self._handles.values()) for one in handles.values()),
+            third_party_of=lambda one: kinds.held_back_as(resource_of(one)) or one.group or one.kind,
+            may_give_up=lambda definition: self._limit_of(resource_of(definition)) > 0,
+            clock=clock,
+            retry_s=quarantine_s,
+        )
         self._slow_calls = SlowCalls(fence, self.handle, clock)
         self._checkpoints = Checkpoints(
             node,
@@ -194,6 +205,7 @@ class Agent:
         self._ledger.deliveries.clear()
         self._limiter.permits.clear()
         self._turns.joined()
+        self._self_check.wake()
         self._may_open = not self._closed
         self._look_at_all()
 
@@ -263,6 +275,7 @@ class Agent:
             self._tasks = tasks
             tasks.create_task(self._reporter.run(), name="pydrm reports")
             tasks.create_task(self._proofs.run(), name="pydrm proofs")
+            tasks.create_task(self._self_check.run(), name="pydrm self-check")
             tasks.create_task(self._slow_calls.run(), name="pydrm slow callbacks")
             tasks.create_task(self._checkpoints.run(), name="pydrm checkpoints")
             tasks.create_task(self._checkpoints.rising.run(), name="pydrm watermark")
@@ -474,6 +487,7 @@ class Agent:
         if not handles:
             del self._handles[handle.key]
         self._turns.gone(handle.token)
+        self._self_check.wake()
         self.changed([handle.key])
 
     def _changed(self, handle: Handle) -> None:
@@ -496,9 +510,13 @@ class Agent:
             self._proofs.opened(handle)
 
     def _gave_up(self, handle: Handle) -> None:
+        state = self._cluster.state
+        if handle.failing_s and not in_force(state.settings, 3):
+            return
+        self._self_check.gave_up(handle)
         # The second line is for the history, and no released version knows it.
-        errors = f"\n{handle.errors}" if self._cluster.state.history.is_kept else ""
-        self._reporter.give_up(Failure(*handle.key, handle.token, handle.detail + errors))
+        errors = f"\n{handle.errors or handle.detail}" if state.history.is_kept else ""
+        self._reporter.give_up(Failure(*handle.key, handle.token, handle.detail + errors, handle.failing_s))
 
     def _free_open_slot(self, token: int) -> bool:
         """Let another handle open while this one waits for its budget; return whether it had a slot."""
@@ -510,7 +528,11 @@ class Agent:
 
     def _patience(self, assignment: Assignment, resource: Resource) -> int:
         """Return after how many failures in a row this node gives *resource* up; 0: never."""
-        number = resource.get("give_up_after", self._give_up_after)
-        limit = number if isinstance(number, int) else self._give_up_after
+        limit = self._limit_of(resource)
         # This node gave the resource up once, and so has every other node since: one more failure is enough.
-        return min(limit, 1) if (self._node, self._incarnation) in assignment.failed else limit
+        is_retry = (self._node, self._incarnation) in assignment.failed or resource.id == self._self_check.trial
+        return min(limit, 1) if is_retry else limit
+
+    def _limit_of(self, resource: Resource) -> int:
+        number = resource.get("give_up_after", self._give_up_after)
+        return number if isinstance(number, int) else self._give_up_after

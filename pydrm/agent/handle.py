@@ -48,6 +48,15 @@ REST_S = 60.0
 # How long to wait, after this node gave a resource up, for the cluster to choose another node.
 DECISION_S = 1.0
 
+# A resource that has been failing for this long is given up, however few attempts that were: each may take a whole
+# timeout. With the longest default timeout, 30 s, it works elsewhere within a minute. It is longer in proportion if
+# `give_up_after` is above its default.
+FAILING_S = 20.0
+_FAILING_TIMES = 10
+
+# If no other node is left to try, it is given up again after twice the time, and at least this often.
+FAILING_AGAIN_S = 600.0
+
 # No handler waits for longer, whatever delay it asks for: the delay may come from a third party.
 DELAY_MAX_S = 86_400.0
 
@@ -64,6 +73,7 @@ class Handle:
         stage: LIVE or CLOSING.
         condition, detail, next_try_ms: What to report of the handle; see `core.state.records.Holder`.
         proven: Whether the cluster can forget which nodes gave the resource up; see `reports.proofs`.
+        failing_s: For how long it had been failing when it was given up for that; 0 after too many failures.
         errors: Those of the failures since it was last open for `STABLE_S`; None if there were none.
     """
 
@@ -71,6 +81,7 @@ class Handle:
         "_backoff",
         "_clock",
         "_cut",
+        "_failing_since",
         "_failures",
         "_fence",
         "_gate",
@@ -85,10 +96,12 @@ class Handle:
         "_remark",
         "_short_lived",
         "_task",
+        "_timer",
         "checkpoints",
         "condition",
         "detail",
         "errors",
+        "failing_s",
         "key",
         "next_try_ms",
         "proven",
@@ -121,6 +134,7 @@ class Handle:
         self.next_try_ms = 0
         self.proven = False
         self.errors: Errors | None = None
+        self.failing_s = 0
         self._fence = fence
         self._clock = clock
         self._backoff = backoff
@@ -133,6 +147,8 @@ class Handle:
         self._gate = gate
         self._remark = remark
         self._failures = 0
+        self._failing_since: float | None = None
+        self._timer: asyncio.TimerHandle | None = None
         # How many connections in a row were given up by the app soon after they had been opened.
         self._short_lived = 0
         self._hold: Hold | None = None
@@ -162,6 +178,12 @@ class Handle:
         """Whether it is open, and has been for `STABLE_S` without a break."""
         return self.condition is Condition.OPEN and self._was_stable()
 
+    @property
+    def works_since(self) -> float | None:
+        """When it was opened, if it is open and the third party has responded; None otherwise."""
+        works = self.condition is Condition.OPEN and self._hold is not None and not self._hold.untested
+        return self._opened_at if works else None
+
     def run_by(self, task: asyncio.Task[None]) -> None:
         """Note the task of `run`. The handle is gone when *task* has ended."""
         self._task = task
@@ -170,6 +192,7 @@ class Handle:
         """Tell that the handle is gone. It is the callback of its own task, which saves an object for each handle."""
         # Both refer to the handle. Without these cycles a connection is freed now, and not by a late full collection.
         self._task = self._hold = None
+        self._stop_timer()
         self._on_gone(self)
 
     def report(self, condition: Condition, detail: str) -> None:
@@ -178,6 +201,8 @@ class Handle:
             detail = f"{detail}; {self._remark}" if detail else self._remark
         if self.stage is HandleStage.LIVE:
             self._set_condition(condition, detail)
+            if condition is Condition.RETRYING:
+                self._start_timer()
 
     def remark(self, detail: str) -> None:
         """Show *detail* with the condition as it is."""
@@ -210,6 +235,7 @@ class Handle:
                         return
                     # Not in a coroutine of its own: that would be one more object for each open handle.
                     self._opened_at = None
+                    hold.stays = False
                     delay: float | None
                     sooner: asyncio.Future[None] | None = None
                     try:
@@ -283,6 +309,8 @@ class Handle:
 
         def say(detail: str) -> None:
             nonlocal said
+            # It would wait for the budget on any other node, too.
+            self._stop_timer()
             # A handle that has failed stays so until it is open; any other one is opening.
             failed = self.condition in (Condition.RETRYING, Condition.FAILED)
             # Why it has failed is worth more than why it waits, so it is shown first.
@@ -310,6 +338,7 @@ class Handle:
             case Fenced():
                 return self._backoff.next_s()
             case Permanent() | ConfigurationError():
+                self._stop_timer()
                 self._report_failure(Condition.FAILED, message_of(error) or "the handler gave up for good")
                 return None
             case Reconnect():
@@ -337,7 +366,10 @@ class Handle:
         self.errors = self.errors or Errors()
         self.errors.note(shown(detail))
         gives_up = False
-        if delay is None:
+        if delay is not None:
+            self._stop_timer()
+        else:
+            self._start_timer()
             # Failures that come with a delay do not count: the handler knows when it will work again.
             self._failures = max(self._failures + 1, self._give_up_after if elsewhere else 0)
             gives_up = self.stage is HandleStage.LIVE and 0 < self._give_up_after <= self._failures
@@ -345,8 +377,33 @@ class Handle:
         next_try_ms = round((self._clock.wall() + delay) * 1000) if delay > NEXT_TRY_SHOWN_S else 0
         self._report_failure(Condition.RETRYING, detail, error, next_try_ms)
         if gives_up:
+            self.failing_s = 0
             self._on_give_up(self)
         return delay
+
+    def _start_timer(self) -> None:
+        """Have the resource given up when it has been failing for long enough. Idempotent."""
+        if self._hold is None or self._hold.stays or not self._give_up_after:
+            self._stop_timer()
+        elif self._timer is None:
+            now = self._clock.now()
+            self._failing_since = now if self._failing_since is None else self._failing_since
+            left_s = self._failing_since + FAILING_S * max(self._give_up_after / _FAILING_TIMES, 1) - now
+            self._timer = asyncio.get_running_loop().call_later(max(left_s, 0), self._on_timer)
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._failing_since = None
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        # If the handler stays for now, its next failure starts the timer again, with the time so far.
+        if self.stage is not HandleStage.LIVE or self._hold is None or self._hold.stays or self._failing_since is None:
+            return
+        self.failing_s = max(round(self._clock.now() - self._failing_since), 1)
+        self._timer = asyncio.get_running_loop().call_later(min(self.failing_s, FAILING_AGAIN_S), self._on_timer)
+        self._on_give_up(self)
 
     def _reconnects(self, why: str) -> float:
         """Return how many seconds to wait before another connection is opened, which is no failure."""
@@ -426,6 +483,8 @@ class Handle:
             self._on_open(self)
         if condition is not Condition.OPEN:
             self.proven = False
+        else:
+            self._stop_timer()
         if self._gate is not None:
             self._gate.note(works=condition is Condition.OPEN)
         if (condition, detail, next_try_ms) != (self.condition, self.detail, self.next_try_ms):

@@ -31,12 +31,15 @@ from pydrm.errors import Fenced, InvalidResource, Permanent
 __all__ = [
     "Connection",
     "Hold",
+    "Probe",
     "Reconnector",
     "Sender",
 ]
 
 Sender = Callable[[str | bytes], Awaitable[None]]
 Reconnector = Callable[[str], None]
+# Connects to an address and disconnects without sending anything. Raises OSError.
+Probe = Callable[[], Awaitable[None]]
 
 # How far in the future the time of `raise_watermark` may lie: the clock may have been set back meanwhile.
 AHEAD_MAX_S = 10.0
@@ -67,6 +70,10 @@ class Hold:
         resource: The definition to hold.
         token: The fencing token. No later assignment of this resource has a lower one.
         node: This node's name.
+        stays: Set it while another node could do no better, such as while the third party has asked for a pause. The
+            resource is then not moved because of how long it has been retrying. Call `retrying` after clearing it.
+        probe: For the kinds of pydrm: repeats the last attempt to connect, unless that succeeded.
+        untested: For the kinds of pydrm: whether `ready` was called before any response of the third party.
     """
 
     __slots__ = (
@@ -81,8 +88,11 @@ class Hold:
         "_sender",
         "incarnation",
         "node",
+        "probe",
         "resource",
+        "stays",
         "token",
+        "untested",
     )
 
     def __init__(
@@ -103,6 +113,9 @@ class Hold:
         self.token = token
         self.node = node
         self.incarnation = incarnation
+        self.stays = False
+        self.probe: Probe | None = None
+        self.untested = False
         self._lease = lease
         self._fence = fence
         self._clock = clock
@@ -138,7 +151,11 @@ class Hold:
         self._owner.report(Condition.OPEN, detail)
 
     def retrying(self, detail: str) -> None:
-        """Report the resource as down and being opened again. For handlers that reconnect without ending."""
+        """
+        Report the resource as down and being opened again. For handlers that reconnect without ending.
+
+        Unless `ready` follows within 20 seconds, another node tries; see `give_up_after` and `stays`.
+        """
         self._owner.report(Condition.RETRYING, detail)
 
     def _fenced(self) -> Fenced:

@@ -22,6 +22,7 @@ __all__ = ["Moves"]
 
 _REASONS = {
     Cause.BALANCED: "balance",
+    Cause.TRIAL: "balance",
     Cause.MOVED: "hand",
     Cause.STOPPED: "stop",
     Cause.DRAINED: "drain",

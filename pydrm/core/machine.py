@@ -32,6 +32,7 @@ from pydrm.core.commands.ledger import (
     SettleDeliveries,
 )
 from pydrm.core.commands.nodes import (
+    Assess,
     Cordon,
     Describe,
     Drain,
@@ -79,6 +80,7 @@ from pydrm.core.decide.decision import Decision, refused
 from pydrm.core.decide.evenness import decide_even, decide_trust, forget_cleared
 from pydrm.core.decide.forgetting import decide_forget_node
 from pydrm.core.decide.handles import decide_place, decide_release, decide_report
+from pydrm.core.decide.impairments import decide_assess
 from pydrm.core.decide.ledger import (
     clear,
     decide_claim,
@@ -248,7 +250,9 @@ def _remember(state: State, request: RequestId | None, answer: Answer) -> list[C
 _STAGES = (*placement.STAGES, clear)
 
 # Sets, because each command is looked up in them.
-_MOVES_MANY = frozenset((Join, Drain, Resign, Expire, EndRecovery, Place, Even, Trust, Cordon, Uncordon, Describe))
+_MOVES_MANY = frozenset(
+    (Join, Drain, Resign, Expire, EndRecovery, Place, Even, Trust, Cordon, Uncordon, Describe, Assess)
+)
 _LEDGER = (Publish, ClaimDeliveries, SettleDeliveries, ReplayDeliveries, ForgetPublished)
 _BUDGETS = (SetBudget, TakePermits, ReturnPermits, HoldBack, EndHoldback, EndHour)
 _MOVES_NOBODY = frozenset(
@@ -303,4 +307,5 @@ _DECIDERS: dict[type, Callable[[State, Any], Decision]] = {
     Describe: decide_describe,
     Uncordon: decide_uncordon,
     Move: decide_move,
+    Assess: decide_assess,
 }

@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from pydrm.core.sections import Section
 from pydrm.core.state.changes import Marks
-from pydrm.core.state.evenness import Evenness
+from pydrm.core.state.evenness import Evenness, Impairment
 from pydrm.core.state.events import Event
 from pydrm.core.state.settings import Settings
 from pydrm.core.state.state import State
@@ -42,7 +42,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True):
 
     Attributes:
         clocks, marks, lost_lease_ms, evenness: As in `State`.
-        per_node: As in `State`.
+        per_node, impairments: As in `State`.
         was_older: As in `TraitsTable`.
         counts: The number of records in each section.
         digests: The digest of each section. `State.digest` is made of these and of the rest of the head.
@@ -59,6 +59,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True):
     evenness: Evenness | None = None
     was_older: bool = False
     per_node: dict[str, int] = {}
+    impairments: dict[str, Impairment] = {}
 
 
 class Picture:
@@ -103,6 +104,7 @@ def take(state: State) -> Picture:
         evenness=state.evenness if state.evenness != Evenness() else None,
         was_older=state.traits.was_older,
         per_node=dict(state.per_node),
+        impairments=state.impairments,
     )
     return Picture(head, {section: list(table.share()) for section, table in tables.items()})
 

@@ -41,6 +41,7 @@ class Restoring:
         self._state.lost_lease_ms = head.lost_lease_ms
         self._state.evenness = head.evenness or Evenness()
         self._state.per_node = dict(head.per_node)
+        self._state.impairments = dict(head.impairments)
         self._state.traits.was_older = head.was_older
         self._state.next_number = head.next_number
         self._state.next_incarnation = head.next_incarnation

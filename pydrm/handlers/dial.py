@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from itertools import chain, zip_longest
 
 from pydrm.agent.hold import Hold
@@ -19,6 +20,8 @@ __all__ = ["LookUp", "dial"]
 
 # Returns the addresses of a host for a port, as `resolve` does.
 LookUp = Callable[[str, int], Awaitable[list[Address]]]
+
+_Guard = Callable[[socket.socket], None]
 
 # RFC 8305, section 8: how long one address has before the next is tried as well.
 HEAD_START_S = 0.25
@@ -38,13 +41,26 @@ async def dial(
             *timeout_s*.
         Fenced: The hold ended.
     """
-    addresses = await (look_up or resolve)(host, port)
+    connect = partial(_dial, host, port, timeout_s, look_up or resolve)
+    hold.probe = partial(_probe, connect)
+    sock = await connect(partial(hold.guard, shared=shared))
+    hold.probe = None
+    return sock
+
+
+async def _probe(connect: Callable[[_Guard], Awaitable[socket.socket]]) -> None:
+    # It needs no guard and no hold, because nothing is sent.
+    (await connect(lambda sock: None)).close()
+
+
+async def _dial(host: str, port: int, timeout_s: float, look_up: LookUp, guard: _Guard) -> socket.socket:
+    addresses = await look_up(host, port)
     if len(addresses) == 1:
-        return await _connect(hold, addresses[0], shared)
-    return await _race(hold, _in_turns(addresses), timeout_s, shared)
+        return await _connect(guard, addresses[0])
+    return await _race(guard, _in_turns(addresses), timeout_s)
 
 
-async def _race(hold: Hold, left: list[Address], timeout_s: float, shared: bool) -> socket.socket:
+async def _race(guard: _Guard, left: list[Address], timeout_s: float) -> socket.socket:
     """Begin to connect to each address in *left*, one after the other. Return the first socket that is connected."""
     error = OSError("the host has no address")
     trying: dict[asyncio.Task[socket.socket], Address] = {}
@@ -54,7 +70,7 @@ async def _race(hold: Hold, left: list[Address], timeout_s: float, shared: bool)
             while left or trying:
                 if left:
                     address = left.pop(0)
-                    trying[asyncio.create_task(_connect(hold, address, shared))] = address
+                    trying[asyncio.create_task(_connect(guard, address))] = address
                 done, _ = await asyncio.wait(
                     trying, timeout=HEAD_START_S if left else None, return_when=asyncio.FIRST_COMPLETED
                 )
@@ -96,13 +112,13 @@ def _in_turns(addresses: Sequence[Address]) -> list[Address]:
     return [address for address in chain.from_iterable(zip_longest(first, others)) if address is not None]
 
 
-async def _connect(hold: Hold, to: Address, shared: bool) -> socket.socket:
+async def _connect(guard: _Guard, to: Address) -> socket.socket:
     family, address = to
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:
         sock.setblocking(False)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        hold.guard(sock, shared=shared)
+        guard(sock)
         await asyncio.get_running_loop().sock_connect(sock, address)
     except BaseException:
         sock.close()

@@ -119,6 +119,8 @@ def _reason(row: HistoryRow) -> str:
             return f", because {row.by or row.node} is drained"
         case Cause.BALANCED:
             return f", because {row.by} has joined" if row.by else ", so that the load is even"
+        case Cause.TRIAL:
+            return ", to test whether a node that could not open resources has recovered"
         case Cause.UNFIT:
             return f", because {row.node} lacks what it needs" if row.happened is Happened.MOVES else ""
         case Cause.FULL:

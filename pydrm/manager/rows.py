@@ -180,6 +180,12 @@ def _lacks_share(node: Node, state: State, passed_over: Collection[str]) -> str:
     if cordon is not None:
         since = f" since {datetime.fromtimestamp(cordon.since_ms / 1000, UTC):%Y-%m-%d %H:%M} UTC"
         return f"{_cordon(cordon)}{since if cordon.since_ms else ''}; to end that: pydrm uncordon {node.name}"
+    impairment = state.impairments.get(node.name)
+    if node.lives and impairment is not None and impairment.reason:
+        return (
+            f"cannot open resources that work on other nodes ({impairment.resource}: {impairment.reason}), and gets "
+            "no new ones until it can; check its outbound network"
+        )
     times = next((len(one.losses_ms) for one in evenness.unstable if one.node == node.name and one.passed_over), 0)
     if node.name in passed_over and not times:
         return "holds a resource that may end it, and gets no other one meanwhile"

@@ -103,6 +103,8 @@ class Holding:
                 refused = isinstance(error, FetchFailed) and error.refused
                 # A refusal is no reason to ask sooner than when all is well.
                 least_s = max(delay_s, self._options.poll_s if refused else 0.0)
+                # Another node would be no help without quorum, and must not ask sooner after a refusal.
+                self._hold.stays = bool(least_s) or isinstance(error, Unavailable)
                 gives_up = now - failing_since >= self._options.max_retry_s
                 if gives_up and (delay_s or not refused):
                     # If the server named a time, no node may fetch before it.
@@ -114,6 +116,7 @@ class Holding:
                     raise Temporary(problem) from error
                 continue
             except ImplausibleList as doubt:
+                self._hold.stays = True
                 self._report(f"nothing is changed: {doubt}")
             failing_since = None
             backoff.reset()

@@ -48,6 +48,7 @@ from pydrm.core.commands.ledger import (
     Verdict,
 )
 from pydrm.core.commands.nodes import (
+    Assess,
     Cordon,
     Describe,
     Drain,
@@ -161,6 +162,7 @@ class RandomLog:
             (1, self._forget_node),
             (3, self._even),
             (2, self._trust),
+            (2, self._assess),
             (2, self._cordon),
             (5, self._describe),
             (3, self._move),
@@ -383,7 +385,8 @@ class RandomLog:
         if node is None or not claims:
             return Place()
         some = self.random.sample(claims, self.random.randint(1, min(len(claims), 3)))
-        failures = tuple(Failure(claim.resource, claim.slot, claim.token, "refused") for claim in some)
+        failing_s = self.random.choice([0, 0, 0, 20, 3600])
+        failures = tuple(Failure(claim.resource, claim.slot, claim.token, "refused", failing_s) for claim in some)
         return GiveUp(node.name, node.incarnation, failures, 60_000)
 
     def _end_quarantine(self) -> Command:
@@ -449,6 +452,11 @@ class RandomLog:
             return Trust("a", 1)
         one = self.random.choice(unstable)
         return Trust(one.node, one.number - (self.random.random() < 0.1))
+
+    def _assess(self) -> Command:
+        node = self._node()
+        reason, trial = self.random.choice(["", "", "refused"]), self.random.choice(["", self.random.choice(IDS)])
+        return Assess(node.name, node.incarnation, "r", reason, 1, trial) if node else Assess("a", 0)
 
     def _move(self) -> Command:
         return Move(self.random.choice(IDS), self.random.choice("abcdef"))

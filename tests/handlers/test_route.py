@@ -254,10 +254,10 @@ def test_such_an_address_keeps_neither_websockets_nor_redis(kind: Any, monkeypat
     begun: list[str] = []
     connect_one = dialling._connect
 
-    async def connect(hold: Any, address: Any, shared: bool) -> socket.socket:
+    async def connect(guard: Any, address: Any) -> socket.socket:
         begun.append(address[1][0])
         try:
-            return await connect_one(hold, address, shared)
+            return await connect_one(guard, address)
         finally:
             begun.append(f"{address[1][0]} ends")
 

@@ -22,6 +22,7 @@ from pydrm.clock import Clock
 from pydrm.core.commands.ledger import Claim, ClaimDeliveries, SettleDeliveries, Settlement, Verdict
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.resources import PauseResources
+from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.answers import Done
 from pydrm.core.state.events import Delivery, DeliveryState, Event
 from pydrm.errors import DrmError, Fenced, Unavailable
@@ -150,6 +151,13 @@ class DeliveryAccess:
         """Return when to try *delivery*, in seconds of the node's clock."""
         return self._deliveries.watch.due_at(delivery)
 
+    @property
+    def was_given_up(self) -> bool:
+        """Whether a node has given the subscription up lately, and attempts may be made early."""
+        state = self._deliveries.cluster.state
+        assignment = state.assignments.get((self.resource, 0))
+        return assignment is not None and bool(assignment.failed) and in_force(state.settings, 3)
+
     async def claim(self, event: int, attempt: int, *, once: bool) -> bool:
         """
         Claim a delivery for one attempt; return whether this holder has it. If so, send it and call `settle`.
@@ -164,7 +172,7 @@ class DeliveryAccess:
         return delivery is not None and delivery.state is DeliveryState.CLAIMED and self._is_mine(delivery, attempt)
 
     async def settle(
-        self, event: int, attempt: int, verdict: Verdict, *, delay_s: float = 0.0, reason: str = ""
+        self, event: int, attempt: int, verdict: Verdict, *, delay_s: float = 0.0, reason: str = "", early: bool = False
     ) -> None:
         """
         Record the result of a claimed attempt; return when it is applied.
@@ -173,7 +181,7 @@ class DeliveryAccess:
             DrmError: This node stops, or its incarnation is over. The claim may be left open.
         """
         settlement = Settlement(
-            self.resource, self._token, event, attempt, verdict, delay_ms=round(delay_s * 1000), reason=shown(reason)
+            self.resource, self._token, event, attempt, verdict, round(delay_s * 1000), shown(reason), early
         )
         await self._deliveries.settlements.put(settlement)
 

@@ -73,18 +73,21 @@ class Report(msgspec.Struct, frozen=True, gc=False):
     reports: tuple[HandleReport, ...]
 
 
-class Failure(msgspec.Struct, frozen=True, gc=False):
+class Failure(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """
     Names a handle that could not be opened.
 
     Attributes:
         reason: The last error in words. Once histories are kept, a second line tells of all failures in a row.
+        failing_s: For how long it has been failing, if that is why it is given up; since protocol 3. Then it is not
+            quarantined: if no other node is left to try, it stays. 0: it has failed too many times.
     """
 
     resource: str
     slot: int
     token: int
     reason: str
+    failing_s: int = 0
 
 
 class GiveUp(msgspec.Struct, frozen=True, gc=False):

@@ -7,6 +7,7 @@ import msgspec
 from pydrm.core.state.nodes import Role
 
 __all__ = [
+    "Assess",
     "Cordon",
     "Describe",
     "Drain",
@@ -114,6 +115,23 @@ class Describe(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     hooks: tuple[str, ...] = ()
     labels: dict[str, str] = {}
     capacity: int = 1000
+
+
+class Assess(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """
+    Report whether the node that proposes this is impaired; see `decide.impairments`.
+
+    Attributes:
+        resource, reason, failures: As in `Impairment`. Without a reason the node is healthy.
+        trial: A resource to move to the node, so that it can show that it has recovered; "": none.
+    """
+
+    node: str
+    incarnation: int
+    resource: str = ""
+    reason: str = ""
+    failures: int = 0
+    trial: str = ""
 
 
 class Cordon(msgspec.Struct, frozen=True, gc=False):

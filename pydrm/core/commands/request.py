@@ -21,6 +21,7 @@ from pydrm.core.commands.ledger import (
     SettleDeliveries,
 )
 from pydrm.core.commands.nodes import (
+    Assess,
     Cordon,
     Describe,
     Drain,
@@ -98,6 +99,7 @@ Command = (
     | Describe
     | Uncordon
     | Move
+    | Assess
 )
 
 

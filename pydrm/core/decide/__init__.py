@@ -13,6 +13,7 @@ Decisions: what each command changes, or why it is refused; and which node gets 
     evening_out   which resources move so that the load is even
     evenness      when a node gets its share
     isolation     where a resource goes that may end its holders
+    impairments   nodes that cannot open what other nodes can
     orphans       removes the resources of a source that is gone
     checkpoints   how far holders have got
     nodes         joining, leases, draining

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Sequence
 from copy import copy
 from functools import cached_property
 
-from pydrm.core.decide.evenness import passed_over, silent, unsteady
+from pydrm.core.decide.evenness import impaired, passed_over, silent, unsteady
 from pydrm.core.decide.isolation import is_feared, isolated, kept_from, suspected
 from pydrm.core.decide.loads import Loads
 from pydrm.core.decide.protocol import in_force
@@ -89,7 +89,11 @@ class Candidates:
         if not assignment.failed and not self.passed_over:
             return self._least(loads, assignment, previous, barred)
         tried = self.barred_or_tried(assignment)
-        unwanted = (self._or_passed_over(assignment.group, tried), tried, barred)
+        unwanted = [self._or_passed_over(assignment.group, tried), tried, barred]
+        if assignment.failed and in_force(self._state.settings, 3):
+            # All have given it up. A node that fails at everything has the least load, and must not get each retry.
+            healthy = (*barred, *impaired(self._state))
+            unwanted[2:2] = [(*healthy, assignment.failed[-1][0]), healthy]
         chosen = (self._least(loads, assignment, previous, names) for names in unwanted)
         return next((name for name in chosen if name is not None), None)
 

@@ -11,6 +11,7 @@ When a node gets its share of the resources. This is the one place that decides 
     Rule 5.  A cordoned node takes no part. When its cordon ends, it waits for its share as if it had joined.
     Rule 6.  A node that holds a resource which may end it is passed over: see `isolation`.
     Rule 7.  A node that has joined takes no part before it has said what it can hold, if any node has: see `traits`.
+    Rule 8.  A node that is impaired is passed over, and one that may be takes no part: see `impairments`.
 
 The state has no clock. The leader counts the time (`agent.leader.evenness`), and proposes Even and Trust. Only whether
 losses lie close together follows from the time that nodes tell with their renewals.
@@ -40,6 +41,7 @@ __all__ = [
     "decide_even",
     "decide_trust",
     "forget_cleared",
+    "impaired",
     "passed_over",
     "silent",
     "unsteady",
@@ -65,8 +67,8 @@ def waits(state: State) -> bool:
 
 
 def unsteady(state: State) -> tuple[str, ...]:
-    """The nodes that nothing is moved to, or from, for the sake of the load (rules 3, 5, 6 and 7)."""
-    apart = _set_apart(state)
+    """The nodes that nothing is moved to, or from, for the sake of the load (rules 3 and 5 to 8)."""
+    apart = (*_set_apart(state), *state.impairments)
     return (*apart, *silent(state)) if state.traits else apart
 
 
@@ -81,7 +83,17 @@ def silent(state: State) -> list[str]:
 
 
 def passed_over(state: State) -> tuple[str, ...]:
-    """The living nodes that get nothing that another one can hold (rules 3 and 6). Call it on any thread."""
+    """The living nodes that get nothing that another one can hold (rules 3, 6 and 8). Call it on any thread."""
+    return (*_crashing(state), *impaired(state)) if state.impairments else _crashing(state)
+
+
+def impaired(state: State) -> tuple[str, ...]:
+    """The living nodes that cannot open resources that work elsewhere (rule 8). Call it on any thread."""
+    nodes = [state.nodes.get(name) for name, impairment in state.impairments.items() if impairment.reason]
+    return tuple([node.name for node in nodes if node is not None and node.lives])
+
+
+def _crashing(state: State) -> tuple[str, ...]:
     if not state.evenness.unstable:
         return ()
     apart = isolated(state)

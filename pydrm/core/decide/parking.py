@@ -7,6 +7,9 @@ Decisions to leave a resource without a holder for now, by a pause or a quaranti
     Rule 3.  If a node gives up a resource, each other node that may hold it tries it, and then it is quarantined. The
              nodes that gave it up are remembered until it was open for good. So after a quarantine one node tries it,
              and if that one fails too, the resource is quarantined at once.
+    Rule 4.  A resource that is given up because of how long it has been failing is never quarantined for that. It stays
+             with the last node, and makes another round when it has been failing there for `ROUND_S`.
+    Rule 5.  An impaired node neither keeps nor quarantines a failing resource that a healthy node may hold.
 """
 
 from __future__ import annotations
@@ -18,14 +21,19 @@ from pydrm.core.commands.resources import EndQuarantine, PauseResources, ResumeR
 from pydrm.core.decide.candidates import Candidates
 from pydrm.core.decide.decision import Decision, current, refused
 from pydrm.core.decide.draft import Draft
+from pydrm.core.decide.evenness import impaired
 from pydrm.core.decide.handoff import Trigger
+from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.assignments import Assignment, Phase
-from pydrm.core.state.changes import Cause
+from pydrm.core.state.changes import Cause, ImpairmentChanged
+from pydrm.core.state.evenness import Impairment
 from pydrm.core.state.records import REASON_CHARACTERS_MAX, Parked, ParkedCause
 from pydrm.core.state.state import State
 
 __all__ = ["decide_end_quarantine", "decide_give_up", "decide_pause", "decide_resume"]
+
+ROUND_S = 3600
 
 
 def decide_pause(state: State, command: PauseResources) -> Decision:
@@ -71,6 +79,8 @@ def decide_give_up(state: State, command: GiveUp) -> Decision:
     if isinstance(node, Refused):
         return Decision(node)
     draft = Draft(state)
+    is_new = in_force(state.settings, 3)
+    must_assess = False
     for failure in command.failures:
         key = (failure.resource, failure.slot)
         mine = (node.name, node.incarnation)
@@ -79,22 +89,32 @@ def decide_give_up(state: State, command: GiveUp) -> Decision:
             continue
         assignment = held[0]
         living = tuple([incarnation for incarnation in assignment.failed if state.is_current(incarnation)])
+        if is_new and failure.failing_s >= ROUND_S:
+            living = ()
         if living != assignment.failed:
-            draft.change(replace(assignment, failed=living), Cause.GIVEN_UP)
+            assignment = replace(assignment, failed=living)
+            draft.change(assignment, Cause.GIVEN_UP)
         if _may_be_tried_elsewhere(state, assignment, node.name):
             draft.happen(key, Trigger.GIVEN_UP, Cause.GIVEN_UP)
-        else:
+            must_assess = must_assess or mine not in living
+        elif not (is_new and failure.failing_s):
             duration_ms = max(command.quarantine_ms, 0)
             reason = failure.reason.partition("\n")[0] if state.history.is_kept else failure.reason
             _park(draft, failure.resource, ParkedCause.QUARANTINED, reason, duration_ms, Trigger.GIVEN_UP)
+    if is_new and must_assess and node.name not in state.impairments:
+        draft.changes.append(ImpairmentChanged(node.name, Impairment()))
     return Decision(Done(), tuple(draft.changes))
 
 
 def _may_be_tried_elsewhere(state: State, assignment: Assignment, holder: str) -> bool:
-    """Whether another node than *holder* may hold it and has not given it up."""
+    """Whether another node than *holder* may hold it and has not given it up; for an impaired holder see rule 5."""
     candidates = Candidates(state)
     tried = (*candidates.barred_or_tried(assignment), holder)
-    return any(name not in tried for name in candidates.nodes)
+    if any(name not in tried for name in candidates.nodes):
+        return True
+    unhealthy = impaired(state)
+    barred = (*candidates.barred_or_cordoned(assignment), *unhealthy)
+    return holder in unhealthy and any(name not in barred for name in candidates.nodes)
 
 
 def _park(

@@ -23,7 +23,7 @@ with the reason "unsupported". Code that proposes it without being asked checks 
 
 from __future__ import annotations
 
-from pydrm.core.commands.nodes import Cordon, Describe, Even, ForgetNode, Trust, Uncordon
+from pydrm.core.commands.nodes import Assess, Cordon, Describe, Even, ForgetNode, Trust, Uncordon
 from pydrm.core.commands.resources import Move
 from pydrm.core.commands.settings import ChangeSettings, ConfirmLog
 from pydrm.core.state.answers import Reason, Refused
@@ -45,6 +45,7 @@ SINCE: dict[type, int] = {
     Describe: 2,
     Uncordon: 2,
     Move: 2,
+    Assess: 3,
 }
 
 

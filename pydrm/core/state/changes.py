@@ -17,7 +17,7 @@ from pydrm.core.state.audit import AuditEntry
 from pydrm.core.state.budgets import Budget
 from pydrm.core.state.checkpoints import Checkpoint, Watermark
 from pydrm.core.state.cordons import Cordon
-from pydrm.core.state.evenness import Evenness
+from pydrm.core.state.evenness import Evenness, Impairment
 from pydrm.core.state.ledger_changes import LedgerChange
 from pydrm.core.state.nodes import Node
 from pydrm.core.state.records import Record
@@ -42,6 +42,7 @@ __all__ = [
     "EvennessChanged",
     "FloorRaised",
     "Formed",
+    "ImpairmentChanged",
     "LeaseEnded",
     "Marks",
     "NodeChanged",
@@ -71,6 +72,7 @@ class Cause(enum.Enum):
     MOVED = "moved"  # an operator has named the next holder
     DRAINED = "drained"  # an operator drains the holder
     UNFIT = "unfit"  # the holder lacks what it needs
+    TRIAL = "trial"  # an impaired node is to show whether it has recovered; since protocol 3
     FULL = "full"  # the holder may have no more connections to the third party
     RELEASED = "released"
     EXPIRED = "expired"
@@ -148,6 +150,13 @@ class LeaseEnded(msgspec.Struct, frozen=True, gc=False):
 
 class EvennessChanged(msgspec.Struct, frozen=True, gc=False):
     evenness: Evenness
+
+
+class ImpairmentChanged(msgspec.Struct, frozen=True, gc=False):
+    """*impairment* is None if the node is healthy."""
+
+    node: str
+    impairment: Impairment | None
 
 
 class Cordoned(msgspec.Struct, frozen=True, gc=False):
@@ -257,6 +266,7 @@ Change = (
     | NodeChanged
     | NodeForgotten
     | EvennessChanged
+    | ImpairmentChanged
     | Cordoned
     | Uncordoned
     | Described

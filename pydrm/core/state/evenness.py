@@ -1,13 +1,13 @@
 """
-`Evenness`: which nodes wait for their share of the resources; `Unstable`, a node that lost its lease; and `Suspect`, a
-resource that may have ended it.
+`Evenness`: which nodes wait for their share of the resources; `Unstable`, a node that lost its lease; `Suspect`, a
+resource that may have ended it; and `Impairment`, why a node cannot open resources.
 """
 
 from __future__ import annotations
 
 import msgspec
 
-__all__ = ["Evenness", "Suspect", "Unstable"]
+__all__ = ["Evenness", "Impairment", "Suspect", "Unstable"]
 
 
 class Unstable(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -46,6 +46,24 @@ class Suspect(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     def parts(self) -> tuple[object, ...]:
         return (self.resource, self.times, self.at_ms, self.nodes)
+
+
+class Impairment(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """
+    Why a node has given resources up; `decide.impairments` has the rules.
+
+    Attributes:
+        resource: One that failed there and works on another node.
+        reason: Its error, in words. "": the node has yet to find out whether the fault is its own.
+        failures: How many such resources there were.
+    """
+
+    resource: str = ""
+    reason: str = ""
+    failures: int = 0
+
+    def parts(self) -> tuple[object, ...]:
+        return (self.resource, self.reason, self.failures)
 
 
 class Evenness(msgspec.Struct, frozen=True, gc=False, array_like=True):

@@ -32,6 +32,7 @@ from pydrm.core.state.changes import (
     EvennessChanged,
     FloorRaised,
     Formed,
+    ImpairmentChanged,
     LeaseEnded,
     Marks,
     NodeChanged,
@@ -49,7 +50,7 @@ from pydrm.core.state.changes import (
 )
 from pydrm.core.state.checkpoints import Watermark
 from pydrm.core.state.cordons import Cordon
-from pydrm.core.state.evenness import Evenness
+from pydrm.core.state.evenness import Evenness, Impairment
 from pydrm.core.state.history import SINCE as HISTORY_SINCE
 from pydrm.core.state.history import History
 from pydrm.core.state.index import Index
@@ -95,6 +96,7 @@ class State:
         marks: When the numbers of `next_number` were given out; see `decide.timeline`.
         lost_lease_ms: While recovering: how long a lease may run that the lost log granted, if an operator said so.
         evenness: Which nodes wait for their share of the resources.
+        impairments: The nodes that are impaired or may be, by name. Replaced as a whole, so any thread may read it.
         cordons: The nodes that are to get nothing new, by name; also nodes that are down.
         traits: The kinds, callbacks, labels and capacity that the nodes have told.
         next_number: The next token, ticket, revision or other number. One counter for all, which never goes back.
@@ -122,6 +124,7 @@ class State:
         self.marks: Marks = ()
         self.lost_lease_ms = 0
         self.evenness = Evenness()
+        self.impairments: dict[str, Impairment] = {}
         self.cordons: Table[str, Cordon] = Table()
         self.traits = TraitsTable()
         self.next_number = 1
@@ -152,6 +155,8 @@ class State:
         # Before protocol 2 it never changes, and older nodes do not know it.
         if self.evenness != Evenness():
             parts = (*parts, self.evenness.parts())
+        if self.impairments:
+            parts = (*parts, "impairments", sorted((name, one.parts()) for name, one in self.impairments.items()))
         if self.cordons:
             parts = (*parts, "cordons", self.cordons.digest)
         if self.traits or self.traits.was_older:
@@ -224,6 +229,11 @@ class State:
                 groups.pop(group, None)
                 if not groups:
                     del self.held_back[name]
+
+    def set_impairment(self, node: str, impairment: Impairment | None) -> None:
+        """Update `impairments` for one node. For `evolve`."""
+        others = {name: one for name, one in self.impairments.items() if name != node}
+        self.impairments = others if impairment is None else dict(sorted({**others, node: impairment}.items()))
 
     def needs(self, resource: str) -> Needs:
         """The needs of *resource*, which is defined: a node must have all of them to hold it."""
@@ -336,8 +346,11 @@ def evolve(state: State, change: Change) -> None:
             state.nodes.drop(node_name)
             state.cordons.drop(node_name)
             state.traits.drop(node_name)
+            state.set_impairment(node_name, None)
         case EvennessChanged(evenness=evenness):
             state.evenness = evenness
+        case ImpairmentChanged(node=node_name, impairment=impairment):
+            state.set_impairment(node_name, impairment)
         case Described(traits=traits):
             state.traits.put(traits.node, traits)
         case Cordoned(cordon=cordon):

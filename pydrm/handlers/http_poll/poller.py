@@ -40,7 +40,7 @@ from pydrm.handlers.decoding import decoded
 from pydrm.handlers.http_exchange import BodyTooLong, HttpResponse, RequestFailed
 from pydrm.handlers.http_poll.circuit_breakers import CircuitBreakers
 from pydrm.handlers.http_poll.freshness import fresh_s
-from pydrm.handlers.http_poll.plan import PollPlan
+from pydrm.handlers.http_poll.plan import TIMEOUT_S, PollPlan
 from pydrm.handlers.http_poll.position import PollPosition
 from pydrm.handlers.http_poll.response import Response
 from pydrm.handlers.http_poll.schedule import SLEW, due_after_s, next_due_s, phase_after_s
@@ -124,6 +124,7 @@ class Poller:
 
     async def run(self) -> None:
         if self._position.works:
+            self._hold.untested = True
             self._show()
         try:
             while True:
@@ -145,10 +146,15 @@ class Poller:
         plan, now = self._plan, self._clock.now()
         left_alone_s = self._circuits.admit(self._host, now, plan.timeout_s, url=plan.url)
         if left_alone_s > 0:
-            # Not being allowed to ask is no failure of a resource that has not failed itself.
-            delay_s = None if self._position.failures else min(left_alone_s, FAILED_WAIT_S)
             reason = self._circuits.reason(self._host, plan.url)
-            raise Temporary(f"{reason}; it keeps failing, and gets few requests until it works", delay=delay_s)
+            detail = f"{reason}; it keeps failing, and gets few requests until it works"
+            if self._position.failures:
+                raise Temporary(detail)
+            # This resource has not failed itself, so no failure is counted. It is moved if this goes on, though.
+            self._hold.stays, self._detail = False, None
+            self._hold.retrying(detail)
+            await self._clock.sleep(min(left_alone_s, FAILED_WAIT_S))
+            return
         limited = self._hold.limited
         if limited:
             if self._position.shared:
@@ -235,6 +241,8 @@ class Poller:
         """Return a usable response. Raises Temporary if there is none, and Fenced."""
         plan = self._plan
         conditions = position.conditions() if plan.method != "POST" else {}
+        # A long poll that has no response yet may be healthy.
+        self._hold.stays = plan.timeout_s > TIMEOUT_S
         try:
             fetched = await self._client.send(
                 self._hold,
@@ -245,6 +253,11 @@ class Poller:
                 timeout_s=plan.timeout_s,
                 bytes_max=plan.bytes_max,
             )
+        except asyncio.CancelledError:
+            if position.failures:
+                # A failed poll is repeated anyway. The next holder must not wait for a whole interval to do that.
+                self._keep(replace(self._position.alone(), due_s=self._clock.wall(), wait_s=0.0))
+            raise
         except RequestFailed as error:
             if error.sent:
                 self._circuits.failed_behind(self._host, plan.url, self._clock.now(), str(error))
@@ -256,6 +269,7 @@ class Poller:
             self._circuits.succeeded(self._host, plan.url)
             raise self._failed(str(error)) from error
         refuse_late(self._hold, self._counts)
+        self._hold.untested = False
         if fetched.status >= 500:
             self._circuits.failed_behind(self._host, plan.url, self._clock.now(), f"HTTP status {fetched.status}")
         else:
@@ -342,7 +356,9 @@ class Poller:
             return self._failed(detail, delay_s=max(asked_s, usual_s))
         held_s = self._hold.refused(detail, spares_others=fetched.status in OVERLOADED) or 0.0
         if fetched.status in OVERLOADED:
-            return self._failed(detail, wait_s=max(held_s, usual_s))
+            failure = self._failed(detail, wait_s=max(held_s, usual_s))
+            self._hold.stays = True
+            return failure
         # Without a time the wait doubles each time.
         doubled_s = min(max(interval_s, FAILED_WAIT_S) * 2.0 ** min(self._position.failures, 32), DOUBLED_MAX_S)
         return self._failed(detail, delay_s=max(min(doubled_s, most_s), held_s, usual_s))
@@ -355,6 +371,7 @@ class Poller:
             delay_s: After how long to try again, if the third party decides that. It does not count as a failure then.
             wait_s: The least time before the next poll otherwise.
         """
+        self._hold.stays = False
         if wait_s is None:
             wait_s = self._least_wait_s if delay_s is None else delay_s
         due_s, failures = self._clock.wall() + wait_s, self._position.failures + 1

@@ -13,6 +13,9 @@
              moment, and does not hold up others.
     Rule 6.  One request of each courier needs no such place. Otherwise a few slow receivers could take all places, and
              hold up the events of all others.
+    Rule 7.  While the receiver cannot be reached, the subscription may be moved to another node, between two attempts.
+             The next holder tries one waiting delivery at once, and the others if that one succeeds. These early
+             attempts leave the retry schedule as it is.
 """
 
 from __future__ import annotations
@@ -46,6 +49,10 @@ ASK_AGAIN_S = 0.5
 
 # A gateway answers so while the receiver behind it cannot (Standard Webhooks 1.0, "Delivery success and failure").
 _OVERLOADED = (502, 504, *OVERLOADED)
+# How the reasons of failures begin that another node may not have. An allow list or a proxy responds with 403 or 407.
+_NOT_REACHED = ("not sent", "no answer", UNKNOWN, "answered with HTTP status 403", "answered with HTTP status 407")
+# After an attempt that timed out, the cluster gets this long to move the subscription before the next one begins.
+_MOVE_S = 2.0
 _GONE = 410
 _SUCCESS = range(200, 300)
 
@@ -114,6 +121,9 @@ class Courier:
         self._under_way: dict[asyncio.Task[None], int] = {}
         self._unclaimed: set[int] = set()  # those of them that wait for the budget
         self._held_back_until = float("-inf")
+        self._posting = 0
+        self._stranded: list[int] = []  # events that are tried early once the receiver is reached (rule 7)
+        self._early: set[int] = set()
         self._leaving = False
         self._failure: BaseException | None = None
         # The time for which the receiver has failed is in the checkpoint. It grows only while a holder tries.
@@ -124,6 +134,7 @@ class Courier:
     async def work(self) -> None:
         """Deliver events until cancelled, or until a delivery fails with an error such as Fenced, which is raised."""
         try:
+            self._take_over()
             while self._failure is None:
                 for event in self._access.take():
                     self._note(event)
@@ -142,6 +153,30 @@ class Courier:
             for task in self._under_way:
                 task.cancel()
             await asyncio.gather(*self._under_way, return_exceptions=True)
+
+    def _take_over(self) -> None:
+        """Queue the deliveries that exist. Report the resource as open, unless an attempt is about to show that."""
+        unreached = []
+        for event in sorted(self._access.take()):
+            self._note(event)
+            delivery = self._access.delivery(event)
+            if event in self._at and delivery is not None and delivery.reason.startswith(_NOT_REACHED):
+                unreached.append(event)
+        self._hold.untested = True
+        if unreached and self._access.was_given_up:
+            self._failing_since = self._clock.now() - self._failing_s
+            self._stranded = unreached[1:]
+            self._hurry(unreached[:1])
+        else:
+            self._hold.ready()
+
+    def _hurry(self, events: list[int]) -> None:
+        """Have those of *events* tried at once that still wait."""
+        now = self._clock.now()
+        for event in events:
+            if self._at.get(event, now) > now:
+                self._early.add(event)
+                self._put(event, now)
 
     # --- the next one ------------------------------------------------------------------------------------------------
 
@@ -233,7 +268,9 @@ class Courier:
             delivery = self._access.delivery(event)
             if self._leaving or delivery is None or delivery.state is DeliveryState.DEAD:
                 return
-            attempt = delivery.attempt + 1
+            attempt, due_at = delivery.attempt + 1, self._access.due_at(delivery)
+            early = event in self._early and due_at > self._clock.now()
+            self._early.discard(event)
             if not await self._access.claim(event, attempt, once=self._subscription.once):
                 # This node must release the resource, or another holder has claimed it: with `overlap` there are two
                 # for a moment.
@@ -245,9 +282,18 @@ class Courier:
                 # Rule 1. Nothing was sent, so the event can be tried again.
                 await self._access.settle(event, attempt, Verdict.AGAIN)
                 return
-            outcome = await self._post(content, attempt - delivery.series)
-            self._learn(outcome)
-            await self._access.settle(event, attempt, outcome.verdict, delay_s=outcome.delay_s, reason=outcome.reason)
+            began = self._clock.now()
+            self._posting += 1
+            self._hold.stays = True
+            try:
+                outcome = await self._post(content, attempt - delivery.series - early)
+            finally:
+                self._posting -= 1
+            self._learn(outcome, began)
+            delay_s = max(due_at - self._clock.now(), 0.0) if early else outcome.delay_s
+            await self._access.settle(
+                event, attempt, outcome.verdict, delay_s=delay_s, reason=outcome.reason, early=early
+            )
             if outcome.failed:
                 await self._disable_if_due(outcome)
 
@@ -305,9 +351,9 @@ class Courier:
 
     # --- the receiver's health ---------------------------------------------------------------------------------------
 
-    def _learn(self, outcome: _Outcome) -> None:
+    def _learn(self, outcome: _Outcome, began: float) -> None:
         """
-        Update the health of the receiver.
+        Update the health of the receiver, after an attempt that started at *began*.
 
         Called before the result is committed, so that no other delivery begins meanwhile at a receiver that fails.
         """
@@ -321,8 +367,16 @@ class Courier:
         if outcome.failed:
             if self._failing_since is None:
                 self._failing_since = now
+            unreached = outcome.reason.startswith(_NOT_REACHED) and hold_back_s is None
+            if unreached and now - began > LEAVE_TIMEOUT_S:
+                self._held_back_until = max(self._held_back_until, now + min(now - began, _MOVE_S))
+            self._hold.stays = not unreached or self._posting > 0
             self._hold.retrying(outcome.reason)
-        elif self._failing_since is not None:
+            return
+        self._hold.untested = False
+        stranded, self._stranded = self._stranded, []
+        self._hurry(stranded)
+        if self._failing_since is not None:
             self._failing_since = None
             self._hold.note_checkpoint({"failing_s": 0})
             self._hold.ready()

@@ -77,7 +77,6 @@ class WebhookKind:
         try:
             envelope = await _envelope(hold, subscription)
             poster = await self._shared_poster()
-            hold.ready()
             await Courier(
                 hold, subscription, envelope, access, poster, room=self._room, clock=self._clock, random=self._random
             ).work()

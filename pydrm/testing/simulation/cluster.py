@@ -84,6 +84,7 @@ class SimulatedCluster(Machines, Surroundings, Sourcing, Publishing):
             node.host.resume()
             node.host.free_app()
             self.mend_disk(name)
+            self.restore_outbound(name)
             self.start(name)
         # By then the consequences of the faults are over too, such as a lease that runs out.
         calm = self.scheduler.now + self._lease_ttl
@@ -199,6 +200,9 @@ class SimulatedCluster(Machines, Surroundings, Sourcing, Publishing):
         without = sorted({name for name in self._peers if name not in self._voting() or self.nodes[name].is_out})
         if self.formed and without:
             return f"{', '.join(without)} have no vote"
+        # A node may run a version that has no impairments.
+        for name in (name for state in self._states() for name in getattr(state, "impairments", ())):
+            return f"{name} is impaired, or may be"
         looks = (self.receiver.unsettled, self._list_judge.unsettled)
         missing = (look(state) for state in self._states() for look in looks)
         return self._judge.unsettled() or next(filter(None, missing), "")

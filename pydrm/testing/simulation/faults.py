@@ -350,6 +350,11 @@ class RandomFaults:
     def _jump_wall(self) -> None:
         self._cluster.jump_wall(self._anyone(), 7200 * (self._random.random() - 0.5))
 
+    def _cut_outbound(self) -> None:
+        name = self._anyone()
+        self._cluster.cut_outbound(name, drops=self._random.random() < 0.5)
+        self._later(1.0, 40.0, lambda: self._cluster.restore_outbound(name))
+
     def _refuse(self) -> None:
         self._cluster.third_party_refuses()
         self._later(0.1, 3.0, self._cluster.third_party_works)

@@ -18,6 +18,7 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from math import floor
 from typing import cast
 
@@ -46,7 +47,12 @@ def held_by(host: Host, third_party: SimThirdParty, random: Random, clock: Clock
         try:
             # A hold needs only `shutdown` and `fileno` of a socket, and the connection has both.
             hold.guard(cast(socket.socket, connection))
+            # A node may run a version that has no probes.
+            if hasattr(hold, "probe"):
+                hold.probe = partial(third_party.probe, host)
             await connection.connect()
+            if hasattr(hold, "probe"):
+                hold.probe = None
             await asyncio.sleep(random.random() * (1.0 if mood() == "slow" else 0.01))
             if mood() == "raises" and random.random() < 0.3:
                 raise RuntimeError("a handler that fails now and then")

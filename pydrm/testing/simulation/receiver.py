@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable
+from functools import partial
 
 import attrs
 
@@ -19,7 +20,7 @@ from pydrm.core.state.state import State
 from pydrm.engine import resource_of
 from pydrm.handlers.webhook.poster import NotSent, OutcomeUnknown, Post, Reply
 from pydrm.testing.simulation.order import Order
-from pydrm.testing.simulation.third_party import CallLater, Host
+from pydrm.testing.simulation.third_party import CallLater, Host, SimThirdParty
 
 __all__ = ["SimPoster", "SimReceiver"]
 
@@ -140,10 +141,17 @@ class SimPoster:
 
     receiver: SimReceiver
     host: Host
+    outside: SimThirdParty | None = None
 
     async def post(self, hold: Hold, post: Post) -> Reply:
         receiver = self.receiver
         await asyncio.sleep(_WAY_S * receiver.random())
+        if self.outside is not None:
+            try:
+                await self.outside.leave(self.host, post.timeout_s)
+            except ConnectionError as error:
+                hold.probe = partial(self.outside.leave, self.host)
+                raise NotSent(str(error)) from None
         if receiver.refuses:
             raise NotSent("the receiver refuses")
         if not hold.valid:

@@ -117,7 +117,7 @@ class Stage:
         manager.handler("held", held)
         if not self.nodes[host.name].lacks_kind:
             manager.handler("rare", held)
-        manager._built_in.webhook.use(lambda: SimPoster(self.receiver, host))
+        manager._built_in.webhook.use(lambda: SimPoster(self.receiver, host, self.third_party))
         manager._sources.install("listed", SimOrigin(self.listing, self.third_party, host))
 
     def _note(self, what: str) -> None:

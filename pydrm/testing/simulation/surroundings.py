@@ -51,6 +51,16 @@ class Surroundings(Stage):
                     self.network.slow(one, other, 0.0)
                     self.network.heal(one, other)
 
+    def cut_outbound(self, name: str, *, drops: bool = False) -> None:
+        """Let *name* reach its peers only. Other packets are rejected, or dropped so that each attempt times out."""
+        self._note(f"{name}'s outbound packets are {'dropped' if drops else 'rejected'}")
+        self.third_party.cut(self.nodes[name].host, drops=drops)
+
+    def restore_outbound(self, name: str) -> None:
+        """End `cut_outbound`, if it is in effect."""
+        if self.third_party.cut_off.pop(name, None) is not None:
+            self._note(f"{name}'s outbound network works")
+
     # --- the third party ---------------------------------------------------------------------------------------------
 
     def third_party_refuses(self) -> None:

@@ -21,6 +21,9 @@ THAW_S = 0.2
 
 _ANSWER_S = 0.0005
 
+# After this long a handler notices that its packets are dropped, on a new connection or on an open one.
+TIMEOUT_S = 10.0
+
 
 class Host(Protocol):
     """What the third party reads of the machine that a connection comes from."""
@@ -59,7 +62,9 @@ class Connection:
         Raises:
             ConnectionRefusedError: The third party refuses.
             ConnectionAbortedError: The connection was closed meanwhile.
+            OSError: The host has no outbound network.
         """
+        await self.third_party.leave(self.host)
         self._answered = asyncio.get_running_loop().create_future()
         self.third_party.called(self)
         await self._answered
@@ -121,6 +126,7 @@ class SimThirdParty:
         late_s: The longest time that an answer takes.
         moody: Whether handlers behave as their field `mood` says.
         quiet: Whether handlers have something to do only about once a minute.
+        cut_off: The hosts that have no outbound network, and whether their packets are dropped rather than rejected.
         moves: The number of connections that were opened or closed.
     """
 
@@ -138,6 +144,7 @@ class SimThirdParty:
         self.moody = True
         self.quiet = False
         self.moves = 0
+        self.cut_off: dict[str, bool] = {}
         self._stalls = False
         self._called: list[Connection] = []
         self._waiting: list[Connection] = []
@@ -174,6 +181,32 @@ class SimThirdParty:
         connection = self.make_connection(host, resource, token)
         connection.accepted()
         return connection
+
+    def cut(self, host: Host, *, drops: bool) -> None:
+        """Take the outbound network of *host* away. Its open connections end at once, or when they time out."""
+        self.cut_off[host.name] = drops
+        lost = [one for connections in self._open.values() for one in connections if one.host is host]
+
+        def end() -> None:
+            if host.name in self.cut_off:
+                for connection in lost:
+                    connection.close()
+
+        self._call_later(TIMEOUT_S if drops else 0.0, end)
+
+    async def leave(self, host: Host, timeout_s: float = TIMEOUT_S) -> None:
+        """Return at once if *host* has an outbound network. Raise ConnectionError otherwise."""
+        drops = self.cut_off.get(host.name)
+        if drops:
+            await asyncio.sleep(timeout_s)
+        if drops is not None:
+            raise ConnectionError("connection timed out" if drops else "network is unreachable")
+
+    async def probe(self, host: Host) -> None:
+        """The `Probe` of a handler on *host*."""
+        await self.leave(host)
+        if self.refuses:
+            raise ConnectionRefusedError(111, "the third party refuses")
 
     # --- what connections tell it ------------------------------------------------------------------------------------
 

@@ -1,0 +1,351 @@
+"""
+`SelfCheck`: finds out whether this node is the reason why it gave resources up, and when it has recovered.
+
+`core.decide.impairments` has the consequences. A resource that this node gave up is evidence against the node once it
+works on another one, unless the third party has recovered meanwhile:
+
+- If the node could not connect, it probes the same address again. The evidence counts only if the probe fails, too.
+- Otherwise, such as after HTTP 403, the evidence does not count if the third party was failing for other nodes as well,
+  or if this node has opened something there since.
+
+One customer must not take a node out of service, so a node on which other resources work needs more evidence.
+
+An impaired node recovers by a trial: it takes one resource, and that works. A trial interrupts the resource. So there
+is none while the probe fails, and the time between trials doubles.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+
+import attrs
+
+from pydrm.agent.cluster import Cluster
+from pydrm.agent.handle import STABLE_S, Handle
+from pydrm.agent.hold import Probe
+from pydrm.agent.reports.retrier import ask
+from pydrm.clock import Clock
+from pydrm.core.commands.nodes import Assess
+from pydrm.core.decide.candidates import Candidates
+from pydrm.core.decide.protocol import speaks
+from pydrm.core.state.answers import Done
+from pydrm.core.state.assignments import Condition, Holder, Phase
+from pydrm.core.state.evenness import Impairment
+from pydrm.core.state.records import Definition
+from pydrm.errors import DrmError
+from pydrm.log import event, get_logger
+
+__all__ = ["SelfCheck"]
+
+logger = get_logger(__name__)
+
+CHECK_S = 1.0
+PROBE_TIMEOUT_S = 5.0
+PROBE_INTERVAL_S = 10.0
+TRIAL_INTERVAL_MAX_S = 3600.0
+
+# How long a failure is evidence, and the least time for which rebalancing waits for the evidence.
+EVIDENCE_S = 300.0
+ASSESS_MIN_S = 20.0
+
+# A node on which other resources work is impaired if it fails at this many, and at this part of all.
+FAILURES_MIN = 3
+FAILURES_PART = 0.1
+
+# Limits on the work of one check.
+_CASES_MAX = 100
+_SAMPLE = 200
+_PROBES_MAX = 3
+
+
+@attrs.define(eq=False)
+class _Case:
+    """
+    A resource that this node gave up.
+
+    Attributes:
+        works_since: Since when it has been open on another node; None if it is not.
+        is_pending: Whether its next holder has yet to show that it works or fails.
+    """
+
+    resource: str
+    third_party: str
+    reason: str
+    probe: Probe | None
+    at: float
+    works_since: float | None = None
+    is_pending: bool = True
+
+
+class SelfCheck:
+    """
+    On the app's loop. It is idle unless this node has given something up lately, or is impaired.
+
+    Args:
+        handles: Returns the handles of this node, the newest first.
+        third_party_of: Returns the name of the third party of a definition.
+        may_give_up: Whether this node would give a resource up if it failed.
+        retry_s: The time before the first trial without a probe.
+
+    Attributes:
+        trial: The resource of the current trial; "" if there is none.
+    """
+
+    def __init__(
+        self,
+        node: str,
+        incarnation: Callable[[], int],
+        cluster: Cluster,
+        *,
+        handles: Callable[[], Iterable[Handle]],
+        third_party_of: Callable[[Definition], str],
+        may_give_up: Callable[[Definition], bool],
+        clock: Clock,
+        retry_s: float,
+    ) -> None:
+        self.trial = ""
+        self._node = node
+        self._incarnation = incarnation
+        self._cluster = cluster
+        self._handles = handles
+        self._third_party_of = third_party_of
+        self._may_give_up = may_give_up
+        self._clock = clock
+        self._retry_s = retry_s
+        self._cases: dict[str, _Case] = {}
+        self._woken = asyncio.Event()
+        self._checked_at = float("-inf")
+        self._assess_by: float | None = None
+        self._trials = 0
+        self._trial_is_probed = False
+        self._waits_since: float | None = None
+        self._probed_at = float("-inf")
+
+    def gave_up(self, handle: Handle) -> None:
+        """Note that this node gives the resource of *handle* up."""
+        state, resource = self._cluster.state, handle.key[0]
+        record, assignment = state.records.get(resource), state.assignments.get(handle.key)
+        if record is None or assignment is None or handle.hold is None or not speaks(state.settings, Assess):
+            return
+        # A resource that has been on all nodes is no news, unless it has worked in between.
+        if resource == self.trial or (self._node, self._incarnation()) not in assignment.failed:
+            third_party = self._third_party_of(record.definition)
+            self._cases.pop(resource, None)
+            self._cases[resource] = _Case(
+                resource, third_party, handle.detail or "failed", handle.hold.probe, self._clock.now()
+            )
+            if len(self._cases) > _CASES_MAX:
+                del self._cases[next(iter(self._cases))]
+            self._woken.set()
+        if resource == self.trial:
+            self.trial, self._waits_since = "", self._clock.now()
+
+    def wake(self) -> None:
+        """Look at the state again: this node has joined, or has released a resource."""
+        if self._node in self._cluster.state.impairments:
+            self._woken.set()
+
+    async def run(self) -> None:
+        """Check until cancelled."""
+        while True:
+            if not self._cases and self._node not in self._cluster.state.impairments:
+                self._woken.clear()
+                await self._woken.wait()
+            await self._clock.sleep(CHECK_S)
+            now = self._clock.now()
+            self._follow_cases(now)
+            impairment = self._cluster.state.impairments.get(self._node)
+            if impairment is not None and impairment.reason:
+                await self._recover(impairment, now)
+            else:
+                await self._assess(now)
+
+    # --- evidence
+
+    def _follow_cases(self, now: float) -> None:
+        """Note how the resources that this node gave up fare elsewhere."""
+        state = self._cluster.state
+        probes = {case.third_party: case.probe for case in self._cases.values() if case.probe is not None}
+        is_new = any(case.at >= self._checked_at for case in self._cases.values())
+        down = self._down_elsewhere() if is_new else set()
+        for case in list(self._cases.values()):
+            # Resources may share a connection or a circuit breaker. Then only one of them has tried to connect.
+            case.probe = case.probe or probes.get(case.third_party)
+            holder = self._other_holder(case.resource)
+            works = holder is not None and holder.condition is Condition.OPEN
+            record = state.records.get(case.resource)
+            fails = record is None or record.parked is not None or (holder is not None and _fails(holder))
+            case.works_since = None if not works else now if case.works_since is None else case.works_since
+            case.is_pending = case.is_pending and not fails and not _is_evidence(case, now)
+            in_outage = case.at >= self._checked_at and case.third_party in down
+            if record is None or (case.probe is None and (fails or in_outage)):
+                del self._cases[case.resource]
+        self._checked_at = now
+
+    def _other_holder(self, resource: str) -> Holder | None:
+        assignment = self._cluster.state.assignments.get((resource, 0))
+        holder = assignment.holder if assignment is not None else None
+        return holder if holder is not None and holder.node != self._node else None
+
+    def _recently_changed(self) -> Iterator[tuple[Definition, Holder]]:
+        """Yield resources on other nodes that have recent entries in the history, the newest first."""
+        state = self._cluster.state
+        rows = state.history.since(state.history.next_number - _SAMPLE)
+        for resource in dict.fromkeys(row.resource for row in reversed(rows)):
+            record, holder = state.records.get(resource), self._other_holder(resource)
+            if record is not None and holder is not None:
+                yield record.definition, holder
+
+    def _down_elsewhere(self) -> set[str]:
+        """Return the third parties at which resources of other nodes fail, and none is seen to work."""
+        seen = [(self._third_party_of(definition), holder) for definition, holder in self._recently_changed()]
+        working = {name for name, holder in seen if holder.condition is Condition.OPEN}
+        return {name for name, holder in seen if _fails(holder)} - working
+
+    def _working_here(self) -> dict[str, float]:
+        """Return when this node last opened a resource that is still open, by third party."""
+        opened: dict[str, float] = {}
+        for handle in islice(self._handles(), _SAMPLE):
+            record = self._cluster.state.records.get(handle.key[0])
+            if record is not None and (since := handle.works_since) is not None:
+                third_party = self._third_party_of(record.definition)
+                opened[third_party] = max(since, opened.get(third_party, since))
+        return opened
+
+    async def _assess(self, now: float) -> None:
+        """Report this node as impaired if the evidence is enough, and as healthy if no more is to be expected."""
+        self._cases = {name: case for name, case in self._cases.items() if now - case.at < EVIDENCE_S}
+        evidence = [case for case in self._cases.values() if _is_evidence(case, now)]
+        working = self._working_here() if evidence else {}
+        self._drop(case for case in evidence if case.probe is None and working.get(case.third_party, -1) > case.at)
+        evidence = [case for case in evidence if case.resource in self._cases]
+        if self._is_enough(evidence, works=bool(working)):
+            reached = await self._reached(evidence)
+            self._drop(case for case in list(self._cases.values()) if case.third_party in reached)
+            if reached:
+                return
+            newest = evidence[-1]
+            report = Assess(self._node, self._incarnation(), newest.resource, newest.reason, len(evidence))
+            if await self._propose(report):
+                self._assess_by, self._waits_since = None, self._clock.now()
+                logger.warning(
+                    "this node cannot open resources that work on other nodes, such as %s (%s); it gets no new ones "
+                    "until it has recovered: check its outbound network, proxy and credentials",
+                    newest.resource,
+                    newest.reason,
+                    extra=event("node.impaired", node=self._node),
+                )
+        elif self._node in self._cluster.state.impairments:
+            if self._assess_by is None:
+                self._assess_by = now + max(self._retry_s, ASSESS_MIN_S)
+            # After the first evidence more may follow: resources take different times to notice a dead network.
+            waits = evidence or any(case.is_pending for case in self._cases.values())
+            if (not waits or now >= self._assess_by) and await self._propose(Assess(self._node, self._incarnation())):
+                self._assess_by = None
+
+    def _is_enough(self, evidence: list[_Case], *, works: bool) -> bool:
+        if not works:
+            return len(evidence) >= 2 or any(case.probe is not None for case in evidence)
+        held = self._cluster.state.held_count(self._node, self._incarnation())
+        return len(evidence) >= max(FAILURES_MIN, min(FAILURES_PART * held, _CASES_MAX / 2))
+
+    def _drop(self, cases: Iterable[_Case]) -> None:
+        for case in cases:
+            self._cases.pop(case.resource, None)
+
+    async def _reached(self, cases: list[_Case]) -> set[str]:
+        """Probe some third parties of *cases*; return those that accept a connection."""
+        self._probed_at = self._clock.now()
+        probes = {case.third_party: case.probe for case in reversed(cases) if case.probe is not None}
+        chosen = dict(islice(probes.items(), _PROBES_MAX))
+        results = await asyncio.gather(*map(_connects, chosen.values()))
+        return {third_party for third_party, connects in zip(chosen, results, strict=True) if connects}
+
+    # --- recovery
+
+    async def _recover(self, impairment: Impairment, now: float) -> None:
+        """End the impairment if the trial works, and begin a trial if it is time."""
+        handle = next((one for one in islice(self._handles(), _SAMPLE) if one.key[0] == self.trial), None)
+        if handle is not None and handle.stable and (self._trial_is_probed or handle.works_since is not None):
+            if await self._propose(Assess(self._node, self._incarnation())):
+                logger.info("this node can open resources again", extra=event("node.recovered", node=self._node))
+                self._cases.clear()
+                self.trial, self._trials, self._waits_since = "", 0, None
+            return
+        self._waits_since = now if self._waits_since is None else self._waits_since
+        if now - self._probed_at < PROBE_INTERVAL_S or (handle is not None and not handle.settled):
+            return
+        wait_s = min(self._retry_s * 2.0 ** min(self._trials, 32), TRIAL_INTERVAL_MAX_S)
+        resource, is_probed = await self._choose_trial(impairment, now, is_due=now - self._waits_since >= wait_s)
+        if not resource:
+            return
+        # Set first, because the handle may be opened before the response is here.
+        self.trial, self._trial_is_probed = resource, is_probed
+        report = (impairment.resource, impairment.reason, impairment.failures)
+        if await self._propose(Assess(self._node, self._incarnation(), *report, trial=resource)):
+            self._trials += 1
+            self._waits_since = self._clock.now()
+
+    async def _choose_trial(self, impairment: Impairment, now: float, *, is_due: bool) -> tuple[str, bool]:
+        """Return the resource for a trial now, or ""; and whether a probe has just reached its third party."""
+        cases = [case for case in self._cases.values() if _is_evidence(case, now)]
+        # The first successful probe is reason enough for a trial.
+        reached = await self._reached(cases) if is_due or not self._trials else set()
+        if resource := self._movable(case.resource for case in cases if case.third_party in reached):
+            return resource, True
+        if not is_due:
+            return "", False
+        # Webhooks come last: one shows nothing until it has an event.
+        others = sorted((one for one, _ in self._recently_changed()), key=lambda definition: bool(definition.topics))
+        if cases and max(impairment.failures, len(cases)) < FAILURES_MIN:
+            # So few failures may be due to one customer, whose firewall will never let this node in.
+            failed = {case.third_party for case in cases}
+            if resource := self._movable(one.id for one in others if self._third_party_of(one) not in failed):
+                return resource, False
+        if any(case.probe is not None for case in cases):
+            return "", False
+        names = [*(case.resource for case in cases), impairment.resource, *(one.id for one in others)]
+        return self._movable(names), False
+
+    def _movable(self, resources: Iterable[str]) -> str:
+        """Return the first of *resources* that works on another node and may come here; "" if there is none."""
+        state = self._cluster.state
+        for resource in resources:
+            record, assignment = state.records.get(resource), state.assignments.get((resource, 0))
+            holder = self._other_holder(resource)
+            if record is None or assignment is None or holder is None or holder.condition is not Condition.OPEN:
+                continue
+            may_move = assignment.phase is Phase.HELD and not assignment.previous
+            if (
+                may_move
+                and self._may_give_up(record.definition)
+                and not Candidates(state).why_not(assignment, self._node)
+            ):
+                return resource
+        return ""
+
+    async def _propose(self, command: Assess) -> bool:
+        """Return whether *command* took effect. If not, a later check proposes it again."""
+        with contextlib.suppress(DrmError):
+            return isinstance(await ask(self._cluster, command), Done)
+        return False
+
+
+def _fails(holder: Holder) -> bool:
+    return holder.condition in (Condition.RETRYING, Condition.FAILED)
+
+
+def _is_evidence(case: _Case, now: float) -> bool:
+    return case.works_since is not None and now - case.works_since >= STABLE_S
+
+
+async def _connects(probe: Probe) -> bool:
+    try:
+        async with asyncio.timeout(PROBE_TIMEOUT_S):
+            await probe()
+    except (OSError, ValueError):
+        return False
+    return True

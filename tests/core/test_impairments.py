@@ -1,0 +1,123 @@
+"""A node that cannot open resources gets none that work elsewhere."""
+
+from __future__ import annotations
+
+from pydrm.core.commands.handles import Failure, GiveUp
+from pydrm.core.commands.nodes import Assess, ForgetNode
+from pydrm.core.commands.resources import EndQuarantine
+from pydrm.core.decide.parking import ROUND_S
+from pydrm.core.state.answers import Done, Reason
+from tests.core.build import add, begun, refused, through_bytes
+from tests.core.house import House, house
+
+
+def assess(built: House, node: str, reason: str = "", trial: str = "") -> Assess:
+    return Assess(node, built.incarnation(node), "r0001", reason, 3, trial)
+
+
+def give_up_all(built: House, node: str) -> None:
+    names = [name for name, holder in built.held().items() if holder == node]
+    for name in names:
+        built.give_up(name)
+    built.release(*names)
+
+
+def with_b_impaired() -> House:
+    built = house(resources=9)
+    give_up_all(built, "b")
+    assert built.do(assess(built, "b", "no route")) == Done()
+    return built
+
+
+def fail_for(built: House, resource: str, seconds: int) -> str:
+    """The holder gives *resource* up because it has been failing for so long; returns the next holder."""
+    claim = built.claim(resource)
+    built.do(GiveUp(claim.node, claim.incarnation, (Failure(resource, 0, claim.token, "down", seconds),), 60_000))
+    built.settle()
+    return built.holder(resource)
+
+
+def test_nothing_is_moved_to_a_node_that_gave_resources_up_until_it_reports_that_it_is_healthy() -> None:
+    built = house(resources=9)
+
+    give_up_all(built, "b")
+    assert begun(built) == []
+
+    built.do(assess(built, "b"))
+    built.settle()
+    assert built.counts() == [3, 3, 3]
+
+
+def test_under_protocol_2_nothing_changes() -> None:
+    built = house(resources=9, protocol=2)
+
+    give_up_all(built, "b")
+
+    assert begun(built) != []
+    assert built.state.impairments == {}
+    assert refused(built.apply(assess(built, "b", "no route"))) is Reason.UNSUPPORTED
+
+
+def test_an_impaired_node_gets_resources_only_if_no_other_node_is_left() -> None:
+    """Also after a restart."""
+    built = with_b_impaired()
+    built.restart("b")
+    built.even()
+
+    built.apply(add("new"))
+    built.crash("a")
+    assert built.loads() == {"b": 0, "c": 10}
+
+    built.crash("c")
+    assert built.loads() == {"b": 10}
+
+
+def test_a_trial_moves_one_resource_and_a_failed_one_goes_back() -> None:
+    built = with_b_impaired()
+
+    built.do(assess(built, "b", "no route", trial="r0001"))
+    assert built.settle() == ["r0001"]
+    assert built.holder("r0001") == "b"
+
+    built.give_up("r0001")
+    assert built.settle() == ["r0001"]
+    assert built.loads()["b"] == 0
+
+
+def test_an_impaired_node_neither_quarantines_a_resource_nor_gets_it_after_a_quarantine() -> None:
+    built = with_b_impaired()
+    built.apply(add("new"))
+    holders = []
+
+    for _ in range(7):
+        holders.append(built.holder("new"))
+        built.give_up("new")
+        built.settle()
+        if "new" in built.state.quarantined:
+            holders.append("quarantine")
+            built.do(EndQuarantine("new", built.state.quarantined["new"]))
+
+    assert holders[2] == "b"
+    assert holders[3] != "quarantine"
+    assert sorted(holders[5::2][:2]) == ["a", "c"]
+    assert "b" not in holders[3:]
+
+
+def test_a_resource_that_fails_for_long_stays_with_the_last_node_until_the_next_round() -> None:
+    built = house()
+    built.apply(add("hook"))
+
+    assert [fail_for(built, "hook", 20) for _ in range(4)] == ["b", "c", "c", "c"]
+    assert fail_for(built, "hook", ROUND_S) == "a"
+
+
+def test_an_impairment_is_in_the_snapshot_and_is_forgotten_with_its_node() -> None:
+    built = with_b_impaired()
+    assert through_bytes(built.state).digest == built.digest
+
+    built.start("worker")
+    built.do(assess(built, "worker", "no route"))
+    built.resign("worker")
+    built.do(ForgetNode("worker", built.incarnation("worker")))
+
+    assert list(built.state.impairments) == ["b"]
