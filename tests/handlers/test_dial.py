@@ -102,3 +102,27 @@ def test_ipv6_and_ipv4_take_turns() -> None:
     six, four = [(socket.AF_INET6, (f"::{n}", 1, 0, 0)) for n in (1, 2, 3)], [(socket.AF_INET, ("127.0.0.1", 1))]
 
     assert dialling._in_turns([*six, *four]) == [six[0], four[0], six[1], six[2]]
+
+
+def test_after_a_failure_the_hold_has_a_probe_for_the_same_address() -> None:
+    """The probe needs no hold, and sends nothing."""
+
+    async def scene() -> None:
+        hold: Any = Guard()
+        with socket.socket() as server:
+            server.bind(("127.0.0.1", 0))
+            with pytest.raises(ConnectionRefusedError):
+                await dial(hold, *server.getsockname(), timeout_s=10)
+            with pytest.raises(ConnectionRefusedError):
+                await hold.probe()
+
+            server.listen()
+            await hold.probe()
+            with server.accept()[0] as accepted:
+                assert accepted.recv(1) == b""
+            assert len(hold.sockets) == 1
+
+            with await dial(hold, *server.getsockname(), timeout_s=10):
+                assert hold.probe is None
+
+    asyncio.run(scene())

@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
+from contextlib import nullcontext
+from itertools import pairwise
+from types import SimpleNamespace
+
 import pytest
 
-from pydrm import Resource
+from pydrm import Hold, Resource, ResourceManager
+from pydrm.handlers.http_exchange import HttpResponse, RequestFailed
+from pydrm.handlers.route import DIRECT
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.faults import live
+from pydrm.testing.simulation.host import SimHost
 from tests.simulation.build import CLUSTERS, holding, loads
 from tests.simulation.test_webhooks import holder
 
@@ -71,6 +79,46 @@ def test_an_outage_of_the_third_party_impairs_no_node() -> None:
 
     cluster.settle()
     assert cluster.verify() == []
+
+
+@pytest.mark.parametrize("polls", [3, 60])
+def test_each_poll_of_a_node_that_drops_packets_is_less_than_a_minute_late(polls: int) -> None:
+    """A single poll is moved in the middle of its second attempt. Of many, the circuit breaker holds some back."""
+    polled: defaultdict[str, list[float]] = defaultdict(list)
+
+    def set_up(drm: ResourceManager, host: SimHost) -> None:
+        async def send(hold: Hold, *request: object, timeout_s: float, bytes_max: int) -> HttpResponse:
+            try:
+                await cluster.third_party.leave(host, timeout_s)
+            except ConnectionError as error:
+                raise RequestFailed(str(error), sent=False) from None
+            polled[hold.resource.id].append(host.scheduler.now)
+            return HttpResponse(200, {}, b"")
+
+        drm._kinds.get("http_poll")._shared_client = lambda route: nullcontext(SimpleNamespace(send=send, route=DIRECT))
+
+    with SimulatedCluster(1, lease_ttl=10.0, set_up=set_up) as cluster:
+        cluster.run(2.0)
+        for number in range(polls):
+            cluster.add(Resource(f"r{number}", kind="http_poll", url="http://x/", interval=200), via="a")
+        cluster.run(2.0)
+        cluster.cut_outbound("b", drops=True)
+        cluster.run(280.0)
+
+    assert [len(times) >= 2 for times in polled.values()] == [True] * polls
+    assert max(later - sooner for times in polled.values() for sooner, later in pairwise(times)) < 220 + 60
+
+
+def test_a_source_leaves_a_node_that_drops_packets_before_max_retry_is_over() -> None:
+    cluster = quiet(0)
+    cluster.cut_outbound("a", drops=True)
+
+    cluster.add(cluster.source(poll=60), via="a")
+    cluster.run(1.0)
+    assert cluster.third_party.holders("customers") == []
+    cluster.run(35.0)
+
+    assert [connection.host.name for connection in cluster.third_party.holders("customers")] == ["b"]
 
 
 def with_webhook() -> SimulatedCluster:
