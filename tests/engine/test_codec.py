@@ -58,6 +58,7 @@ from pydrm.core.commands.ledger import (
     Verdict,
 )
 from pydrm.core.commands.nodes import (
+    Assess,
     Cordon,
     Describe,
     Drain,
@@ -167,6 +168,7 @@ COMMANDS: list[Command] = [
     Cordon("a", drains=True),
     Uncordon("a"),
     Move("r", "a"),
+    Assess("a", 4, "r", "refused", 3, "s"),
     Describe("a", 4, ("websocket",), ("on_trade",), ("login",), {"region": "eu"}, 2000),
 ]
 
@@ -214,6 +216,7 @@ NUMBERS = {
     Uncordon: 42,
     Move: 43,
     Describe: 44,
+    Assess: 50,
 }
 
 FRAMES: list[Frame] = [
