@@ -95,6 +95,8 @@ def test_each_poll_of_a_node_that_drops_packets_is_less_than_a_minute_late(polls
             polled[hold.resource.id].append(host.scheduler.now)
             return HttpResponse(200, {}, b"")
 
+        # Due times need clocks that agree.
+        host.clock.wall = lambda: 1_800_000_000.0 + host.scheduler.now
         drm._kinds.get("http_poll")._shared_client = lambda route: nullcontext(SimpleNamespace(send=send, route=DIRECT))
 
     with SimulatedCluster(1, lease_ttl=10.0, set_up=set_up) as cluster:
