@@ -133,6 +133,8 @@ class Agent:
         self._on_open: Callable[[Handle], None] = lambda handle: story.opened(handle.key[0], handle.token)
         self._context = contextvars.copy_context()
         self._released: dict[AssignmentKey, set[int]] = {}
+        # The token of the last trial that failed. With `overlap` its former holder still has it, and is to keep it.
+        self._failed_trial = 0
         self._turns = Turns(
             open_concurrency=open_concurrency,
             close_concurrency=close_concurrency,
@@ -332,6 +334,8 @@ class Agent:
         assignment = state.assignments.get(key)
         record = state.records.get(key[0])
         wanted = desired(assignment, record, (self._node, self._incarnation))
+        if wanted.get(self._failed_trial) is Desired.OPEN:
+            wanted[self._failed_trial] = Desired.LET_GO
         self._turns.unqueue({*had, *wanted})
         if assignment is not None and any(one in (Desired.OPEN, Desired.KEEP) for one in wanted.values()):
             # Not for a handle that is released: that gives its permit back anyway.
@@ -513,6 +517,10 @@ class Agent:
         state = self._cluster.state
         if handle.failing_s and not in_force(state.settings, 3):
             return
+        assignment = state.assignments.get(handle.key)
+        if handle.key[0] == self._self_check.trial and assignment is not None and assignment.target is not None:
+            self._failed_trial = handle.token
+            self.changed([handle.key])
         self._self_check.gave_up(handle)
         # The second line is for the history, and no released version knows it.
         errors = f"\n{handle.errors or handle.detail}" if state.history.is_kept else ""

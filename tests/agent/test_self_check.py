@@ -13,6 +13,7 @@ from pydrm.agent.hold import Hold
 from pydrm.core.commands.handles import GiveUp
 from pydrm.core.commands.nodes import Assess
 from pydrm.core.decide.evenness import impaired
+from pydrm.core.state.assignments import Phase
 from pydrm.errors import Temporary
 from tests.agent.stage import Company, play, until
 
@@ -119,6 +120,23 @@ def test_trials_interrupt_one_resource_at_growing_intervals_until_the_node_has_r
         company.nodes["b"].actor.script = None
         await until(lambda: loads(company) == [4, 4, 4], timeout_s=1000)
         assert company.state.impairments == {}
+
+    play(scene)
+
+
+def test_a_failed_trial_with_overlap_leaves_the_resource_with_its_holder() -> None:
+    """The move must end: while it is under way, the holder could not hand the resource over."""
+
+    async def scene() -> None:
+        company = await three_nodes()
+        company.nodes["b"].actor.script = forbidden
+        company.add(*[f"r{number}" for number in range(12)], overlap=True)
+
+        await until(lambda: any(command.trial for command in proposed(company, Assess)), timeout_s=200)
+        await asyncio.sleep(10)
+
+        assert {assignment.phase for assignment in company.state.assignments.values()} == {Phase.HELD}
+        assert sum(company.nodes[name].actor.runs.total() for name in "ac") == 12
 
     play(scene)
 
