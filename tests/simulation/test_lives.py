@@ -55,9 +55,11 @@ HUNTED_IN = {
 # The seed at which to begin, for those that few lives bring to light.
 HUNT_FROM = {
     "checkpoint_is_acknowledged_too_early": 5,
+    "core_stands_by_its_own_timer": 1,
     "expire_without_compare": 1,
     "handle_is_noted_once_it_is_open": 2,
     "leader_counts_what_it_still_writes": 10,
+    "links_outlive_a_snapshot": 7,
     "lease_from_the_time_of_apply": 14,
     "release_is_cancelled": 5,
     "token_counter_restarts": 2,
