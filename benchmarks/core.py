@@ -21,20 +21,20 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import msgspec
 
-from pydrm.codec import decode_entry, encode_entry, encode_request
+from pydrm.core.codec import decode_entry, encode_entry, encode_request
 from pydrm.core.commands.handles import HandleRef, Release
 from pydrm.core.commands.nodes import Expire, Join, Renew
 from pydrm.core.commands.request import Command, Request
 from pydrm.core.commands.resources import AddResources, Place
 from pydrm.core.commands.settings import Form
-from pydrm.core.decide.placement import unfinished
+from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.machine import apply
-from pydrm.core.picture import Head, take
 from pydrm.core.restoring import Restoring
 from pydrm.core.sections import Section
-from pydrm.core.state.assignments import Assignment, Phase
-from pydrm.core.state.records import Definition
-from pydrm.core.state.settings import Voter
+from pydrm.core.snapshot import Head, take
+from pydrm.core.state.records.assignments import Assignment, Phase
+from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.state import State
 
 NAMES = ("node-1", "node-2", "node-3")

@@ -210,9 +210,9 @@ def steps() -> None:
     from pydrm.core.commands.resources import AddResources, RemoveResources
     from pydrm.core.commands.settings import Form
     from pydrm.core.machine import apply
-    from pydrm.core.state import events
-    from pydrm.core.state.records import Definition
-    from pydrm.core.state.settings import Voter
+    from pydrm.core.state.records import events
+    from pydrm.core.state.records.definitions import Definition
+    from pydrm.core.state.records.settings import Voter
     from pydrm.core.state.state import State
 
     state = State()

@@ -27,10 +27,10 @@ from pydrm.errors import (
 
 if TYPE_CHECKING:
     from pydrm.agent.events.publishing import event_id
-    from pydrm.agent.hold import Hold
-    from pydrm.agent.message import Message
+    from pydrm.agent.handles.hold import Hold
+    from pydrm.agent.handles.message import Message
     from pydrm.client.client import Client
-    from pydrm.core.state.resource import Resource
+    from pydrm.core.state.records.resource import Resource
     from pydrm.handlers.http_poll.response import Response
     from pydrm.handlers.redis.pubsub import ChannelMessage
     from pydrm.handlers.redis.stream import Entry
@@ -131,13 +131,13 @@ _HOMES = {
     "FailedDelivery": "pydrm.results",
     "FileSource": "pydrm.kinds.sources",
     "HistoryEntry": "pydrm.results",
-    "Hold": "pydrm.agent.hold",
+    "Hold": "pydrm.agent.handles.hold",
     "HoldbackRow": "pydrm.results",
     "HttpPoll": "pydrm.kinds.http_poll",
     "HttpSource": "pydrm.kinds.sources",
     "LeaseRow": "pydrm.results",
     "LeftRow": "pydrm.results",
-    "Message": "pydrm.agent.message",
+    "Message": "pydrm.agent.handles.message",
     "MessageCounts": "pydrm.results",
     "NodeRow": "pydrm.results",
     "Plan": "pydrm.results",
@@ -146,7 +146,7 @@ _HOMES = {
     "RedisPubsub": "pydrm.kinds.redis",
     "RedisStream": "pydrm.kinds.redis",
     "ReleaseRow": "pydrm.results",
-    "Resource": "pydrm.core.state.resource",
+    "Resource": "pydrm.core.state.records.resource",
     "ResourceCounts": "pydrm.results",
     "ResourceManager": "pydrm.manager.manager",
     "ResourceRow": "pydrm.results",

@@ -231,7 +231,7 @@ class LeaseRow(TypedDict):
 
 
 class MessageCounts(TypedDict):
-    """The messages that callbacks of a node did not get, by reason: see `pydrm.handlers.counts.Counts`."""
+    """The messages that callbacks of a node did not get, by reason: see `pydrm.handlers.delivery.counters.Counts`."""
 
     callback_failures: int
     dropped_messages: int

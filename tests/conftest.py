@@ -28,7 +28,7 @@ ENVIRONMENT = dict(os.environ)
 os.environ["SSL_CERT_FILE"] = os.devnull
 
 # Those with nodes in the process of the tests that are about something else than the end of a lease.
-LONG_LEASES = ("handlers", "manager", "sources", "test_readable.py", "web")
+LONG_LEASES = ("handlers", "manager", "sources", "test_secret_policy.py", "test_probes.py")
 
 
 @pytest.hookimpl(wrapper=True)
@@ -50,7 +50,8 @@ def environment() -> dict[str, str]:
 @pytest.fixture(autouse=True)
 def _long_leases(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """While other processes keep the cores busy, a node may come too late to renew a lease of two seconds."""
-    if request.path.relative_to(Path(__file__).parent).parts[0] in LONG_LEASES:
+    parts = request.path.relative_to(Path(__file__).parent).parts
+    if parts[0] in LONG_LEASES or (parts[0] != "simulation" and parts[-1] in LONG_LEASES):
         from pydrm import ResourceManager  # here, because importing it writes bytecode
 
         defaults = ResourceManager.__init__.__kwdefaults__

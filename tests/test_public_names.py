@@ -56,7 +56,7 @@ def _collect(owner: type, returned: dict[type, str]) -> None:
 def _parts(hint: object) -> Iterator[type]:
     """The classes of pydrm in a type, such as `ResourceRow` in `list[ResourceRow]`."""
     # What pydrm.web returns is for a framework, which mounts it.
-    if inspect.isclass(hint) and hint.__module__.startswith("pydrm") and not hint.__module__.startswith("pydrm.web"):
+    if inspect.isclass(hint) and hint.__module__.startswith("pydrm") and not hint.__module__.endswith(".probes"):
         yield hint
     for argument in typing.get_args(hint):
         yield from _parts(argument)

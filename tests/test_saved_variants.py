@@ -17,8 +17,8 @@ from pydrm.cli.definitions import read_definitions
 from pydrm.cli.exits import Failed
 from pydrm.config.config import Config
 from pydrm.errors import ConfigurationError
-from pydrm.saved_text import as_utf8, parse_problem
 from pydrm.sources.file import _PARSERS, _UNREADABLE
+from pydrm.text.parsing import as_utf8, parse_problem
 
 CONFIG = """\
 # node a of the desk

@@ -1,7 +1,7 @@
 """
 A node in a process of its own, which executes orders, measures them, and answers.
 
-    engine   engine and warden, wired as in `pydrm.manager.node`: it renews its lease and opens none of its resources
+    engine   engine and warden, wired as in `pydrm.manager.lifecycle.node`: it renews its lease and opens none of its resources
     manager  a whole `ResourceManager`, with a kind that is open at once
     workers  many of the first in one process, as workers
 """
@@ -25,17 +25,17 @@ from engine.probe import Probe
 from pydrm import Resource, ResourceManager
 from pydrm.agent.budgets.shares import Shares
 from pydrm.agent.events.due import DueDeliveries
-from pydrm.agent.fence import Fence
-from pydrm.agent.hold import Hold
-from pydrm.agent.lease import Lease
-from pydrm.agent.warden import Warden
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.lease.fence import Fence
+from pydrm.agent.lease.lease import Lease
+from pydrm.agent.supervisor import Warden
 from pydrm.core.commands.request import Request
 from pydrm.core.commands.resources import AddResources, RemoveResources
 from pydrm.core.machine import Outcome, apply
 from pydrm.core.state.answers import Done
-from pydrm.core.state.assignments import AssignmentKey
-from pydrm.core.state.nodes import Role
-from pydrm.core.state.records import Definition
+from pydrm.core.state.records.assignments import AssignmentKey
+from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.nodes import Role
 from pydrm.core.state.state import State
 from pydrm.engine import Engine, EngineConfig, Mailbox, applier, definition_of
 from pydrm.errors import DrmError, Unavailable

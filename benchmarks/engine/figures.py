@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from engine.child import SMALL
 from engine.cluster import Cluster, Node
 from engine.stage import Stage, Watch, percentile
-from pydrm.codec import encode_entry, encode_request
+from pydrm.core.codec import encode_entry, encode_request
 from pydrm.core.commands.request import Request, RequestId
 
 __all__ = ["LEASE_TTL_S", "add", "commands", "idle", "latency", "leader", "resources", "restart", "workers"]

@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from typing import Any
 
 from pydrm.engine import SystemHost
-from pydrm.engine.host import LoopThread
+from pydrm.engine.runtime.host import LoopThread
 
 __all__ = ["Probe"]
 

@@ -1,11 +1,6 @@
 """
 The admin API of a node, over HTTP: shows the cluster as the node sees it, and accepts changes.
 
-    server     `AdminServer`, which listens
-    routes     answers the requests
-    bodies     reads their bodies
-    problem    turns errors into answers
-
 Importing aiohttp takes a noticeable part of a node's start. So only `routes` and `bodies` import it, and the server
 imports these when it starts.
 """

@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import Any
 
 from pydrm.errors import ConfigurationError
-from pydrm.log import event, get_logger
-from pydrm.tls_context import client_named_in, context_of, stamp
-from pydrm.token_file import tokens_in
+from pydrm.system.log import event, get_logger
+from pydrm.system.tls_context import client_named_in, context_of, stamp
+from pydrm.system.token_file import tokens_in
 
 __all__ = ["Access"]
 

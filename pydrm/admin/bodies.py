@@ -10,10 +10,10 @@ from typing import Any, TypeVar
 import msgspec
 from aiohttp import web
 
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import ConfigurationError
-from pydrm.freeing import free_in_parts
-from pydrm.saved_text import as_utf8
+from pydrm.system.incremental_free import free_in_parts
+from pydrm.text.parsing import as_utf8
 
 __all__ = [
     "LINES_TYPES",

@@ -22,9 +22,9 @@ from pydrm.admin.bodies import LINES_TYPES
 from pydrm.admin.problem import Problem, problem_of
 from pydrm.admin.server import Manager
 from pydrm.errors import DrmError, Unavailable
-from pydrm.forks import keep_from_children
-from pydrm.log import event, get_logger
-from pydrm.web.probes import PATHS
+from pydrm.monitoring.probes import PATHS
+from pydrm.system.forks import keep_from_children
+from pydrm.system.log import event, get_logger
 
 __all__ = ["ACCESS", "BODY_BYTES_MAX", "OWN_HOST", "answer_errors", "keep_connection_from_children", "refuse_web_pages"]
 

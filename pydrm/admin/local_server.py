@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 from pydrm.admin.server import Manager
 from pydrm.errors import ConfigurationError
-from pydrm.forks import keep_from_children
-from pydrm.unix_socket import listening
+from pydrm.system.forks import keep_from_children
+from pydrm.system.unix_socket import listening
 
 if TYPE_CHECKING:
     from aiohttp import web

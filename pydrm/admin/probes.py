@@ -5,7 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from pydrm.admin.answers import MANAGER
-from pydrm.web.probes import PATHS
+from pydrm.monitoring.probes import PATHS
 
 __all__ = ["ROUTES"]
 

@@ -15,15 +15,13 @@ from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Protocol, Self
 
-from pydrm.address import split_address
 from pydrm.admin.access import Access
 from pydrm.agent.events.publishing import Publication
-from pydrm.agent.relay import Delivered
+from pydrm.agent.relay.relay import Delivered
 from pydrm.config.config import Config
-from pydrm.core.state.resource import Json, Resource
+from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import ConfigurationError
-from pydrm.forks import keep_from_children
-from pydrm.log import event, get_logger
+from pydrm.monitoring.probes import Probes
 from pydrm.results import (
     ClusterStatus,
     Explanation,
@@ -34,7 +32,9 @@ from pydrm.results import (
     ResourceRow,
     SharedSettings,
 )
-from pydrm.web.probes import Probes
+from pydrm.system.address import split_address
+from pydrm.system.forks import keep_from_children
+from pydrm.system.log import event, get_logger
 
 if TYPE_CHECKING:
     from aiohttp import web

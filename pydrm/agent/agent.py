@@ -17,32 +17,32 @@ from pydrm.agent.budgets.limiter import Limiter
 from pydrm.agent.budgets.shares import Shares
 from pydrm.agent.checkpoints.checkpoints import Checkpoints
 from pydrm.agent.cluster import Cluster
-from pydrm.agent.fence import Fence
-from pydrm.agent.handle import CUT_TIMEOUT_S, Handle
-from pydrm.agent.hold import Hold
-from pydrm.agent.hold_hooks import HoldHooks
-from pydrm.agent.hold_services import LedgerAccess
-from pydrm.agent.kind import Kinds
-from pydrm.agent.lease import Lease
-from pydrm.agent.readable import Guarded, Readable
-from pydrm.agent.reconcile import ActionType, Desired, HandleStage, desired, reconcile
-from pydrm.agent.reopening import Reopening
+from pydrm.agent.handles.handle import CUT_TIMEOUT_S, Handle
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.hooks import HoldHooks
+from pydrm.agent.handles.kind import Kinds
+from pydrm.agent.handles.reconcile import ActionType, Desired, HandleStage, desired, reconcile
+from pydrm.agent.handles.secret_policy import Guarded, Readable
+from pydrm.agent.handles.services import LedgerAccess
+from pydrm.agent.lease.fence import Fence
+from pydrm.agent.lease.lease import Lease
+from pydrm.agent.move_log.move_log import Story
+from pydrm.agent.pacing.reopening import Reopening
+from pydrm.agent.pacing.scheduler import Turns
+from pydrm.agent.pacing.staggering import Staggering
 from pydrm.agent.reports.backoff import Backoff
-from pydrm.agent.reports.proofs import Proofs
 from pydrm.agent.reports.reporter import Reporter
 from pydrm.agent.reports.self_check import SelfCheck
 from pydrm.agent.reports.slow_calls import SlowCalls
-from pydrm.agent.staggering import Staggering
-from pydrm.agent.story import Story
-from pydrm.agent.turns import Turns
-from pydrm.clock import Clock, Random
-from pydrm.codec import resource_of
+from pydrm.agent.reports.stability import Proofs
+from pydrm.core.codec import resource_of
 from pydrm.core.commands import handles as handle_commands
 from pydrm.core.commands.handles import Failure, HandleReport
 from pydrm.core.decide.protocol import in_force
-from pydrm.core.state.assignments import Assignment, AssignmentKey, Condition, Phase
-from pydrm.core.state.resource import Resource
-from pydrm.log import get_logger
+from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Condition, Phase
+from pydrm.core.state.records.resource import Resource
+from pydrm.system.clock import Clock, Random
+from pydrm.system.log import get_logger
 
 __all__ = ["Agent"]
 

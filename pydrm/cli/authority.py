@@ -1,7 +1,7 @@
 """
 `Authority`: a cluster's own CA, which signs the certificates of its nodes, in PEM (RFC 5280). Needs the extra `tls`.
 
-Only `pydrm certs` needs this module: a node reads its certificate with the standard library. `pydrm.tls_context`
+Only `pydrm certs` needs this module: a node reads its certificate with the standard library. `pydrm.system.tls_context`
 describes the certificates.
 """
 

@@ -15,11 +15,11 @@ from pathlib import Path
 import attrs
 
 from pydrm.cli.exits import Exit, Failed
-from pydrm.cli.progress import Progress
-from pydrm.core.state.resource import Resource
+from pydrm.cli.output.progress import Progress
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource
-from pydrm.one_line import one_line
-from pydrm.saved_text import as_utf8, typed_oddity
+from pydrm.text.escaping import one_line
+from pydrm.text.parsing import as_utf8, typed_oddity
 
 __all__ = ["Definitions", "read_definitions", "send_definitions"]
 

@@ -13,7 +13,7 @@ from pydrm.cli.client import client_of
 from pydrm.cli.exits import Exit, Failed
 from pydrm.client.client import Client
 from pydrm.errors import DrmError
-from pydrm.one_line import one_line
+from pydrm.text.escaping import one_line
 
 __all__ = ["listed", "repeated"]
 

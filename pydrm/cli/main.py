@@ -14,7 +14,7 @@ from importlib import import_module
 from pydrm.cli.arguments import make_parser
 from pydrm.cli.exits import Exit, Failed, exit_for
 from pydrm.errors import DrmError
-from pydrm.one_line import one_line
+from pydrm.text.escaping import one_line
 
 __all__ = ["main"]
 

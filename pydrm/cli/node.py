@@ -20,13 +20,13 @@ from collections.abc import Callable
 
 from pydrm.admin import AdminServer
 from pydrm.cli.exits import Exit
-from pydrm.cli.logs import set_up_logging
+from pydrm.cli.output.logs import set_up_logging
 from pydrm.cli.systemd import keep_alive, notify
 from pydrm.config.config import Config
 from pydrm.errors import ConfigurationError, DrmError
-from pydrm.log import begin_queueing, end_queueing, event, get_logger, is_log_written
+from pydrm.manager.lifecycle.signals import until_signal
 from pydrm.manager.manager import ResourceManager
-from pydrm.manager.signals import until_signal
+from pydrm.system.log import begin_queueing, end_queueing, event, get_logger, is_log_written
 
 __all__ = ["load_app", "run"]
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from pydrm.saved_text import duration_s
+from pydrm.text.parsing import duration_s
 
 __all__ = ["add_client_options", "add_watch", "seconds"]
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
+from pydrm.client.failover import OF_CLIENT, Nodes
 from pydrm.client.ids import PART_IDS_MAX, id_of
-from pydrm.client.nodes import OF_CLIENT, Nodes
 from pydrm.errors import ClusterRefused
-from pydrm.time_limit import Timeout
+from pydrm.text.timeouts import Timeout
 
 if TYPE_CHECKING:
-    from pydrm.core.state.resource import Resource
+    from pydrm.core.state.records.resource import Resource
 
 __all__ = ["Applied"]
 
@@ -29,7 +29,7 @@ class Applied:
         on_progress: Callable[[str, int], object] | None = None,
     ) -> None:
         """Add *resources*, or replace their definitions. The arguments and the errors are those of `Client.add`."""
-        from pydrm.client.adding import add_in_parts
+        from pydrm.client.bulk_add import add_in_parts
 
         add_in_parts(self._nodes, resources, timeout, on_progress, path="/v1/applied")
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from pydrm.client.nodes import OF_CLIENT, Nodes
+from pydrm.client.failover import OF_CLIENT, Nodes
 from pydrm.errors import ClusterRefused
-from pydrm.time_limit import Timeout
+from pydrm.text.timeouts import Timeout
 
 if TYPE_CHECKING:
     from pydrm.results import BudgetRow

@@ -17,18 +17,18 @@ from pydrm.client.applied import Applied
 from pydrm.client.budgets import Budgets
 from pydrm.client.connection import Address
 from pydrm.client.credentials import Credentials
+from pydrm.client.failover import OF_CLIENT, Nodes
 from pydrm.client.ids import PART_IDS_MAX, id_of
-from pydrm.client.nodes import OF_CLIENT, Nodes
-from pydrm.client.planned import Planned
+from pydrm.client.maintenance import Planned
 from pydrm.client.settings import Settings
 from pydrm.client.voters import Voters
 from pydrm.client.webhooks import Webhooks
 from pydrm.errors import ConfigurationError
-from pydrm.saved_text import unquoted
-from pydrm.time_limit import Timeout
+from pydrm.text.parsing import unquoted
+from pydrm.text.timeouts import Timeout
 
 if TYPE_CHECKING:
-    from pydrm.core.state.resource import Json, Resource
+    from pydrm.core.state.records.resource import Json, Resource
     from pydrm.results import (
         AssignmentView,
         ClusterStatus,
@@ -128,8 +128,8 @@ class Client(Planned):
             InvalidResource: A definition does not fit its kind; nothing was added.
             Unavailable: No majority answered in time. Resources may still be added; repeat the call.
         """
-        from pydrm.client.adding import add_in_parts, views_in
-        from pydrm.core.state.resource import flatten
+        from pydrm.client.bulk_add import add_in_parts, views_in
+        from pydrm.core.state.records.resource import flatten
 
         flat = flatten(resources)
         answers = add_in_parts(self._nodes, flat, timeout, on_progress, path="/v1/resources?assignments=true")
@@ -244,7 +244,7 @@ class Client(Planned):
 
     def get(self, id: str | Resource) -> Resource | None:
         """Return the definition of a resource; None if there is none, or it is being removed."""
-        from pydrm.core.state.resource import Resource
+        from pydrm.core.state.records.resource import Resource
 
         found = self._nodes.get(f"/v1/resources/definition?id={quote(id_of(id), safe='')}")["definition"]
         return None if found is None else Resource.from_dict(found)
@@ -268,7 +268,7 @@ class Client(Planned):
             InvalidResource: A definition does not fit its kind.
             ClusterRefused: The node is of an older version, which cannot compare (reason "not-found").
         """
-        from pydrm.client.adding import compare_in_parts
+        from pydrm.client.bulk_add import compare_in_parts
 
         return compare_in_parts(self._nodes, resources, timeout)
 

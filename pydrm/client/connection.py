@@ -14,9 +14,9 @@ from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from pydrm.client.credentials import Credentials
-from pydrm.client.failures import Unanswered
+from pydrm.client.errors import Unanswered
 from pydrm.errors import ConfigurationError
-from pydrm.unix_socket import connected
+from pydrm.system.unix_socket import connected
 
 __all__ = ["Address", "HttpConnection", "HttpRequest"]
 

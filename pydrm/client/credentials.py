@@ -6,10 +6,10 @@ import ssl
 from pathlib import Path
 from typing import Any
 
-from pydrm.client.failures import Unanswered
+from pydrm.client.errors import Unanswered
 from pydrm.errors import ConfigurationError
-from pydrm.tls_context import context_of, load_pair, node_named_in
-from pydrm.token_file import tokens_in
+from pydrm.system.tls_context import context_of, load_pair, node_named_in
+from pydrm.system.token_file import tokens_in
 
 __all__ = ["Credentials"]
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
-from pydrm.client.nodes import OF_CLIENT, Nodes
-from pydrm.time_limit import Timeout
+from pydrm.client.failover import OF_CLIENT, Nodes
+from pydrm.text.timeouts import Timeout
 
 if TYPE_CHECKING:
     from pydrm.results import SharedSettings

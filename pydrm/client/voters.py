@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from pydrm.client.nodes import OF_CLIENT, Nodes
-from pydrm.time_limit import Timeout
+from pydrm.client.failover import OF_CLIENT, Nodes
+from pydrm.text.timeouts import Timeout
 
 __all__ = ["Voters"]
 

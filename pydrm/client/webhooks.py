@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-from pydrm.client.nodes import OF_CLIENT, Nodes
-from pydrm.time_limit import Timeout
+from pydrm.client.failover import OF_CLIENT, Nodes
+from pydrm.text.timeouts import Timeout
 
 if TYPE_CHECKING:
     from pydrm.results import FailedDelivery

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.decide.budgets import GROUP_CHARACTERS_MAX
 from pydrm.errors import ConfigurationError
-from pydrm.saved_text import whole
+from pydrm.text.parsing import whole
 
 __all__ = ["LIMITS", "budget_of", "checked_group", "host_in", "limits_of"]
 

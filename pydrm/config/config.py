@@ -15,14 +15,14 @@ from typing import Any, Literal
 
 import attrs
 
-from pydrm.address import checked_address, is_loopback, is_wildcard
 from pydrm.config.readers import READERS
 from pydrm.config.values import RawSettings
 from pydrm.core.commands.budgets import SetBudget
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import ConfigurationError, InvalidResource
-from pydrm.log import event, get_logger
-from pydrm.saved_text import unquoted
+from pydrm.system.address import checked_address, is_loopback, is_wildcard
+from pydrm.system.log import event, get_logger
+from pydrm.text.parsing import unquoted
 
 __all__ = ["CLOSE_TIMEOUT_DEFAULT", "LEASE_TTL_DEFAULT", "Applicable", "Config"]
 

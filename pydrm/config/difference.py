@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 
 __all__ = ["changed_fields"]
 

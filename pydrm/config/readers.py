@@ -10,15 +10,15 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
-from pydrm.address import checked_address
 from pydrm.config.budget_limits import budget_of
 from pydrm.config.values import RawSettings, checked_name
 from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.decide.settings import LEASE_TTL_MAX_MS, LEASE_TTL_MIN_MS
-from pydrm.core.state.needs import LABELS_MAX, labels_of
-from pydrm.core.state.records import SOURCE_PREFIX
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.definitions import SOURCE_PREFIX
+from pydrm.core.state.records.requirements import LABELS_MAX, labels_of
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import ConfigurationError
+from pydrm.system.address import checked_address
 
 __all__ = ["READERS"]
 

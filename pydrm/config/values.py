@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Any, Self, cast
 
 from pydrm.errors import ConfigurationError
-from pydrm.log import event, get_logger
-from pydrm.saved_text import as_utf8, duration_s, parse_problem, unquoted, whole
+from pydrm.system.log import event, get_logger
+from pydrm.text.parsing import as_utf8, duration_s, parse_problem, unquoted, whole
 
 __all__ = ["RawSettings", "checked_name"]
 

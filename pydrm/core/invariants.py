@@ -10,20 +10,20 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
-from pydrm.core.decide.candidates import accepts
-from pydrm.core.decide.evenness import unsteady, waits
-from pydrm.core.decide.placement import unfinished
+from pydrm.core.decide.placement.candidates import accepts
+from pydrm.core.decide.placement.placement import unfinished
+from pydrm.core.decide.placement.rebalance_delay import unsteady, waits
 from pydrm.core.sections import Section
-from pydrm.core.state.assignments import Phase
-from pydrm.core.state.budgets import host_of
-from pydrm.core.state.events import DeliveryState
-from pydrm.core.state.index import Index, is_movable
+from pydrm.core.state.indexes.assignments import Index, is_movable
+from pydrm.core.state.indexes.ownership import Ownership
 from pydrm.core.state.ledger import Ledger
-from pydrm.core.state.nodes import NodeState
-from pydrm.core.state.ownership import Ownership
-from pydrm.core.state.records import ParkedCause
+from pydrm.core.state.records.assignments import Phase
+from pydrm.core.state.records.budgets import host_of
+from pydrm.core.state.records.definitions import ParkedCause
+from pydrm.core.state.records.events import DeliveryState
+from pydrm.core.state.records.nodes import NodeState
+from pydrm.core.state.records.traits import CAPACITY_ONE
 from pydrm.core.state.state import State
-from pydrm.core.state.traits import CAPACITY_ONE
 from pydrm.core.tables.queue import Queue
 from pydrm.core.tables.table import MODULUS, fingerprint
 

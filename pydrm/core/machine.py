@@ -65,7 +65,6 @@ from pydrm.core.commands.settings import (
     RaiseProtocol,
     RemoveVoter,
 )
-from pydrm.core.decide import placement
 from pydrm.core.decide.budgets import (
     decide_end_holdback,
     decide_end_hour,
@@ -76,11 +75,8 @@ from pydrm.core.decide.budgets import (
 )
 from pydrm.core.decide.checkpoints import decide_raise_watermark, decide_save
 from pydrm.core.decide.cordons import decide_cordon, decide_uncordon
-from pydrm.core.decide.decision import Decision, refused
-from pydrm.core.decide.evenness import decide_even, decide_trust, forget_cleared
 from pydrm.core.decide.forgetting import decide_forget_node
 from pydrm.core.decide.handles import decide_place, decide_release, decide_report
-from pydrm.core.decide.impairments import decide_assess
 from pydrm.core.decide.ledger import (
     clear,
     decide_claim,
@@ -98,6 +94,9 @@ from pydrm.core.decide.nodes import (
     decide_resign,
 )
 from pydrm.core.decide.parking import decide_end_quarantine, decide_give_up, decide_pause, decide_resume
+from pydrm.core.decide.placement import placement
+from pydrm.core.decide.placement.impairments import decide_assess
+from pydrm.core.decide.placement.rebalance_delay import decide_even, decide_trust, forget_cleared
 from pydrm.core.decide.protocol import objection
 from pydrm.core.decide.recovery import decide_end_recovery
 from pydrm.core.decide.resources import decide_add, decide_force, decide_remove
@@ -110,9 +109,10 @@ from pydrm.core.decide.settings import (
     decide_remove_voter,
 )
 from pydrm.core.decide.traits import decide_describe
+from pydrm.core.decide.transitions.decision import Decision, refused
 from pydrm.core.state.answers import Answer, Reason, Refused
 from pydrm.core.state.changes import Answered, Change, FloorRaised
-from pydrm.core.state.records import REASON_CHARACTERS_MAX
+from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
 from pydrm.core.state.state import State, evolve
 
 __all__ = ["Outcome", "apply", "decide"]

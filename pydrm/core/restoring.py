@@ -12,9 +12,9 @@ from collections.abc import Iterator, Sequence
 
 from msgspec import Struct
 
-from pydrm.core.picture import Head
 from pydrm.core.sections import Section
-from pydrm.core.state.evenness import Evenness
+from pydrm.core.snapshot import Head
+from pydrm.core.state.records.rebalancing import Evenness
 from pydrm.core.state.state import State
 from pydrm.core.tables.sharded_table import ShardedTable
 

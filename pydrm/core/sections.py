@@ -18,19 +18,19 @@ from typing import Any, Protocol, TypeVar
 from msgspec import Struct
 from msgspec.structs import force_setattr
 
-from pydrm.core.state.assignments import Assignment, Holder
-from pydrm.core.state.audit import AuditEntry
-from pydrm.core.state.budgets import Budget
-from pydrm.core.state.checkpoints import Checkpoint, Watermark
-from pydrm.core.state.cordons import Cordon
-from pydrm.core.state.events import Cleanup, Delivery, Event, Published
+from pydrm.core.state.client_sessions import Floor, Remembered
 from pydrm.core.state.history import HistoryRow
-from pydrm.core.state.needs import needs_of
-from pydrm.core.state.nodes import Node
-from pydrm.core.state.records import Record
-from pydrm.core.state.sessions import Floor, Remembered
+from pydrm.core.state.records.assignments import Assignment, Holder
+from pydrm.core.state.records.audit import AuditEntry
+from pydrm.core.state.records.budgets import Budget
+from pydrm.core.state.records.checkpoints import Checkpoint, Watermark
+from pydrm.core.state.records.cordons import Cordon
+from pydrm.core.state.records.definitions import Record
+from pydrm.core.state.records.events import Cleanup, Delivery, Event, Published
+from pydrm.core.state.records.nodes import Node
+from pydrm.core.state.records.requirements import needs_of
+from pydrm.core.state.records.traits import Traits
 from pydrm.core.state.state import State
-from pydrm.core.state.traits import Traits
 from pydrm.core.tables.table import Digestible, Table
 
 __all__ = ["Section"]

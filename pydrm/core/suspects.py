@@ -10,7 +10,7 @@ from shlex import quote
 
 import msgspec
 
-from pydrm.core.decide.isolation import is_feared, suspected
+from pydrm.core.decide.placement.isolation import is_feared, suspected
 from pydrm.core.state.state import State
 
 __all__ = ["Suspicion", "listed", "suspicion"]

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from pydrm.codec import UnknownCommand, decode_entry
+from pydrm.core.codec import UnknownCommand, decode_entry
 from pydrm.core.decide.protocol import PROTOCOL, exceeds
 from pydrm.core.machine import apply
 from pydrm.core.state.state import State
 from pydrm.engine.participant import Participant
 from pydrm.engine.requests.proposals import Proposals
 from pydrm.errors import Outdated
-from pydrm.log import event, get_logger
+from pydrm.system.log import event, get_logger
 
 __all__ = ["Applier"]
 

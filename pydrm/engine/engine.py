@@ -12,25 +12,25 @@ from collections.abc import Callable
 from functools import partial
 from typing import TypeVar
 
-from pydrm.codec import CodecError, encode_command
+from pydrm.core.codec import CodecError, encode_command
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.settings import AddVoter, RemoveVoter
 from pydrm.core.decide.protocol import objection
 from pydrm.core.state.answers import Answer, Done, Refused
 from pydrm.core.state.state import State
-from pydrm.engine.answers import Answers
 from pydrm.engine.config import EngineConfig, EngineStatus
-from pydrm.engine.host import Host, LoopThread
-from pydrm.engine.links.letters import LETTER_BYTES_MAX
-from pydrm.engine.links.questions import Question
-from pydrm.engine.mailbox import Mailbox
+from pydrm.engine.links.rpc import Question
+from pydrm.engine.links.rpc_messages import LETTER_BYTES_MAX
 from pydrm.engine.participant import Participant
 from pydrm.engine.raft.raft import ENTRY_BYTES_MAX
 from pydrm.engine.replica import Replica
 from pydrm.engine.requests.proposals import Resolve
+from pydrm.engine.runtime.futures import Answers
+from pydrm.engine.runtime.host import Host, LoopThread
+from pydrm.engine.runtime.mailbox import Mailbox
 from pydrm.errors import ClusterRefused, DrmError, Unavailable
-from pydrm.log import event, get_logger
-from pydrm.metrics.measures import Histogram
+from pydrm.monitoring.instruments import Histogram
+from pydrm.system.log import event, get_logger
 
 __all__ = ["REQUEST_BYTES_MAX", "Engine"]
 

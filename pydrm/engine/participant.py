@@ -12,8 +12,8 @@ import msgspec
 
 from pydrm.core.commands.request import Command, Request
 from pydrm.core.machine import Outcome
-from pydrm.core.state.nodes import Incarnation
-from pydrm.core.state.settings import Voter
+from pydrm.core.state.records.nodes import Incarnation
+from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.state import State
 
 __all__ = ["Membership", "Participant", "Port", "RaftStatus"]

@@ -22,31 +22,31 @@ from functools import partial
 from pydrm.core.commands.nodes import Join, Renew
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.settings import AddVoter, Form, RemoveVoter
-from pydrm.core.state.nodes import Incarnation
+from pydrm.core.state.records.nodes import Incarnation
 from pydrm.core.state.state import State
 from pydrm.engine.applier import Applier
 from pydrm.engine.config import EngineConfig, EngineStatus
 from pydrm.engine.disk.snapshots import Heading
-from pydrm.engine.host import Host
 from pydrm.engine.links.frames import Append, Forward, Frame, Hello, LetterPiece, NextIndex, StateDigest
-from pydrm.engine.links.questions import Question, Questions
+from pydrm.engine.links.rpc import Question, Questions
 from pydrm.engine.links.transport import Transport
-from pydrm.engine.membership.agreement import DigestExchange
-from pydrm.engine.membership.echoes import Echoes
+from pydrm.engine.membership.divergence import DigestExchange
+from pydrm.engine.membership.follower_latency import Echoes
 from pydrm.engine.membership.leader_tracker import LeaderTracker
 from pydrm.engine.membership.members import Members
-from pydrm.engine.membership.old_copies import OldCopies, diverged
 from pydrm.engine.membership.raft_member import RaftMember
+from pydrm.engine.membership.stale_disks import OldCopies, diverged
 from pydrm.engine.participant import Participant
 from pydrm.engine.raft.guards import LogDiverged
 from pydrm.engine.raft.raft import HEARTBEAT_S, Raft
 from pydrm.engine.requests.proposals import Proposals
 from pydrm.engine.requests.submitter import Submitter
-from pydrm.engine.snapshotter import SnapshotFrame
+from pydrm.engine.runtime.host import Host
+from pydrm.engine.runtime.ticks import Ticks
+from pydrm.engine.snapshots.snapshotter import SnapshotFrame
 from pydrm.engine.storage import Storage
-from pydrm.engine.ticks import Ticks
-from pydrm.log import event, get_logger
-from pydrm.metrics.measures import Histogram
+from pydrm.monitoring.instruments import Histogram
+from pydrm.system.log import event, get_logger
 
 __all__ = ["IDLE_S", "Replica"]
 

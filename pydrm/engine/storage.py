@@ -11,18 +11,18 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 from pydrm.core.state.state import State
-from pydrm.debuggers import run_through
 from pydrm.engine.config import EngineConfig
 from pydrm.engine.disk.data_directory import DataDirectory
 from pydrm.engine.disk.restore import restore_newest
 from pydrm.engine.disk.slow_disk import SlowDisk
 from pydrm.engine.disk.snapshots import Heading
-from pydrm.engine.host import Host
 from pydrm.engine.links.frames import Frame
 from pydrm.engine.outbox import Outbox
-from pydrm.engine.snapshotter import Snapshotter
+from pydrm.engine.runtime.host import Host
+from pydrm.engine.snapshots.snapshotter import Snapshotter
 from pydrm.errors import DiskFailed
-from pydrm.metrics.measures import Histogram
+from pydrm.monitoring.instruments import Histogram
+from pydrm.system.debuggers import run_through
 
 __all__ = ["Storage"]
 

@@ -9,15 +9,15 @@ from __future__ import annotations
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from pydrm.agent.kind import Kind, Kinds
-from pydrm.clock import Clock, Random
-from pydrm.handlers.callbacks import Callbacks
-from pydrm.handlers.counts import Counts
+from pydrm.agent.handles.kind import Kind, Kinds
+from pydrm.handlers.delivery.callbacks import Callbacks
+from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.websocket.connect_hook import ConnectHooks
+from pydrm.system.clock import Clock, Random
 
 if TYPE_CHECKING:
     from pydrm.handlers.webhook.kind import WebhookKind
-    from pydrm.handlers.websocket.transport import Transport
+    from pydrm.handlers.websocket.transports.choice import Transport
 
 __all__ = ["BUILT_IN", "BuiltIn"]
 

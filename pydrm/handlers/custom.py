@@ -33,14 +33,14 @@ import inspect
 from collections.abc import Awaitable, Callable
 from typing import Any, cast
 
-from pydrm.agent.hold import Hold
-from pydrm.agent.kind import Kind
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.kind import Kind
 from pydrm.agent.reports.backoff import Backoff
-from pydrm.clock import Clock, Random
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import ConfigurationError, Fenced, InvalidResource
-from pydrm.handlers.log_fields import log_fields
-from pydrm.log import event, get_logger
+from pydrm.handlers.delivery.log_fields import log_fields
+from pydrm.system.clock import Clock, Random
+from pydrm.system.log import event, get_logger
 
 __all__ = ["FunctionKind", "HookKind", "kind_of"]
 

@@ -13,11 +13,11 @@ from __future__ import annotations
 
 from functools import cache
 
-from pydrm.agent.kind import Kind
-from pydrm.clock import Clock, Random
-from pydrm.entry_points import entry_points
+from pydrm.agent.handles.kind import Kind
 from pydrm.errors import ConfigurationError
-from pydrm.log import event, get_logger
+from pydrm.system.clock import Clock, Random
+from pydrm.system.entry_points import entry_points
+from pydrm.system.log import event, get_logger
 
 __all__ = ["GROUP", "installed_kind", "installed_names"]
 

@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, Literal, TypedDict
 
-from pydrm.core.state.resource import Json, Resource
+from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import InvalidResource
 
 __all__ = ["CommonFields", "DescribedResource", "Payload", "SecondsOrOff", "Texts", "fields_of"]

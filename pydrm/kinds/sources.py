@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Literal, TypedDict, Unpack
 
-from pydrm.core.state.resource import Json
+from pydrm.core.state.records.resource import Json
 from pydrm.kinds.described import DescribedResource, Payload
 
 __all__ = ["FileSource", "HttpSource", "SourceFields"]

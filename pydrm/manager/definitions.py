@@ -12,23 +12,23 @@ from typing import Protocol, runtime_checkable
 
 import msgspec
 
-from pydrm.agent.kind import Grouped, Kind, Kinds, Named, Remarking
-from pydrm.agent.reports.texts import encodable, shown
+from pydrm.agent.handles.kind import Grouped, Kind, Kinds, Named, Remarking
+from pydrm.agent.reports.truncation import encodable, shown
 from pydrm.config.budget_limits import checked_group
 from pydrm.core.decide.protocol import in_force
-from pydrm.core.state.needs import labels_of
-from pydrm.core.state.records import Definition
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.requirements import labels_of
+from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.state import State
 from pydrm.engine import definition_of
 from pydrm.errors import ConfigurationError, InvalidResource
 from pydrm.handlers.built_in import BUILT_IN
-from pydrm.handlers.definition_fields import COMMON_FIELDS
-from pydrm.handlers.template import names_in
-from pydrm.log import event, get_logger
-from pydrm.lookalikes import remark_on_id
-from pydrm.pages import see
-from pydrm.saved_text import duration_s, whole
+from pydrm.handlers.fields.reader import COMMON_FIELDS
+from pydrm.handlers.fields.template import names_in
+from pydrm.system.log import event, get_logger
+from pydrm.text.confusables import remark_on_id
+from pydrm.text.doc_pages import see
+from pydrm.text.parsing import duration_s, whole
 
 __all__ = [
     "PART_DEFINITIONS_MAX",

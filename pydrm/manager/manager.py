@@ -18,48 +18,48 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 
 import attrs
 
-from pydrm.agent.describing import Abilities
-from pydrm.agent.hold_hooks import HoldHooks
-from pydrm.agent.kind import Kinds
-from pydrm.agent.readable import Readable
+from pydrm.agent.handles.hooks import HoldHooks
+from pydrm.agent.handles.kind import Kinds
+from pydrm.agent.handles.secret_policy import Readable
+from pydrm.agent.reports.node_traits import Abilities
 from pydrm.config.config import CLOSE_TIMEOUT_DEFAULT, Config
 from pydrm.config.values import RawSettings
 from pydrm.core.commands.resources import ForceRelease, PauseResources, RemoveResources, ResumeResources
-from pydrm.core.state.resource import Resource, flatten
+from pydrm.core.state.records.resource import Resource, flatten
 from pydrm.engine import Host, SystemHost
 from pydrm.errors import ClusterRefused, DrmError, Unavailable
-from pydrm.freeing import free_in_parts
 from pydrm.handlers.built_in import BuiltIn
-from pydrm.handlers.callbacks import Callbacks
+from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.installed import installed_kind, installed_names
-from pydrm.manager.applied import Applied
-from pydrm.manager.budgets import Budgets
-from pydrm.manager.calls import RunsElsewhere, Timeout, on_its_loop, seconds_of
+from pydrm.manager.api.applied import Applied
+from pydrm.manager.api.budgets import Budgets
+from pydrm.manager.api.decorators import Registering
+from pydrm.manager.api.maintenance import Planned
+from pydrm.manager.api.messaging import Sending
+from pydrm.manager.api.queries import Known
+from pydrm.manager.api.settings import Settings
+from pydrm.manager.api.voters import Voters
+from pydrm.manager.api.webhooks import Webhooks
 from pydrm.manager.definitions import DefinitionBuilder, checked_id, checked_reason
-from pydrm.manager.green_threads import refuse_green_threads
-from pydrm.manager.health import health_of
-from pydrm.manager.known import Known
-from pydrm.manager.node import RunningNode
-from pydrm.manager.planned import Planned
-from pydrm.manager.proposing import CallersProposer
-from pydrm.manager.registering import Registering
-from pydrm.manager.rows import AssignmentView, assignment_views
-from pydrm.manager.seeding import add_configured
-from pydrm.manager.sending import Sending
-from pydrm.manager.settings import Settings
-from pydrm.manager.signals import LeavingAtSignal, until_signal
-from pydrm.manager.voters import Voters
-from pydrm.manager.webhooks import Webhooks
+from pydrm.manager.dispatch import RunsElsewhere, Timeout, on_its_loop, seconds_of
+from pydrm.manager.lifecycle.green_threads import refuse_green_threads
+from pydrm.manager.lifecycle.node import RunningNode
+from pydrm.manager.lifecycle.seeding import add_configured
+from pydrm.manager.lifecycle.signals import LeavingAtSignal, until_signal
+from pydrm.manager.proposer import CallersProposer
+from pydrm.manager.views.health import health_of
+from pydrm.manager.views.rows import AssignmentView, assignment_views
+from pydrm.monitoring.probes import Probes
 from pydrm.sources.registry import Sources
-from pydrm.web.probes import Probes
+from pydrm.system.incremental_free import free_in_parts
 
 if TYPE_CHECKING:
     from pydrm.admin.local_server import LocalServer
-    from pydrm.manager.admin_port import AdminPort
-    from pydrm.manager.other_worker import OtherWorker
-    from pydrm.metrics.exposition import Collector
-    from pydrm.metrics.reading import Reading
-    from pydrm.web.workers import Workers
+    from pydrm.manager.lifecycle.admin_port import AdminPort
+    from pydrm.manager.web.remote_node import OtherWorker
+    from pydrm.manager.web.workers import Workers
+    from pydrm.monitoring.prometheus import Collector
+    from pydrm.monitoring.sample import Reading
 
 __all__ = ["ResourceManager"]
 
@@ -165,7 +165,7 @@ class ResourceManager(Registering, Known, Sending, Planned):
         self = cls.__new__(cls)
         self._prepare(Config.load(path, os.environ, **arguments), SystemHost())
         if self._config.admin is not None:
-            from pydrm.manager.admin_port import AdminPort
+            from pydrm.manager.lifecycle.admin_port import AdminPort
 
             self._admin = AdminPort(self, self._config)
         return self
@@ -343,11 +343,11 @@ class ResourceManager(Registering, Known, Sending, Planned):
 
     @contextlib.asynccontextmanager
     async def _lifespan(self, *, hand_over_at_signal: bool) -> AsyncIterator[None]:
-        from pydrm.web.lifespan import lifespan
-        from pydrm.web.workers import Workers, is_web_worker
+        from pydrm.manager.web.lifespan import lifespan
+        from pydrm.manager.web.workers import Workers, is_web_worker
 
         if is_web_worker():
-            from pydrm.manager.other_worker import OtherWorker
+            from pydrm.manager.web.remote_node import OtherWorker
 
             self._workers = Workers(self._config.cluster, self._config.node, self._config.data_dir)
             self._other_worker = OtherWorker(self._workers.socket)
@@ -373,7 +373,7 @@ class ResourceManager(Registering, Known, Sending, Planned):
 
         It changes nothing, and asks for no password. The admin port answers the same paths.
         """
-        from pydrm.metrics.extra import metrics_text
+        from pydrm.monitoring.optional import metrics_text
 
         return Probes(
             lambda: health_of(self._node, self._start_failure, process_stops=self._process_stops),
@@ -388,12 +388,12 @@ class ResourceManager(Registering, Known, Sending, Planned):
         Raises:
             ConfigurationError: prometheus-client is missing: `pip install 'pydrm[metrics]'`.
         """
-        from pydrm.metrics.extra import collector
+        from pydrm.monitoring.optional import collector
 
         return collector(self._reading)
 
     def _reading(self) -> Reading:
-        from pydrm.manager.reading import reading_of
+        from pydrm.manager.views.metrics import reading_of
 
         return reading_of(self._config, self._node, self._built_in.counts, now=self._clock.now())
 

@@ -10,9 +10,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 
-from pydrm.agent.hold import Hold
-from pydrm.core.state.resource import Json, Resource
-from pydrm.handlers.definition_fields import FieldReader
+from pydrm.agent.handles.hold import Hold
+from pydrm.core.state.records.resource import Json, Resource
+from pydrm.handlers.fields.reader import FieldReader
 from pydrm.sources.fetching import Api, FetchedList
 from pydrm.sources.options import SourceOptions
 

@@ -12,14 +12,14 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from pydrm.core.state.records import SOURCE_PREFIX, Definition
-from pydrm.core.state.resource import Json, Resource
+from pydrm.core.state.records.definitions import SOURCE_PREFIX, Definition
+from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import InvalidResource
-from pydrm.handlers.definition_fields import InvalidField, Read, Values
+from pydrm.handlers.fields.reader import InvalidField, Read, Values
 from pydrm.sources.fetching import printable
+from pydrm.sources.formats.yaml_scalars import Readings
+from pydrm.sources.http.secret import names_secret
 from pydrm.sources.options import SourceOptions
-from pydrm.sources.readings import Readings
-from pydrm.sources.secret import names_secret
 
 __all__ = ["SourceEntries", "list_at", "member_path"]
 

@@ -9,8 +9,8 @@ from typing import Any, Protocol
 
 import attrs
 
-from pydrm.agent.hold import Hold
-from pydrm.core.state.resource import Json, Resource
+from pydrm.agent.handles.hold import Hold
+from pydrm.core.state.records.resource import Json, Resource
 from pydrm.sources.options import SourceOptions
 
 __all__ = ["Api", "FetchFailed", "FetchedList", "Fetcher", "Origin", "printable"]

@@ -16,18 +16,18 @@ from math import inf
 from pathlib import Path
 from typing import Any
 
-from pydrm.agent.hold import Hold
-from pydrm.agent.readable import Readable
-from pydrm.clock import Clock
-from pydrm.codec import UNREADABLE
-from pydrm.core.state.resource import Json, Resource
-from pydrm.handlers.definition_fields import FieldReader, anything, text, whole_number
-from pydrm.saved_text import as_utf8, parse_problem
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.secret_policy import Readable
+from pydrm.core.codec import UNREADABLE
+from pydrm.core.state.records.resource import Json, Resource
+from pydrm.handlers.fields.reader import FieldReader, anything, text, whole_number
 from pydrm.sources.entries import list_at, member_path
 from pydrm.sources.fetching import Api, FetchedList, Fetcher, FetchFailed
-from pydrm.sources.long_json import decode_json
+from pydrm.sources.formats.chunked_json import decode_json
+from pydrm.sources.formats.yaml_loader import load_yaml
 from pydrm.sources.options import SourceOptions
-from pydrm.sources.yaml_list import load_yaml
+from pydrm.system.clock import Clock
+from pydrm.text.parsing import as_utf8, parse_problem
 
 __all__ = ["FileOrigin"]
 

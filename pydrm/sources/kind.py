@@ -11,14 +11,14 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from pydrm.agent.cluster import Cluster
-from pydrm.agent.hold import Hold
+from pydrm.agent.handles.hold import Hold
 from pydrm.agent.reports.backoff import Backoff
-from pydrm.clock import Clock, Random
-from pydrm.core.state.resource import Resource
-from pydrm.handlers.held_back_as import held_back_as
+from pydrm.core.state.records.resource import Resource
+from pydrm.handlers.fields.rate_limit_key import held_back_as
 from pydrm.sources.fetching import Origin
-from pydrm.sources.holding import DefinitionMaker, Holding
 from pydrm.sources.plugin import PluginOrigin
+from pydrm.sources.sync import DefinitionMaker, Holding
+from pydrm.system.clock import Clock, Random
 
 __all__ = ["SourceKind"]
 

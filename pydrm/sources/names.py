@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from pydrm.core.state.records import APPLIED, SOURCE_PREFIX
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.definitions import APPLIED, SOURCE_PREFIX
+from pydrm.core.state.records.resource import Resource
 
 __all__ = ["APPLIED", "APPLIED_KIND", "listed_in"]
 

@@ -9,8 +9,8 @@ from typing import Literal, cast
 
 import attrs
 
-from pydrm.core.state.resource import Json
-from pydrm.handlers.definition_fields import FieldReader, choice, flag, number, table
+from pydrm.core.state.records.resource import Json
+from pydrm.handlers.fields.reader import FieldReader, choice, flag, number, table
 
 __all__ = ["SourceOptions"]
 

@@ -20,13 +20,13 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from pydrm.agent.hold import Hold
-from pydrm.clock import Clock
-from pydrm.core.state.resource import Json, Resource
+from pydrm.agent.handles.hold import Hold
+from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import ConfigurationError, Fenced
-from pydrm.handlers.definition_fields import FieldReader, table
+from pydrm.handlers.fields.reader import FieldReader, table
 from pydrm.sources.fetching import Api, FetchedList, Fetcher, FetchFailed
 from pydrm.sources.options import SourceOptions
+from pydrm.system.clock import Clock
 
 __all__ = ["PluginOrigin"]
 

@@ -12,20 +12,20 @@ from functools import cache
 from typing import TYPE_CHECKING, Any
 
 from pydrm.agent.cluster import Cluster
-from pydrm.agent.kind import Kind, Kinds
-from pydrm.agent.readable import Readable
-from pydrm.clock import Clock, Random
-from pydrm.core.state.records import SOURCE_PREFIX
-from pydrm.entry_points import entry_points
+from pydrm.agent.handles.kind import Kind, Kinds
+from pydrm.agent.handles.secret_policy import Readable
+from pydrm.core.state.records.definitions import SOURCE_PREFIX
 from pydrm.errors import ConfigurationError
-from pydrm.log import event, get_logger
 from pydrm.sources.names import APPLIED
+from pydrm.system.clock import Clock, Random
+from pydrm.system.entry_points import entry_points
+from pydrm.system.log import event, get_logger
 
 if TYPE_CHECKING:
     from importlib.metadata import EntryPoint
 
     from pydrm.sources.fetching import Origin
-    from pydrm.sources.holding import DefinitionMaker
+    from pydrm.sources.sync import DefinitionMaker
 
 __all__ = ["GROUP", "Sources"]
 
@@ -97,7 +97,7 @@ class Sources:
         return SourceKind(origin, self._intake, self._cluster, clock=self._clock, random=self._random)
 
     def _http(self) -> Origin:
-        from pydrm.sources.http import HttpOrigin
+        from pydrm.sources.http.origin import HttpOrigin
 
         return HttpOrigin(self._clock)
 

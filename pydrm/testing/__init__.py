@@ -1,7 +1,5 @@
 """
 Tools for tests, for pydrm's own and for yours.
-
-    simulation    `SimulatedCluster`: whole nodes in one thread, with a virtual clock, network and disks
     handler_check `check_handler`: a handler of your own in many random lives of such a cluster
     fixtures      fixtures for pytest: a message, a hold, a node in memory
     simulate      many random lives of such a cluster; `python -m pydrm.testing.simulate`

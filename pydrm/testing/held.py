@@ -12,16 +12,16 @@ import random
 from collections.abc import Callable
 
 from pydrm.agent.checkpoints.waiters import Waiter
-from pydrm.agent.fence import Fence
-from pydrm.agent.handle import Handle
-from pydrm.agent.hold import Hold
-from pydrm.agent.hold_services import GroupBudget
-from pydrm.agent.kind import Kind
-from pydrm.agent.lease import Lease
+from pydrm.agent.handles.handle import Handle
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.kind import Kind
+from pydrm.agent.handles.services import GroupBudget
+from pydrm.agent.lease.fence import Fence
+from pydrm.agent.lease.lease import Lease
 from pydrm.agent.reports.backoff import Backoff
-from pydrm.clock import SystemClock
-from pydrm.core.state.assignments import AssignmentKey, Condition
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.assignments import AssignmentKey, Condition
+from pydrm.core.state.records.resource import Resource
+from pydrm.system.clock import SystemClock
 from pydrm.testing.held_cluster import HeldCluster
 
 __all__ = ["Held", "until"]

@@ -13,21 +13,21 @@ import random
 from pydrm.agent.events.deliveries import Deliveries
 from pydrm.agent.events.due import DueDeliveries
 from pydrm.agent.events.publishing import Publishing
-from pydrm.agent.hold_services import LedgerAccess
-from pydrm.agent.kind import Kind, Kinds
+from pydrm.agent.handles.kind import Kind, Kinds
+from pydrm.agent.handles.services import LedgerAccess
 from pydrm.agent.reports.backoff import Backoff
-from pydrm.clock import SystemClock
 from pydrm.core.commands.nodes import Join
 from pydrm.core.commands.request import Command, Request
 from pydrm.core.commands.resources import AddResources
 from pydrm.core.commands.settings import Form
 from pydrm.core.machine import apply
 from pydrm.core.state.answers import Answer
-from pydrm.core.state.resource import Resource
-from pydrm.core.state.settings import Voter
+from pydrm.core.state.records.resource import Resource
+from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.state import State
 from pydrm.engine import SystemHost
 from pydrm.manager.definitions import DefinitionBuilder
+from pydrm.system.clock import SystemClock
 
 __all__ = ["HeldCluster"]
 

@@ -11,15 +11,15 @@ from typing import Any
 
 from pydrm.agent.checkpoints.waiters import Waiter
 from pydrm.agent.events.publishing import Publication
-from pydrm.agent.fence import Fence
-from pydrm.agent.hold import Hold
-from pydrm.agent.lease import Lease
-from pydrm.agent.message import Message
-from pydrm.clock import SystemClock
-from pydrm.codec import decode_checkpoint, encode_checkpoint
-from pydrm.core.state.assignments import AssignmentKey, Condition
-from pydrm.core.state.resource import Json, Resource
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.message import Message
+from pydrm.agent.lease.fence import Fence
+from pydrm.agent.lease.lease import Lease
+from pydrm.core.codec import decode_checkpoint, encode_checkpoint
+from pydrm.core.state.records.assignments import AssignmentKey, Condition
+from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Fenced
+from pydrm.system.clock import SystemClock
 
 __all__ = ["RecordedHold", "RecordedMessage"]
 

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from itertools import count
 
 from pydrm.client.client import Client
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import ClusterRefused, DrmError
 
 __all__ = ["Clients", "Ledger"]

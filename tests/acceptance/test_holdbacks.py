@@ -10,7 +10,7 @@ from pathlib import Path
 import attrs
 
 from pydrm.client.client import Client
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.quotes import Asked, Quotes
 from tests.acceptance.scene import LEASE_TTL_S

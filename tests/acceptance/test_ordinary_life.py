@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from pydrm.client.client import Client
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 from pydrm.testing.ports import Ports
 from tests.acceptance.editor import Editor
 from tests.acceptance.quotes import Quotes

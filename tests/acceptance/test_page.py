@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 from tests.acceptance.scene import PATIENCE_S, on_stage
 from tests.admin.fake_manager import FakeManager
 from tests.cli.served import served

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from pydrm.address import split_address
+from pydrm.system.address import split_address
 from tests.acceptance.scene import LEASE_TTL_S, Scene, on_stage
 from tests.waiting import PATIENCE_S
 

@@ -6,10 +6,10 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from pydrm.agent.events.publishing import Publication
-from pydrm.agent.relay import Delivered
+from pydrm.agent.relay.relay import Delivered
 from pydrm.config.budget_limits import LIMITS, budget_of, host_in
 from pydrm.config.values import RawSettings
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import ClusterRefused, DrmError, InvalidResource, Unavailable
 from pydrm.results import AssignmentView, FailedDelivery, LeftRow, Plan
 from pydrm.sources.names import APPLIED

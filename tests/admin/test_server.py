@@ -13,10 +13,10 @@ import pytest
 from pydrm.admin import AdminServer
 from pydrm.admin.bodies import definitions
 from pydrm.admin.guards import BODY_BYTES_MAX
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import ConfigurationError, Unavailable
 from tests.admin.fake_manager import FakeManager, failing, minority
-from tests.test_forks import in_child
+from tests.system.test_forks import in_child
 
 R1 = {"id": "r1", "kind": "websocket", "url": "ws://127.0.0.1:9000/"}
 R2 = {"id": "r2", "kind": "websocket", "url": "ws://127.0.0.1:9000/"}

@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 
 from pydrm.admin import AdminServer, watch
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 from tests.admin.fake_manager import FakeManager
 
 PATIENCE_S = 60

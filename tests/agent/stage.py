@@ -23,17 +23,17 @@ from pydrm.agent.budgets.shares import Shares
 from pydrm.agent.events.deliveries import Deliveries
 from pydrm.agent.events.due import DueDeliveries
 from pydrm.agent.events.publishing import Publishing
-from pydrm.agent.fence import Fence
-from pydrm.agent.hold import Hold
-from pydrm.agent.hold_services import LedgerAccess
-from pydrm.agent.kind import Kinds
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.kind import Kinds
+from pydrm.agent.handles.secret_policy import Readable
+from pydrm.agent.handles.services import LedgerAccess
 from pydrm.agent.leader.budgets import BudgetWatch
 from pydrm.agent.leader.quarantines import QuarantineWatch
-from pydrm.agent.lease import Lease
-from pydrm.agent.readable import Readable
+from pydrm.agent.lease.fence import Fence
+from pydrm.agent.lease.lease import Lease
+from pydrm.agent.move_log.move_log import Story
 from pydrm.agent.reports.backoff import Backoff
-from pydrm.agent.story import Story
-from pydrm.codec import definition_of, encode_command
+from pydrm.core.codec import definition_of, encode_command
 from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.commands.handles import Release, Report
 from pydrm.core.commands.nodes import Drain, Expire, Join
@@ -42,10 +42,10 @@ from pydrm.core.commands.resources import AddResources, ForceRelease, RemoveReso
 from pydrm.core.commands.settings import Form
 from pydrm.core.machine import Outcome, apply
 from pydrm.core.state.answers import Answer, Reason, Refused
-from pydrm.core.state.assignments import Assignment, Condition, Holder
 from pydrm.core.state.changes import AssignmentChanged, AssignmentDropped, BudgetChanged, BudgetDropped, Cause
-from pydrm.core.state.resource import Resource
-from pydrm.core.state.settings import Voter
+from pydrm.core.state.records.assignments import Assignment, Condition, Holder
+from pydrm.core.state.records.resource import Resource
+from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.state import State
 from pydrm.engine import REQUEST_BYTES_MAX
 from pydrm.errors import ClusterRefused, DrmError, Unavailable

@@ -12,10 +12,10 @@ from itertools import pairwise
 import pytest
 
 from pydrm.agent.agent import CLOSE_BATCH, OPEN_BATCH
-from pydrm.agent.hold import Hold
-from pydrm.agent.turns import FEW
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.pacing.scheduler import FEW
 from pydrm.core.commands.handles import Release, Report
-from pydrm.core.state.assignments import Condition, Phase
+from pydrm.core.state.records.assignments import Condition, Phase
 from pydrm.errors import DiskFailed, Permanent, Temporary, Unavailable
 from tests.agent.stage import Actor, Company, play, refusing, until
 from tests.core.build import numbered

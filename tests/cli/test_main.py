@@ -10,7 +10,7 @@ import pytest
 
 from pydrm.cli.exits import Exit
 from pydrm.cli.main import main
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 from tests.admin.fake_manager import FakeManager
 from tests.cli.served import served
 

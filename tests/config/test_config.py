@@ -13,9 +13,9 @@ import attrs
 import pytest
 
 from pydrm import ResourceManager
-from pydrm.codec import decode_json, encode_json
 from pydrm.config.config import Config
-from pydrm.core.state.resource import Resource
+from pydrm.core.codec import decode_json, encode_json
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import ConfigurationError, InvalidResource
 
 FILE = """

@@ -17,13 +17,13 @@ from pydrm.core.commands.nodes import Expire, Join, Renew, Resign
 from pydrm.core.commands.request import Command, Request, RequestId
 from pydrm.core.commands.resources import AddResources, ForceRelease, Place, RemoveResources
 from pydrm.core.commands.settings import Form
-from pydrm.core.decide.placement import unfinished
+from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.invariants import check
 from pydrm.core.machine import Outcome, apply
 from pydrm.core.state.answers import Answer, Done, Refused
-from pydrm.core.state.assignments import Assignment, Condition, Phase
-from pydrm.core.state.records import Definition
-from pydrm.core.state.settings import Settings
+from pydrm.core.state.records.assignments import Assignment, Condition, Phase
+from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.settings import Settings
 from pydrm.core.state.state import State
 from tests.core.build import LEASE_TTL_MS, VOTERS
 

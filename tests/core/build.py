@@ -40,18 +40,18 @@ from pydrm.core.commands.nodes import Drain, Expire, Join, Renew, Resign
 from pydrm.core.commands.request import Command, Request, RequestId
 from pydrm.core.commands.resources import AddResources, ForceRelease, Place, RemoveResources
 from pydrm.core.commands.settings import Form
-from pydrm.core.decide.placement import unfinished
+from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.invariants import check
 from pydrm.core.machine import Outcome, apply
-from pydrm.core.picture import Head, take
 from pydrm.core.restoring import Restoring
 from pydrm.core.sections import Section
+from pydrm.core.snapshot import Head, take
 from pydrm.core.state.answers import Answer, Done, Reason, Refused
-from pydrm.core.state.assignments import Assignment, Condition, Holder, Phase
-from pydrm.core.state.budgets import Budget
 from pydrm.core.state.changes import AssignmentChanged
-from pydrm.core.state.records import Definition, Record
-from pydrm.core.state.settings import Voter
+from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
+from pydrm.core.state.records.budgets import Budget
+from pydrm.core.state.records.definitions import Definition, Record
+from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.state import State
 
 VOTERS = tuple(Voter(name, f"replica-{name}", f"{name}.example:7000") for name in "abcdef")

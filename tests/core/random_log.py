@@ -73,14 +73,14 @@ from pydrm.core.commands.resources import (
     ResumeResources,
 )
 from pydrm.core.commands.settings import AddVoter, ChangeSettings, Form, RaiseProtocol, RemoveVoter
-from pydrm.core.decide import placement
+from pydrm.core.decide.placement import placement
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.machine import Outcome, apply
-from pydrm.core.state.assignments import Condition
-from pydrm.core.state.events import Delivery, DeliveryState
-from pydrm.core.state.nodes import Node, Role
-from pydrm.core.state.records import Definition
-from pydrm.core.state.settings import Settings
+from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.events import Delivery, DeliveryState
+from pydrm.core.state.records.nodes import Node, Role
+from pydrm.core.state.records.settings import Settings
 from pydrm.core.state.state import State
 from tests.core.build import LEASE_TTL_MS, VOTERS
 

@@ -17,10 +17,10 @@ from pydrm.core.commands.handles import HandleRef, Save, SaveCheckpoints
 from pydrm.core.commands.ledger import Claim, ClaimDeliveries, Publish, SettleDeliveries, Settlement, Verdict
 from pydrm.core.commands.request import Command, RequestId
 from pydrm.core.commands.resources import AddResources, ForceRelease, PauseResources, RemoveResources, ResumeResources
-from pydrm.core.picture import take
 from pydrm.core.sections import Section
+from pydrm.core.snapshot import take
 from pydrm.core.state.answers import Refused
-from pydrm.core.state.records import Definition
+from pydrm.core.state.records.definitions import Definition
 from tests.core.build import Cluster, add, define, opening_at_b, remove
 
 # Those of protocol 1. `test_history` and `test_cordons` look at the others.

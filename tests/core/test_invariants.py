@@ -9,9 +9,9 @@ import pytest
 from msgspec.structs import replace
 
 from pydrm.core.invariants import check
-from pydrm.core.state.assignments import Phase
-from pydrm.core.state.budgets import Budget, Holdback
-from pydrm.core.state.nodes import NodeState
+from pydrm.core.state.records.assignments import Phase
+from pydrm.core.state.records.budgets import Budget, Holdback
+from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.state import State
 from tests.core.build import add, cluster, remove
 

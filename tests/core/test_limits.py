@@ -6,8 +6,8 @@ import pytest
 
 from pydrm.core.commands.handles import HandleRef, Release
 from pydrm.core.commands.resources import Place
-from pydrm.core.decide.placement import STEP_ASSIGNMENTS_MAX, unfinished
-from pydrm.core.state.assignments import Phase
+from pydrm.core.decide.placement.placement import STEP_ASSIGNMENTS_MAX, unfinished
+from pydrm.core.state.records.assignments import Phase
 from tests.core.build import Cluster, add, changed_by, cluster, numbered, remove
 
 MANY = 3 * STEP_ASSIGNMENTS_MAX

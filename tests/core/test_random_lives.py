@@ -17,13 +17,13 @@ from pydrm.core.commands.nodes import Drain, Expire, Join, Renew
 from pydrm.core.commands.request import Command, Request, RequestId
 from pydrm.core.commands.resources import AddResources, ForceRelease, Place, RemoveResources
 from pydrm.core.commands.settings import AddVoter, RaiseProtocol, RemoveVoter
-from pydrm.core.decide import placement
-from pydrm.core.decide.placement import unfinished
+from pydrm.core.decide.placement import placement
+from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.invariants import check
 from pydrm.core.state.answers import Refused
-from pydrm.core.state.assignments import Condition, Phase
-from pydrm.core.state.nodes import NodeState
-from pydrm.core.state.records import Definition
+from pydrm.core.state.records.assignments import Condition, Phase
+from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.nodes import NodeState
 from tests.core.actors import Process, World
 from tests.core.build import LEASE_TTL_MS, through_bytes
 

@@ -16,12 +16,12 @@ from pathlib import Path
 import pytest
 
 import pydrm
-from pydrm.core.decide import placement
+from pydrm.core.decide.placement import placement
 from pydrm.core.decide.protocol import PROTOCOL, in_force
 from pydrm.core.invariants import check
 from pydrm.core.machine import apply
-from pydrm.core.state.assignments import Phase
-from pydrm.core.state.events import DeliveryState
+from pydrm.core.state.records.assignments import Phase
+from pydrm.core.state.records.events import DeliveryState
 from tests.core import random_log
 from tests.core.build import through_bytes
 from tests.core.random_log import STEP_MAX, RandomLog

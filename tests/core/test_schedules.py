@@ -10,7 +10,7 @@ from pydrm.core.commands.handles import HandleRef, Release
 from pydrm.core.commands.nodes import Expire
 from pydrm.core.commands.request import RequestId
 from pydrm.core.state.answers import Done, Reason
-from pydrm.core.state.assignments import Phase
+from pydrm.core.state.records.assignments import Phase
 from tests.core.build import Cluster, add, cluster, define, join, numbered, refused, remove, renew
 
 

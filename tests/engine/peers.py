@@ -11,10 +11,10 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from pydrm.clock import SystemClock
 from pydrm.engine import Security
 from pydrm.engine.links.frames import Frame, Vote
 from pydrm.engine.links.transport import Transport
+from pydrm.system.clock import SystemClock
 from tests.engine.strangers import Addresses, hello
 
 

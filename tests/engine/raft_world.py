@@ -18,7 +18,7 @@ from pathlib import Path
 import attrs
 import msgspec
 
-from pydrm.codec import changes_voters, voter_to_change
+from pydrm.core.codec import changes_voters, voter_to_change
 from pydrm.engine.disk.journal import Batch, open_journal
 from pydrm.engine.links.frames import (
     Frame,

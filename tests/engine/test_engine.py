@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from pydrm.codec import encode_entry, encode_request
+from pydrm.core.codec import encode_entry, encode_request
 from pydrm.core.commands.nodes import Drain, Join
 from pydrm.core.commands.request import Request
 from pydrm.core.commands.resources import AddResources, RemoveResources
@@ -27,7 +27,7 @@ from pydrm.core.commands.settings import Form
 from pydrm.core.decide.protocol import SINCE
 from pydrm.core.machine import Outcome
 from pydrm.core.state.answers import Answer, Done, Reason, Refused
-from pydrm.core.state.records import Definition
+from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.state import State
 from pydrm.engine import REQUEST_BYTES_MAX, Engine, EngineConfig, EngineStatus, Membership, Port, RaftStatus, SystemHost
 from pydrm.engine.applier import Applier

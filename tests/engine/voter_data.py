@@ -6,13 +6,13 @@ from collections.abc import Callable
 from itertools import count
 from pathlib import Path
 
-from pydrm.codec import encode_entry, encode_request
+from pydrm.core.codec import encode_entry, encode_request
 from pydrm.core.commands.nodes import Join
 from pydrm.core.commands.request import Command, Request
 from pydrm.core.commands.resources import AddResources
 from pydrm.core.commands.settings import Form
-from pydrm.core.state.records import Definition
-from pydrm.core.state.settings import Voter
+from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.settings import Voter
 from pydrm.engine.disk.data_directory import DataDirectory
 from pydrm.engine.disk.disk import Disk
 

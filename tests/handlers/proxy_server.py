@@ -8,7 +8,7 @@ import ipaddress
 import ssl
 from urllib.parse import urlsplit
 
-from pydrm.handlers.abort import abort
+from pydrm.handlers.net.abort import abort
 
 __all__ = ["Proxy"]
 

@@ -13,12 +13,11 @@ from typing import Any
 import pytest
 from redis.asyncio import Redis
 
-from pydrm.agent.message import Message
-from pydrm.clock import SystemClock
-from pydrm.core.state.resource import Resource
+from pydrm.agent.handles.message import Message
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import Fenced, Temporary
-from pydrm.handlers.callbacks import CallbackFailed, Callbacks, call
-from pydrm.handlers.counts import Counts
+from pydrm.handlers.delivery.callbacks import CallbackFailed, Callbacks, call
+from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.http_poll import poller
 from pydrm.handlers.http_poll.kind import HttpPollKind
 from pydrm.handlers.redis import pubsub, stream
@@ -26,6 +25,7 @@ from pydrm.handlers.redis.pubsub import RedisPubsubKind
 from pydrm.handlers.redis.stream import RedisStreamKind
 from pydrm.handlers.websocket import session
 from pydrm.handlers.websocket.kind import WebsocketKind
+from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
 from pydrm.testing.third_party import ThirdParty
 from tests.counterparts import redis_server

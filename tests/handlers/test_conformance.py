@@ -7,11 +7,11 @@ from collections.abc import Callable
 
 import pytest
 
-from pydrm.agent.hold import Hold
-from pydrm.core.state.resource import Resource
-from pydrm.handlers.callbacks import Callbacks
+from pydrm.agent.handles.hold import Hold
+from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.custom import FunctionKind
-from pydrm.handlers.dial import dial
+from pydrm.handlers.delivery.callbacks import Callbacks
+from pydrm.handlers.net.dial import dial
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.testing.conformance import check_kind
 from pydrm.testing.ports import Ports

@@ -14,14 +14,14 @@ import redis
 from aiohttp import ClientSession, web
 
 from pydrm.agent.events.deliveries import DeliveryAccess
-from pydrm.agent.hold import Hold
-from pydrm.clock import SystemClock
-from pydrm.core.state.resource import Resource
-from pydrm.handlers.callbacks import Callbacks
+from pydrm.agent.handles.hold import Hold
+from pydrm.core.state.records.resource import Resource
+from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.http_poll.kind import HttpPollKind
 from pydrm.handlers.redis.pubsub import RedisPubsubKind
 from pydrm.handlers.redis.stream import RedisStreamKind
 from pydrm.handlers.webhook.kind import WebhookKind
+from pydrm.system.clock import SystemClock
 from pydrm.testing.conformance import check_kind
 from pydrm.testing.ports import Ports
 from tests.counterparts import Server, redis_server

@@ -14,14 +14,14 @@ from typing import Any
 
 import pytest
 
-from pydrm.agent.hold import Hold
-from pydrm.agent.kind import Kind, is_guarded
-from pydrm.clock import SystemClock
-from pydrm.codec import decode_checkpoint
-from pydrm.core.state.assignments import Condition
-from pydrm.core.state.resource import Resource
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.kind import Kind, is_guarded
+from pydrm.core.codec import decode_checkpoint
+from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import ConfigurationError, Fenced, InvalidResource
 from pydrm.handlers.custom import kind_of
+from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
 from tests.waiting import until
 

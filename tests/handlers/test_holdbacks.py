@@ -17,15 +17,16 @@ from websockets.asyncio.server import ServerConnection, serve
 from websockets.http11 import Request, Response
 
 from pydrm import Resource, ResourceManager
-from pydrm.agent.budgets import holdbacks, losses
-from pydrm.clock import SystemClock
-from pydrm.codec import decode_checkpoint
-from pydrm.core.state.assignments import Condition
-from pydrm.handlers.callbacks import Callbacks
+from pydrm.agent.budgets import holdbacks
+from pydrm.agent.budgets import reconnect_spread as losses
+from pydrm.core.codec import decode_checkpoint
+from pydrm.core.state.records.assignments import Condition
+from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.http_poll import poller as poller_module
 from pydrm.handlers.http_poll.kind import HttpPollKind
 from pydrm.handlers.http_poll.schedule import next_due_s
 from pydrm.handlers.websocket.kind import WebsocketKind
+from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
 from tests.handlers.http_server import Site, says, site
 from tests.waiting import until

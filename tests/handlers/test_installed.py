@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from pydrm.clock import SystemClock
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import ConfigurationError
 from pydrm.handlers.custom import FunctionKind
 from pydrm.handlers.installed import installed_kind
+from pydrm.system.clock import SystemClock
 
 
 class Brought:

@@ -8,20 +8,20 @@ from typing import Any
 
 import pytest
 
-from pydrm.agent.hold import Hold
-from pydrm.agent.kind import Kinds
-from pydrm.clock import SystemClock
-from pydrm.core.state.records import Definition
-from pydrm.core.state.resource import Resource
-from pydrm.core.state.settings import Settings
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.kind import Kinds
+from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.resource import Resource
+from pydrm.core.state.records.settings import Settings
 from pydrm.core.state.state import State
 from pydrm.engine import resource_of
 from pydrm.errors import InvalidResource
-from pydrm.handlers.callbacks import Callbacks
 from pydrm.handlers.custom import FunctionKind
+from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.http_poll.kind import HttpPollKind
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.manager.definitions import PART_BYTES_MAX, PART_DEFINITIONS_MAX, DefinitionBuilder, parts
+from pydrm.system.clock import SystemClock
 
 
 def idle_kinds() -> Kinds:

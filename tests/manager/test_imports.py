@@ -16,9 +16,9 @@ NOT_USED = (
     "redis",
     "websockets",
     "pydrm.client",
-    "pydrm.handlers.http_client",
+    "pydrm.handlers.http.client",
     "pydrm.handlers.websocket.kind",
-    "pydrm.sources.http",
+    "pydrm.sources.http.origin",
 )
 
 
@@ -53,13 +53,13 @@ def test_a_web_worker_that_waits_for_its_turn_loads_them_before_it_takes_over() 
     loaded = loaded_by(
         "import tempfile",
         "from pathlib import Path",
-        "from pydrm.web.workers import Workers",
+        "from pydrm.manager.web.workers import Workers",
         "drm = pydrm.ResourceManager(cluster='c', node='a')",
         "async def wait():",
         "    first, second = (Workers('c', 'a', Path(directory)) for _ in range(2))",
         "    await first.until_turn(lambda: None)",
         "    turn = asyncio.create_task(second.until_turn(drm._kinds.make_all))",
-        "    while 'pydrm.sources.http' not in sys.modules: await asyncio.sleep(0.01)",
+        "    while 'pydrm.sources.http.origin' not in sys.modules: await asyncio.sleep(0.01)",
         "    first.leave()",
         "    await turn",
         "    second.leave()",

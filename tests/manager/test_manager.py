@@ -22,7 +22,7 @@ from pydrm import (
     Unavailable,
 )
 from pydrm.config.config import Config
-from pydrm.manager.rows import AssignmentView
+from pydrm.manager.views.rows import AssignmentView
 from pydrm.testing.ports import Ports
 from pydrm.testing.third_party import ThirdParty
 from tests.waiting import until
@@ -525,7 +525,7 @@ def test_a_node_that_is_alone_says_for_whom_it_waits(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also in an app that has not set up logging, which shows warnings only. It would seem to hang."""
-    monkeypatch.setattr("pydrm.manager.node.PROGRESS_S", 0.05)
+    monkeypatch.setattr("pydrm.manager.lifecycle.node.PROGRESS_S", 0.05)
 
     async def scene() -> None:
         peers = {"a": "127.0.0.1:1", "b": "127.0.0.1:2", "c": "127.0.0.1:3"}
@@ -627,7 +627,7 @@ def test_what_the_cluster_has_in_another_form_than_the_configuration_is_logged(
         async with manager(data_dir=tmp_path / "a", resources=resources, budgets=budgets):
             pass
 
-    with caplog.at_level(logging.WARNING, logger="pydrm.manager.seeding"):
+    with caplog.at_level(logging.WARNING, logger="pydrm.manager.lifecycle.seeding"):
         asyncio.run(start("old", 5))
         assert not caplog.messages
         asyncio.run(start("new", 7))

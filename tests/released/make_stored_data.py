@@ -27,7 +27,7 @@ import msgspec
 from msgspec.structs import replace
 
 from pydrm import Hold, Resource, ResourceManager
-from pydrm.codec import encode_entry, encode_request
+from pydrm.core.codec import encode_entry, encode_request
 from pydrm.core.commands.request import Command
 from pydrm.core.decide.protocol import PROTOCOL, in_force
 from pydrm.engine import SystemHost

@@ -12,7 +12,7 @@ import lzma
 import msgspec
 import pytest
 
-from pydrm.codec import decode_entry
+from pydrm.core.codec import decode_entry
 from pydrm.core.machine import apply
 from pydrm.core.state.state import State
 from tests.released.stored_cluster import RELEASES, STORED

@@ -14,29 +14,30 @@ import pytest
 from attrs import evolve
 from msgspec.structs import replace
 
-from pydrm.agent import fence, lease_end
 from pydrm.agent.checkpoints.checkpoints import Checkpoints
 from pydrm.agent.checkpoints.watermark import RisingWatermark
 from pydrm.agent.events.deliveries import DeliveryAccess
-from pydrm.agent.fence import Fence
 from pydrm.agent.leader.leases import LeaseWatch
-from pydrm.agent.lease import LeaseKeeper
-from pydrm.agent.lease_end import LeaseEnd
-from pydrm.agent.warden import Warden
+from pydrm.agent.lease import fence
+from pydrm.agent.lease import watchdog as lease_end
+from pydrm.agent.lease.fence import Fence
+from pydrm.agent.lease.lease import LeaseKeeper
+from pydrm.agent.lease.watchdog import LeaseEnd
+from pydrm.agent.supervisor import Warden
 from pydrm.core import machine
 from pydrm.core.commands.ledger import Publish
 from pydrm.core.commands.nodes import Expire, Renew
-from pydrm.core.decide import handoff
 from pydrm.core.decide import ledger as decide_ledger
 from pydrm.core.decide import resources as decide_resources
-from pydrm.core.decide.decision import Decision, refused
-from pydrm.core.decide.draft import Draft
-from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.nodes import end_lease
+from pydrm.core.decide.transitions import handoff
+from pydrm.core.decide.transitions.decision import Decision, refused
+from pydrm.core.decide.transitions.draft import Draft
+from pydrm.core.decide.transitions.handoff import Trigger
 from pydrm.core.state.answers import Done, Reason, Refused
-from pydrm.core.state.assignments import Phase
 from pydrm.core.state.changes import Answered, AssignmentChanged, FloorRaised
-from pydrm.core.state.nodes import NodeState
+from pydrm.core.state.records.assignments import Phase
+from pydrm.core.state.records.nodes import NodeState
 from pydrm.engine import applier, outbox
 from pydrm.engine.links import handshake
 from pydrm.engine.membership import members
@@ -45,12 +46,12 @@ from pydrm.engine.raft.acknowledgements import Acknowledgements
 from pydrm.engine.raft.elections import Elections
 from pydrm.engine.raft.raft import Raft
 from pydrm.errors import Unavailable
-from pydrm.handlers.webhook.courier import Courier
-from pydrm.sources import comparison
-from pydrm.sources.comparison import compare
+from pydrm.handlers.webhook.dispatcher import Courier
+from pydrm.sources import diff as comparison
+from pydrm.sources.diff import compare
 from pydrm.sources.entries import SourceEntries
 from pydrm.sources.fetching import FetchFailed
-from pydrm.sources.holding import Holding
+from pydrm.sources.sync import Holding
 from pydrm.testing.simulation.host import _Looking
 from pydrm.testing.simulation.listing import SimListing
 
@@ -361,7 +362,7 @@ def former_holder_of_a_source_writes(patch: pytest.MonkeyPatch) -> None:
 
 def list_that_shrinks_is_believed(patch: pytest.MonkeyPatch) -> None:
     """Believe a source's list however much of it is missing."""
-    patch.setattr("pydrm.sources.holding.compare", _credulous)
+    patch.setattr("pydrm.sources.sync.compare", _credulous)
 
 
 def _credulous(source, entries, options, state):
@@ -370,7 +371,7 @@ def _credulous(source, entries, options, state):
 
 def list_that_cannot_be_had_is_empty(patch: pytest.MonkeyPatch) -> None:
     """Take any failure to fetch a source's list for an empty list, and believe that."""
-    patch.setattr("pydrm.sources.holding.compare", _credulous)
+    patch.setattr("pydrm.sources.sync.compare", _credulous)
     patch.setattr(SimListing, "_told", lambda self: [{"id": id, "version": since} for id, since in self.now().items()])
     ask = SimListing.ask
 

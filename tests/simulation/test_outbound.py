@@ -10,8 +10,8 @@ from types import SimpleNamespace
 import pytest
 
 from pydrm import Hold, Resource, ResourceManager
-from pydrm.handlers.http_exchange import HttpResponse, RequestFailed
-from pydrm.handlers.route import DIRECT
+from pydrm.handlers.fields.route import DIRECT
+from pydrm.handlers.http.response import HttpResponse, RequestFailed
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.faults import live
 from pydrm.testing.simulation.host import SimHost

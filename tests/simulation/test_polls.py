@@ -15,10 +15,10 @@ import pytest
 
 from pydrm import Hold, Resource, ResourceManager
 from pydrm.core.state.state import State
-from pydrm.handlers.http_exchange import HttpResponse
+from pydrm.handlers.fields.route import DIRECT, Route
+from pydrm.handlers.http.response import HttpResponse
 from pydrm.handlers.http_poll.kind import HttpPollKind
 from pydrm.handlers.http_poll.poller import Poller
-from pydrm.handlers.route import DIRECT, Route
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.host import SimHost
 from tests.simulation.build import leader

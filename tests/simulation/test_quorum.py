@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from pydrm import ResourceManager
-from pydrm.metrics.exposition import exposed
+from pydrm.monitoring.prometheus import exposed
 from pydrm.testing.simulation import SimulatedCluster
-from tests.metrics.test_metrics import values
+from tests.monitoring.test_metrics import values
 from tests.simulation.build import TTL_S, holding, leader
 
 

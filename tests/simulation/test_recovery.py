@@ -186,7 +186,7 @@ def test_were_resources_assigned_at_once_some_would_be_held_twice(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ):
     """The scene of the test above, with the wait taken out: so that test can fail."""
-    monkeypatch.setattr("pydrm.core.decide.placement._recovers", lambda state: False)
+    monkeypatch.setattr("pydrm.core.decide.placement.placement._recovers", lambda state: False)
 
     recovered_while_the_lease_of_another_runs(cluster)
 

@@ -15,8 +15,8 @@ import pytest
 from msgspec.structs import replace
 
 from pydrm import ClusterRefused, Outdated, Resource
-from pydrm.codec import encode_command
 from pydrm.core import machine
+from pydrm.core.codec import encode_command
 from pydrm.core.commands.settings import RaiseProtocol
 from pydrm.engine.replica import Replica
 from pydrm.testing.simulation import SimulatedCluster
@@ -380,7 +380,7 @@ def take_any_raise(patch: pytest.MonkeyPatch, machine: Any, command: type) -> No
 def test_both_versions_write_an_old_command_so_that_the_other_reads_it():
     """The copy has other classes, and the same bytes but for the new field."""
     settings, resources = module("core.commands.settings"), module("core.commands.resources")
-    codec = module("codec")
+    codec = module("core.codec")
 
     assert settings.RaiseProtocol is not RaiseProtocol
     assert codec.encode_command(settings.RaiseProtocol(4)) == encode_command(RaiseProtocol(4))

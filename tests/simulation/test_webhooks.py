@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from pydrm.core.state.events import DeliveryState
+from pydrm.core.state.records.events import DeliveryState
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.faults import live
 from tests.simulation.build import CLUSTERS, TTL_S

@@ -87,7 +87,7 @@ PATCHES = (
         (module, _FUTURE, _IMPORT_ANNOTATE)
         for module in ("core/decide/protocol.py", "core/decide/resources.py", "manager/manager.py")
     ),
-    *((module, _FUTURE, _IMPORT_ANNOTATE) for module in ("core/machine.py", "codec.py")),
+    *((module, _FUTURE, _IMPORT_ANNOTATE) for module in ("core/machine.py", "core/codec.py")),
     ("engine/links/handshake.py", "\nWIRE_FORMAT = 1\n", "\nWIRE_FORMAT = 2\n"),
     ("core/decide/protocol.py", "\nPROTOCOL = 3\n", "\nPROTOCOL = 4\n"),
     ("core/decide/protocol.py", "SINCE: dict[type, int] = {\n", "SINCE: dict[type, int] = {\n    Annotate: 4,\n"),
@@ -99,11 +99,11 @@ PATCHES = (
         '    if_absent: bool = False\n    note: str = ""\n',
     ),
     (
-        "core/state/records.py",
+        "core/state/records/definitions.py",
         "    parked: Parked | None = None\n",
         '    parked: Parked | None = None\n    note: str = ""\n',
     ),
-    ("core/state/records.py", _PARTS, f"parts += (self.note,) if self.note else ()\n        {_PARTS}"),
+    ("core/state/records/definitions.py", _PARTS, f"parts += (self.note,) if self.note else ()\n        {_PARTS}"),
     ("core/decide/resources.py", "import Audited, Cause", "import Audited, Cause, Defined"),
     ("core/decide/resources.py", "\ndef decide_remove(", _DECIDE_ANNOTATE),
     (
@@ -124,8 +124,8 @@ PATCHES = (
         "    RaiseProtocol: decide_raise_protocol,\n",
         "    RaiseProtocol: decide_raise_protocol,\n    Annotate: decide_annotate,\n",
     ),
-    ("codec.py", "    RaiseProtocol: 15,\n", "    RaiseProtocol: 15,\n    Annotate: 100,\n"),
-    ("manager/proposing.py", "AddResources(part, if_absent)", f'AddResources(part, if_absent, "{NOTE}")'),
+    ("core/codec.py", "    RaiseProtocol: 15,\n", "    RaiseProtocol: 15,\n    Annotate: 100,\n"),
+    ("manager/proposer.py", "AddResources(part, if_absent)", f'AddResources(part, if_absent, "{NOTE}")'),
     ("manager/manager.py", "\n    async def force_release(", _ANNOTATE_METHOD),
 )
 

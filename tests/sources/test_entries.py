@@ -10,10 +10,10 @@ import pytest
 from pydrm import InvalidResource, Resource
 from pydrm.core.commands.handles import HandleRef
 from pydrm.core.commands.resources import AddResources
-from pydrm.core.state.records import Definition
+from pydrm.core.state.records.definitions import Definition
 from pydrm.engine import definition_of
-from pydrm.handlers.definition_fields import FieldReader
-from pydrm.sources.comparison import Comparison, ImplausibleList, compare
+from pydrm.handlers.fields.reader import FieldReader
+from pydrm.sources.diff import Comparison, ImplausibleList, compare
 from pydrm.sources.entries import SourceEntries, list_at
 from pydrm.sources.options import SourceOptions
 from tests.core.build import Cluster, add, cluster, numbered, remove

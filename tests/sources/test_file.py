@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 
 from pydrm import Hold, Permanent, Resource
-from pydrm.agent.readable import Readable
-from pydrm.clock import SystemClock
-from pydrm.core.state.assignments import Condition
+from pydrm.agent.handles.secret_policy import Readable
+from pydrm.core.state.records.assignments import Condition
 from pydrm.handlers.custom import FunctionKind
 from pydrm.sources.file import FileOrigin
+from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
 from tests.sources.build import detail, entry, ids, manager, play, state
 from tests.waiting import until

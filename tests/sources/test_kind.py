@@ -9,25 +9,25 @@ from itertools import pairwise
 from typing import Any
 
 from pydrm import Resource
-from pydrm.agent.kind import Kinds
-from pydrm.clock import SystemClock
-from pydrm.codec import resource_of
+from pydrm.agent.handles.kind import Kinds
+from pydrm.core.codec import resource_of
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.resources import AddResources
 from pydrm.core.state.answers import Answer
-from pydrm.core.state.assignments import Condition
-from pydrm.core.state.records import Definition
-from pydrm.core.state.resource import Json
+from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.resource import Json
 from pydrm.core.state.state import State
 from pydrm.engine import definition_of
 from pydrm.errors import Unavailable
-from pydrm.freeing import PART_MAX
-from pydrm.handlers.definition_fields import FieldReader
+from pydrm.handlers.fields.reader import FieldReader
 from pydrm.manager.definitions import PART_DEFINITIONS_MAX, DefinitionBuilder
 from pydrm.sources.fetching import Api, FetchedList, Fetcher, FetchFailed
-from pydrm.sources.http import HttpOrigin
+from pydrm.sources.http.origin import HttpOrigin
 from pydrm.sources.kind import SourceKind
 from pydrm.sources.options import SourceOptions
+from pydrm.system.clock import SystemClock
+from pydrm.system.incremental_free import PART_MAX
 from pydrm.testing.held import Held
 from tests.core.build import Cluster, cluster
 from tests.sources.build import entry, play

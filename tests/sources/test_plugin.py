@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from pydrm import ConfigurationError, InvalidResource, Resource
-from pydrm.agent.kind import Kinds
-from pydrm.clock import SystemClock
+from pydrm.agent.handles.kind import Kinds
 from pydrm.sources.fetching import Api
 from pydrm.sources.registry import Sources
+from pydrm.system.clock import SystemClock
 from tests.sources.build import detail, entry, ids, manager, play, state
 from tests.waiting import until
 

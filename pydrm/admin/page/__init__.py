@@ -2,16 +2,6 @@
 Answers requests for the admin page: `/`, and the files beside this one, as `/page/NAME`.
 
 The page is plain HTML, CSS and JavaScript modules, without a build step. It loads nothing from elsewhere.
-
-    index.html      the parts of the page, empty
-    main.js         shows what arrives
-    live.js         reads /v1/watch, again and again
-    ask.js          sends requests; asks for the token if the API wants one
-    actions.js      pause, reconnect, release and replay, each after a confirmation
-    resources.js    finds, filters and shows resources; only the rows in view exist
-    details.js      one resource, with the reason of its state, and its history
-    tables.js       nodes, budgets and failed webhooks
-    elements.js     makes HTML elements; all text goes through it, and none is read as HTML
 """
 
 from __future__ import annotations

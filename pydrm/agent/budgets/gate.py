@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from pydrm.core.state.assignments import AssignmentKey
+from pydrm.core.state.records.assignments import AssignmentKey
 
 if TYPE_CHECKING:
     from pydrm.agent.budgets.limiter import Limiter

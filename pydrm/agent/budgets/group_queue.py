@@ -27,13 +27,13 @@ from typing import Protocol
 import attrs
 import msgspec
 
-from pydrm.agent.budgets.allowance import Allowance
 from pydrm.agent.budgets.slow_start import SlowStart
-from pydrm.clock import Clock, Random
+from pydrm.agent.budgets.token_bucket import Allowance
 from pydrm.core.commands.budgets import Take
-from pydrm.core.state.assignments import AssignmentKey
-from pydrm.core.state.budgets import Budget
+from pydrm.core.state.records.assignments import AssignmentKey
+from pydrm.core.state.records.budgets import Budget
 from pydrm.errors import DrmError
+from pydrm.system.clock import Clock, Random
 
 __all__ = ["GroupQueue", "GroupState", "QueuedHandle", "poll_s"]
 

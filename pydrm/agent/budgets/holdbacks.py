@@ -20,13 +20,13 @@ from msgspec.structs import replace
 from pydrm.agent.cluster import Proposer
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.retrier import Retrier
-from pydrm.agent.reports.texts import shown
-from pydrm.clock import Clock, Random
+from pydrm.agent.reports.truncation import shown
 from pydrm.core.commands.budgets import HoldBack
 from pydrm.core.decide.budgets import HOLDBACK_MS_MAX
 from pydrm.core.state.answers import Refused
 from pydrm.errors import DrmError
-from pydrm.log import event, get_logger
+from pydrm.system.clock import Clock, Random
+from pydrm.system.log import event, get_logger
 
 __all__ = ["UNTOLD_FIRST_S", "UNTOLD_LONGEST_S", "Holdbacks", "untold_s"]
 

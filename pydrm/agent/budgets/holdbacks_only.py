@@ -9,8 +9,8 @@ import msgspec
 from pydrm.agent.budgets.group_queue import GroupState
 from pydrm.agent.budgets.permits import Permits
 from pydrm.core.commands.budgets import Take
-from pydrm.core.state.assignments import AssignmentKey
-from pydrm.core.state.budgets import Budget
+from pydrm.core.state.records.assignments import AssignmentKey
+from pydrm.core.state.records.budgets import Budget
 
 __all__ = ["HoldbacksOnly"]
 

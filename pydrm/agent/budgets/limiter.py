@@ -24,27 +24,27 @@ from functools import partial
 from itertools import count
 from math import inf
 
-from pydrm.agent.budgets.allowance import Allowance
 from pydrm.agent.budgets.gate import Gate
 from pydrm.agent.budgets.group_queue import GroupQueue, PermitSource, QueuedHandle, poll_s
 from pydrm.agent.budgets.holdbacks import Holdbacks, untold_s
 from pydrm.agent.budgets.holdbacks_only import HoldbacksOnly
-from pydrm.agent.budgets.lanes import Lanes
-from pydrm.agent.budgets.losses import Losses
-from pydrm.agent.budgets.neighbours import Neighbours
+from pydrm.agent.budgets.host_health import Neighbours
 from pydrm.agent.budgets.outages import Outages
 from pydrm.agent.budgets.permits import Permits
+from pydrm.agent.budgets.reconnect_spread import Losses
+from pydrm.agent.budgets.request_queues import Lanes
 from pydrm.agent.budgets.shares import Shares
+from pydrm.agent.budgets.token_bucket import Allowance
 from pydrm.agent.cluster import Cluster
 from pydrm.agent.reports.backoff import Backoff
-from pydrm.clock import Clock, Random
 from pydrm.core.commands.budgets import Take
-from pydrm.core.state.assignments import Assignment, AssignmentKey
-from pydrm.core.state.budgets import host_of
-from pydrm.core.state.records import Definition
+from pydrm.core.state.records.assignments import Assignment, AssignmentKey
+from pydrm.core.state.records.budgets import host_of
+from pydrm.core.state.records.definitions import Definition
 from pydrm.errors import DrmError
-from pydrm.log import get_logger
-from pydrm.metrics.measures import Tally
+from pydrm.monitoring.instruments import Tally
+from pydrm.system.clock import Clock, Random
+from pydrm.system.log import get_logger
 
 __all__ = ["Limiter"]
 

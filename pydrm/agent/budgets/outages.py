@@ -14,10 +14,10 @@ from collections.abc import Callable, Iterable
 
 from pydrm.agent.cluster import Cluster
 from pydrm.agent.reports.retrier import ask
-from pydrm.clock import Clock
 from pydrm.core.commands.resources import EndQuarantine
-from pydrm.core.state.records import Definition
+from pydrm.core.state.records.definitions import Definition
 from pydrm.errors import DrmError
+from pydrm.system.clock import Clock
 
 __all__ = ["Outages"]
 

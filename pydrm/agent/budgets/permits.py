@@ -19,13 +19,13 @@ from pydrm.agent.cluster import Cluster
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.report_queue import ReportQueue
 from pydrm.agent.reports.retrier import ask
-from pydrm.clock import Clock
 from pydrm.core.commands.budgets import Return, ReturnPermits, Take, TakePermits
-from pydrm.core.decide.candidates import Candidates
+from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.state.answers import Done
-from pydrm.core.state.assignments import Assignment, AssignmentKey
+from pydrm.core.state.records.assignments import Assignment, AssignmentKey
 from pydrm.errors import Unavailable
-from pydrm.log import event, get_logger
+from pydrm.system.clock import Clock
+from pydrm.system.log import event, get_logger
 
 __all__ = ["Permits"]
 

@@ -24,13 +24,13 @@ from pydrm.agent.cluster import Proposer
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.report_queue import fitting
 from pydrm.agent.reports.retrier import Retrier, ask
-from pydrm.clock import Clock
 from pydrm.core.commands.handles import Save, SaveCheckpoints
 from pydrm.core.state.answers import Answer, Done
-from pydrm.core.state.assignments import AssignmentKey
+from pydrm.core.state.records.assignments import AssignmentKey
 from pydrm.core.state.state import State
 from pydrm.errors import DrmError
-from pydrm.log import event, get_logger
+from pydrm.system.clock import Clock
+from pydrm.system.log import event, get_logger
 
 __all__ = ["Checkpoints"]
 

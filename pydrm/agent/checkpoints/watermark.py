@@ -17,10 +17,10 @@ from pydrm.agent.checkpoints.waiters import Waiter, fail, resolve
 from pydrm.agent.cluster import Proposer
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.retrier import Retrier
-from pydrm.clock import Clock
 from pydrm.core.commands.handles import RaiseWatermark
 from pydrm.core.state.answers import Done
 from pydrm.errors import DrmError
+from pydrm.system.clock import Clock
 
 __all__ = ["RisingWatermark"]
 

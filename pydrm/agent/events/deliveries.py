@@ -17,16 +17,16 @@ from pydrm.agent.events.due import DueDeliveries
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.report_queue import fitting
 from pydrm.agent.reports.retrier import ANSWER_TIMEOUT_S
-from pydrm.agent.reports.texts import shown
-from pydrm.clock import Clock
+from pydrm.agent.reports.truncation import shown
 from pydrm.core.commands.ledger import Claim, ClaimDeliveries, SettleDeliveries, Settlement, Verdict
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.resources import PauseResources
 from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.answers import Done
-from pydrm.core.state.events import Delivery, DeliveryState, Event
+from pydrm.core.state.records.events import Delivery, DeliveryState, Event
 from pydrm.errors import DrmError, Fenced, Unavailable
-from pydrm.log import event, get_logger
+from pydrm.system.clock import Clock
+from pydrm.system.log import event, get_logger
 
 __all__ = ["Deliveries", "DeliveryAccess"]
 

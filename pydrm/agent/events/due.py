@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from pydrm.core.decide.timeline import Ages
 from pydrm.core.state.changes import Change
-from pydrm.core.state.events import Delivery, DeliveryState
 from pydrm.core.state.ledger_changes import DeliveryChanged, DeliveryDropped, SubscriptionEnded
+from pydrm.core.state.records.events import Delivery, DeliveryState
 from pydrm.core.state.state import State
 
 __all__ = ["DueDeliveries"]

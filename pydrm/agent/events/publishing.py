@@ -12,9 +12,9 @@ from pydrm.agent.cluster import Proposer
 from pydrm.agent.reports.refusal import error_of
 from pydrm.core.commands.ledger import Publish, Publisher
 from pydrm.core.state.answers import Done, Reason
-from pydrm.core.state.events import EVENT_ID_CHARACTERS_MAX, PAYLOAD_BYTES_MAX
-from pydrm.core.state.resource import Json
-from pydrm.core.state.topics import topic_problem
+from pydrm.core.state.indexes.topics import topic_problem
+from pydrm.core.state.records.events import EVENT_ID_CHARACTERS_MAX, PAYLOAD_BYTES_MAX
+from pydrm.core.state.records.resource import Json
 from pydrm.errors import ConfigurationError, Fenced
 from pydrm.results import Publication
 

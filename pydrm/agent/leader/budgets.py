@@ -15,9 +15,9 @@ from math import ceil
 from pydrm.agent.leader.timetable import Timetable
 from pydrm.core.commands.budgets import EndHoldback, EndHour, HoldBack
 from pydrm.core.decide.timeline import Ages
-from pydrm.core.state.budgets import Budget
 from pydrm.core.state.changes import BudgetChanged, BudgetDropped, Change
-from pydrm.core.state.nodes import Node
+from pydrm.core.state.records.budgets import Budget
+from pydrm.core.state.records.nodes import Node
 from pydrm.core.state.state import State
 
 __all__ = ["BudgetWatch"]

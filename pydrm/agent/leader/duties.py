@@ -15,16 +15,16 @@ from collections.abc import Iterable, Iterator
 from typing import Protocol
 
 from pydrm.agent.leader.budgets import BudgetWatch
-from pydrm.agent.leader.evenness import EvennessWatch
 from pydrm.agent.leader.leases import LeaseWatch
 from pydrm.agent.leader.published import PublishedWatch
 from pydrm.agent.leader.quarantines import QuarantineWatch
+from pydrm.agent.leader.rebalancing import EvennessWatch
 from pydrm.core.commands.ledger import ForgetPublished
 from pydrm.core.commands.nodes import Expire
 from pydrm.core.commands.request import Command, Request
 from pydrm.core.commands.resources import Place
 from pydrm.core.commands.settings import EndRecovery, Form
-from pydrm.core.decide.placement import unfinished
+from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.decide.recovery import longest_lease_s
 from pydrm.core.decide.timeline import Ages
 from pydrm.core.machine import Outcome
@@ -32,7 +32,7 @@ from pydrm.core.state.answers import Refused
 from pydrm.core.state.changes import Change, Defined
 from pydrm.core.state.state import State
 from pydrm.engine import Membership, RaftStatus
-from pydrm.log import event, get_logger
+from pydrm.system.log import event, get_logger
 
 __all__ = ["LeaderDuties"]
 

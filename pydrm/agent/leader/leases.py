@@ -10,7 +10,7 @@ import attrs
 
 from pydrm.core.commands.nodes import Expire
 from pydrm.core.state.changes import Change, LeaseEnded, NodeChanged
-from pydrm.core.state.nodes import Node
+from pydrm.core.state.records.nodes import Node
 from pydrm.core.state.state import State
 
 __all__ = ["LeaseWatch"]

@@ -11,7 +11,7 @@ from pydrm.agent.leader.timetable import Timetable
 from pydrm.core.commands.resources import EndQuarantine
 from pydrm.core.decide.timeline import Ages
 from pydrm.core.state.changes import Change, Defined, Undefined
-from pydrm.core.state.records import ParkedCause, Record
+from pydrm.core.state.records.definitions import ParkedCause, Record
 from pydrm.core.state.state import State
 
 __all__ = ["QuarantineWatch"]

@@ -4,7 +4,7 @@
 Until then a node can go back to its former version, so a bad deploy can be undone.
 
 An older node must not meet anything new, so the state cannot say since when the day runs. Each node counts for itself,
-in `Counted`, which `manager.upgrade` keeps in its data directory. A node that was restarted counts on. So does one that
+in `Counted`, which `manager.api.upgrade` keeps in its data directory. A node that was restarted counts on. So does one that
 was cut off. It can do that because the state shows who has joined meanwhile, and with which version: see `seen_since`.
 
     Rule 1.  Time counts only while this node knows the newest state, and every node can apply the protocol.
@@ -28,7 +28,7 @@ from pydrm.core.decide.settings import decide_raise_protocol
 from pydrm.core.state.answers import Refused
 from pydrm.core.state.state import State
 from pydrm.engine import RaftStatus
-from pydrm.log import event, get_logger
+from pydrm.system.log import event, get_logger
 
 __all__ = ["WAIT_S", "Counted", "UpgradeWait"]
 

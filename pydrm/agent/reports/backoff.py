@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import msgspec
 
-from pydrm.clock import Random
+from pydrm.system.clock import Random
 
 __all__ = ["Backoff"]
 

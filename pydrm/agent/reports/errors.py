@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pydrm.core.state.records import REASON_CHARACTERS_MAX
+from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
 
 __all__ = ["Errors"]
 

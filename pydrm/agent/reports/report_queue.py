@@ -16,12 +16,12 @@ from typing import Generic, Protocol, TypeVar
 from pydrm.agent.cluster import Proposer
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.retrier import Retrier
-from pydrm.clock import Clock
-from pydrm.codec import encoded_bytes
+from pydrm.core.codec import encoded_bytes
 from pydrm.core.commands.request import Command
 from pydrm.core.state.answers import Done
 from pydrm.errors import DrmError
-from pydrm.log import event, get_logger
+from pydrm.system.clock import Clock
+from pydrm.system.log import event, get_logger
 
 __all__ = ["BATCH_ITEMS_MAX", "ReportQueue", "fitting"]
 

@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterable
 from pydrm.agent.cluster import Cluster
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.report_queue import ReportQueue
-from pydrm.clock import Clock, Random
 from pydrm.core.commands.handles import Failure, GiveUp, HandleRef, HandleReport, Release, Report
-from pydrm.core.state.assignments import AssignmentKey, Phase
+from pydrm.core.state.records.assignments import AssignmentKey, Phase
+from pydrm.system.clock import Clock, Random
 
 __all__ = ["Reporter"]
 

@@ -8,11 +8,11 @@ from collections.abc import Callable
 
 from pydrm.agent.cluster import Proposer
 from pydrm.agent.reports.backoff import Backoff
-from pydrm.clock import Clock
 from pydrm.core.commands.request import Command
 from pydrm.core.state.answers import Answer, Done, Reason, Refused
 from pydrm.errors import ClusterRefused, DrmError, Outdated, Superseded, Unavailable
-from pydrm.log import event, get_logger
+from pydrm.system.clock import Clock
+from pydrm.system.log import event, get_logger
 
 __all__ = ["ANSWER_TIMEOUT_S", "Retrier", "ask"]
 

@@ -1,7 +1,7 @@
 """
 `SelfCheck`: finds out whether this node is the reason why it gave resources up, and when it has recovered.
 
-`core.decide.impairments` has the consequences. A resource that this node gave up is evidence against the node once it
+`core.decide.placement.impairments` has the consequences. A resource that this node gave up is evidence against the node once it
 works on another one, unless the third party has recovered meanwhile:
 
 - If the node could not connect, it probes the same address again. The evidence counts only if the probe fails, too.
@@ -24,19 +24,19 @@ from itertools import islice
 import attrs
 
 from pydrm.agent.cluster import Cluster
-from pydrm.agent.handle import STABLE_S, Handle
-from pydrm.agent.hold import Probe
+from pydrm.agent.handles.handle import STABLE_S, Handle
+from pydrm.agent.handles.hold import Probe
 from pydrm.agent.reports.retrier import ask
-from pydrm.clock import Clock
 from pydrm.core.commands.nodes import Assess
-from pydrm.core.decide.candidates import Candidates
+from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.protocol import speaks
 from pydrm.core.state.answers import Done
-from pydrm.core.state.assignments import Condition, Holder, Phase
-from pydrm.core.state.evenness import Impairment
-from pydrm.core.state.records import Definition
+from pydrm.core.state.records.assignments import Condition, Holder, Phase
+from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.rebalancing import Impairment
 from pydrm.errors import DrmError
-from pydrm.log import event, get_logger
+from pydrm.system.clock import Clock
+from pydrm.system.log import event, get_logger
 
 __all__ = ["SelfCheck"]
 

@@ -11,11 +11,11 @@ from collections.abc import Callable
 
 import msgspec
 
-from pydrm.agent.fence import Fence
-from pydrm.agent.handle import Handle
-from pydrm.clock import Clock
-from pydrm.core.state.assignments import Condition
-from pydrm.log import event, get_logger
+from pydrm.agent.handles.handle import Handle
+from pydrm.agent.lease.fence import Fence
+from pydrm.core.state.records.assignments import Condition
+from pydrm.system.clock import Clock
+from pydrm.system.log import event, get_logger
 
 __all__ = ["SLOW_CALL_S", "SlowCalls"]
 

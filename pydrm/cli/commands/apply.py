@@ -5,11 +5,11 @@ from __future__ import annotations
 import argparse
 import sys
 
-from pydrm.cli.answers import print_json
 from pydrm.cli.client import client_of
-from pydrm.cli.differences import Differences
+from pydrm.cli.diff import Differences
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.options import add_client_options
+from pydrm.cli.output.results import print_json
 from pydrm.client.client import Client
 from pydrm.config.config import Applicable
 from pydrm.errors import ConfigurationError

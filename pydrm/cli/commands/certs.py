@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.listing import repeated
 from pydrm.cli.options import add_watch
-from pydrm.saved_text import unquoted
+from pydrm.text.parsing import unquoted
 
 if TYPE_CHECKING:
     from pydrm.cli.authority import Authority, CertificateInfo, KeyPair

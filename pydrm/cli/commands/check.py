@@ -13,7 +13,7 @@ from pydrm.engine import TlsFiles
 from pydrm.engine.links.tls import Tls
 from pydrm.errors import ConfigurationError
 from pydrm.manager.manager import ResourceManager
-from pydrm.token_file import tokens_in
+from pydrm.system.token_file import tokens_in
 
 __all__ = ["add_arguments", "run"]
 

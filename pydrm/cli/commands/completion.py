@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 from collections.abc import Mapping
 
-from pydrm.cli.answers import print_json
 from pydrm.cli.exits import Exit, Failed
+from pydrm.cli.output.results import print_json
 
 __all__ = ["add_arguments", "run"]
 

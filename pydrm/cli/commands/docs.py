@@ -6,8 +6,8 @@ import argparse
 import json
 import sys
 
-from pydrm import pages
 from pydrm.cli.exits import Exit, Failed
+from pydrm.text import doc_pages as pages
 
 __all__ = ["add_arguments", "run"]
 

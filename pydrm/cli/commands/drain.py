@@ -5,13 +5,13 @@ from __future__ import annotations
 import argparse
 import sys
 
-from pydrm.cli.answers import print_json
 from pydrm.cli.client import client_of
 from pydrm.cli.exits import Exit
 from pydrm.cli.options import add_client_options
-from pydrm.cli.progress import Progress
-from pydrm.one_line import one_line
+from pydrm.cli.output.progress import Progress
+from pydrm.cli.output.results import print_json
 from pydrm.results import LeftRow
+from pydrm.text.escaping import one_line
 
 __all__ = ["add_arguments", "run"]
 

@@ -9,16 +9,16 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any
 
-from pydrm.cli.answers import print_json
 from pydrm.cli.client import client_of
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.listing import listed
 from pydrm.cli.options import add_client_options
-from pydrm.cli.tables import print_table
+from pydrm.cli.output.results import print_json
+from pydrm.cli.output.tables import print_table
 from pydrm.client.client import Client
-from pydrm.one_line import one_line
 from pydrm.results import HistoryEntry
-from pydrm.saved_text import duration_s
+from pydrm.text.escaping import one_line
+from pydrm.text.parsing import duration_s
 
 __all__ = ["add_arguments", "run"]
 

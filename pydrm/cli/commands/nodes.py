@@ -7,14 +7,14 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from pydrm.cli.answers import print_json
 from pydrm.cli.client import client_of
 from pydrm.cli.exits import Exit
 from pydrm.cli.listing import listed
 from pydrm.cli.options import add_client_options
-from pydrm.cli.tables import print_table
+from pydrm.cli.output.results import print_json
+from pydrm.cli.output.tables import print_table
 from pydrm.client.client import Client
-from pydrm.one_line import one_line
+from pydrm.text.escaping import one_line
 
 __all__ = ["add_arguments", "print_nodes", "run"]
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import argparse
 
-from pydrm.cli.answers import print_json
 from pydrm.cli.client import client_of
 from pydrm.cli.exits import Exit
 from pydrm.cli.options import add_client_options
+from pydrm.cli.output.results import print_json
 
 __all__ = ["add_arguments", "run"]
 

@@ -12,7 +12,7 @@ from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.options import seconds
 from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.engine.disk.recovery import Recovered, recover
-from pydrm.engine.host import SystemHost
+from pydrm.engine.runtime.host import SystemHost
 from pydrm.errors import ConfigurationError, DiskFailed
 
 __all__ = ["add_arguments", "run"]

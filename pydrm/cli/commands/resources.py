@@ -9,11 +9,11 @@ from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import Any
 
-from pydrm.cli.answers import print_json
 from pydrm.cli.exits import Exit
 from pydrm.cli.listing import listed
 from pydrm.cli.options import add_client_options
-from pydrm.cli.tables import print_table
+from pydrm.cli.output.results import print_json
+from pydrm.cli.output.tables import print_table
 
 __all__ = ["add_arguments", "print_resources", "run"]
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 import argparse
 import sys
 
-from pydrm.cli.answers import print_json
 from pydrm.cli.client import client_of
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.options import add_client_options
-from pydrm.saved_text import as_utf8
+from pydrm.cli.output.results import print_json
+from pydrm.text.parsing import as_utf8
 
 __all__ = ["add_arguments", "run"]
 

@@ -6,12 +6,12 @@ import argparse
 from collections.abc import Mapping
 from typing import Any
 
-from pydrm.cli.answers import print_json
 from pydrm.cli.client import client_of
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.listing import listed
 from pydrm.cli.options import add_client_options
-from pydrm.cli.tables import print_table
+from pydrm.cli.output.results import print_json
+from pydrm.cli.output.tables import print_table
 
 __all__ = ["add_arguments", "run"]
 

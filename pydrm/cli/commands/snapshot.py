@@ -12,10 +12,10 @@ import attrs
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.listing import repeated
 from pydrm.cli.options import add_watch
-from pydrm.cli.tables import print_table
+from pydrm.cli.output.tables import print_table
 from pydrm.core import invariants
 from pydrm.core.sections import Section
-from pydrm.core.state.assignments import Assignment
+from pydrm.core.state.records.assignments import Assignment
 from pydrm.core.state.state import State
 from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.engine.disk.restore import Readout

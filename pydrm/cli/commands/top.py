@@ -9,7 +9,6 @@ from typing import Any
 
 import attrs
 
-from pydrm.cli.answers import print_json
 from pydrm.cli.commands.budgets import print_budgets
 from pydrm.cli.commands.resources import print_resources
 from pydrm.cli.commands.status import print_status
@@ -17,6 +16,7 @@ from pydrm.cli.commands.webhooks import print_failed
 from pydrm.cli.exits import Exit
 from pydrm.cli.listing import listed
 from pydrm.cli.options import add_client_options
+from pydrm.cli.output.results import print_json
 from pydrm.client.client import Client
 
 __all__ = ["add_arguments", "run"]

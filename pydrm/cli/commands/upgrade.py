@@ -6,12 +6,12 @@ import argparse
 from collections.abc import Mapping
 from typing import Any
 
-from pydrm.cli.answers import print_json
 from pydrm.cli.client import client_of
 from pydrm.cli.exits import Exit
 from pydrm.cli.listing import listed
 from pydrm.cli.options import add_client_options
-from pydrm.one_line import one_line
+from pydrm.cli.output.results import print_json
+from pydrm.text.escaping import one_line
 
 __all__ = ["add_arguments", "run"]
 

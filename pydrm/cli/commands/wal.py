@@ -12,10 +12,10 @@ from typing import Any, TypeVar
 import attrs
 
 from pydrm.cli.exits import Exit, Failed
+from pydrm.cli.journal_scan import EntrySurvey, JournalSurvey, SegmentSurvey, survey
 from pydrm.cli.listing import repeated
 from pydrm.cli.options import add_watch
-from pydrm.cli.survey import EntrySurvey, JournalSurvey, SegmentSurvey, survey
-from pydrm.cli.tables import print_table
+from pydrm.cli.output.tables import print_table
 from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.engine.disk.replay import Replay, SegmentRead, read_journal
 from pydrm.errors import ConfigurationError

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from pydrm.cli.answers import print_json
 from pydrm.cli.client import client_of
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.listing import listed
 from pydrm.cli.options import add_client_options
-from pydrm.cli.tables import print_table
+from pydrm.cli.output.results import print_json
+from pydrm.cli.output.tables import print_table
 from pydrm.client.client import Client
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from pydrm.core.state.assignments import Condition
+from pydrm.core.state.records.assignments import Condition
 
 __all__ = [
     "Failure",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from pydrm.core.state.nodes import Role
+from pydrm.core.state.records.nodes import Role
 
 __all__ = [
     "Assess",
@@ -102,7 +102,7 @@ class ForgetNode(msgspec.Struct, frozen=True, gc=False):
 
 class Describe(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """
-    Tell the kinds, callbacks, labels and capacity of a node; `core.state.traits` describes the fields.
+    Tell the kinds, callbacks, labels and capacity of a node; `core.state.records.traits` describes the fields.
 
     Attributes:
         capacity: In thousandths.

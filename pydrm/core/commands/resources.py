@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from pydrm.core.commands.handles import HandleRef
-from pydrm.core.state.records import Definition
+from pydrm.core.state.records.definitions import Definition
 
 __all__ = [
     "AddResources",

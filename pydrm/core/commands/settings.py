@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from pydrm.core.state.settings import Voter
+from pydrm.core.state.records.settings import Voter
 
 __all__ = ["AddVoter", "ChangeSettings", "ConfirmLog", "EndRecovery", "Form", "RaiseProtocol", "RemoveVoter"]
 

@@ -12,13 +12,13 @@ if it releases one without a last checkpoint, the next holder gets that watermar
 from __future__ import annotations
 
 from pydrm.core.commands.handles import RaiseWatermark, SaveCheckpoints
-from pydrm.core.decide.decision import Decision, current, refused
-from pydrm.core.decide.draft import Draft
+from pydrm.core.decide.transitions.decision import Decision, current, refused
+from pydrm.core.decide.transitions.draft import Draft
 from pydrm.core.state.answers import Done, Reason, Refused
-from pydrm.core.state.assignments import AssignmentKey
 from pydrm.core.state.changes import WatermarkRaised
-from pydrm.core.state.checkpoints import CHECKPOINT_BYTES_MAX, Checkpoint, Watermark
-from pydrm.core.state.nodes import Incarnation
+from pydrm.core.state.records.assignments import AssignmentKey
+from pydrm.core.state.records.checkpoints import CHECKPOINT_BYTES_MAX, Checkpoint, Watermark
+from pydrm.core.state.records.nodes import Incarnation
 from pydrm.core.state.state import State
 
 __all__ = ["decide_raise_watermark", "decide_save", "save_one"]

@@ -15,11 +15,11 @@ All of this came with protocol 2.
 from __future__ import annotations
 
 from pydrm.core.commands.nodes import Cordon, Uncordon
-from pydrm.core.decide.decision import Decision, refused
-from pydrm.core.decide.evenness import after_uncordon, changes_to
-from pydrm.core.state import cordons
+from pydrm.core.decide.placement.rebalance_delay import after_uncordon, changes_to
+from pydrm.core.decide.transitions.decision import Decision, refused
 from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.changes import Cordoned, Uncordoned
+from pydrm.core.state.records import cordons
 from pydrm.core.state.state import State
 
 __all__ = ["decide_cordon", "decide_uncordon"]

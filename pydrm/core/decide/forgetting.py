@@ -7,11 +7,11 @@ A node without a vote may have a new name at each start. So only the newest of t
 from __future__ import annotations
 
 from pydrm.core.commands.nodes import ForgetNode
-from pydrm.core.decide.decision import Decision, refused
 from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.transitions.decision import Decision, refused
 from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.changes import Change, NodeForgotten, WatermarkDropped
-from pydrm.core.state.nodes import Node
+from pydrm.core.state.records.nodes import Node
 from pydrm.core.state.state import State
 
 __all__ = ["LEFT_KEPT", "decide_forget_node", "surplus"]

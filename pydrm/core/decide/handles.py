@@ -11,13 +11,13 @@ from msgspec.structs import replace
 from pydrm.core.commands.handles import HandleRef, HandleReport, Release, Report
 from pydrm.core.commands.resources import Place
 from pydrm.core.decide.checkpoints import save_one
-from pydrm.core.decide.decision import Decision, current
-from pydrm.core.decide.draft import Draft
-from pydrm.core.decide.handoff import Trigger
+from pydrm.core.decide.transitions.decision import Decision, current
+from pydrm.core.decide.transitions.draft import Draft
+from pydrm.core.decide.transitions.handoff import Trigger
 from pydrm.core.state.answers import Done, Refused
-from pydrm.core.state.assignments import Condition
 from pydrm.core.state.changes import Cause
-from pydrm.core.state.nodes import Incarnation
+from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.nodes import Incarnation
 from pydrm.core.state.state import State
 
 __all__ = ["decide_place", "decide_release", "decide_report"]

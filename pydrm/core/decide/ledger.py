@@ -30,23 +30,23 @@ from pydrm.core.commands.ledger import (
     Settlement,
     Verdict,
 )
-from pydrm.core.decide.decision import Decision, current, refused
-from pydrm.core.decide.ledger_draft import LedgerDraft
 from pydrm.core.decide.protocol import in_force
-from pydrm.core.state import events
+from pydrm.core.decide.transitions.decision import Decision, current, refused
+from pydrm.core.decide.transitions.ledger_draft import LedgerDraft
 from pydrm.core.state.answers import Done, Reason, Refused
-from pydrm.core.state.assignments import Holder, Phase
 from pydrm.core.state.changes import Change
-from pydrm.core.state.events import Delivery, DeliveryState, Event, Published
+from pydrm.core.state.indexes.topics import topic_problem
 from pydrm.core.state.ledger_changes import (
     CleanupDone,
     EventKept,
     IdForgotten,
     IdRemembered,
 )
-from pydrm.core.state.records import REASON_CHARACTERS_MAX
+from pydrm.core.state.records import events
+from pydrm.core.state.records.assignments import Holder, Phase
+from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
+from pydrm.core.state.records.events import Delivery, DeliveryState, Event, Published
 from pydrm.core.state.state import State
-from pydrm.core.state.topics import topic_problem
 
 __all__ = [
     "UNKNOWN",

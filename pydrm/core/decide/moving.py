@@ -15,13 +15,13 @@ from shlex import quote
 from msgspec.structs import replace
 
 from pydrm.core.commands.resources import Move
-from pydrm.core.decide.candidates import Candidates
-from pydrm.core.decide.decision import Decision, refused
-from pydrm.core.decide.draft import Draft
-from pydrm.core.decide.handoff import Trigger
+from pydrm.core.decide.placement.candidates import Candidates
+from pydrm.core.decide.transitions.decision import Decision, refused
+from pydrm.core.decide.transitions.draft import Draft
+from pydrm.core.decide.transitions.handoff import Trigger
 from pydrm.core.state.answers import Done, Reason
-from pydrm.core.state.assignments import Holder, Phase
 from pydrm.core.state.changes import Cause
+from pydrm.core.state.records.assignments import Holder, Phase
 from pydrm.core.state.state import State
 
 __all__ = ["decide_move"]

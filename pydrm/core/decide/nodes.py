@@ -5,15 +5,15 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from pydrm.core.commands.nodes import Drain, Expire, Join, Renew, Resign
-from pydrm.core.decide.decision import Decision, current, refused
-from pydrm.core.decide.evenness import after_join, after_loss, changes_to
 from pydrm.core.decide.forgetting import surplus
+from pydrm.core.decide.placement.rebalance_delay import after_join, after_loss, changes_to
 from pydrm.core.decide.settings import is_name
 from pydrm.core.decide.timeline import after_renewal
+from pydrm.core.decide.transitions.decision import Decision, current, refused
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Change, ClockRead, LeaseEnded, NodeChanged, SessionEnded, WatermarkDropped
-from pydrm.core.state.nodes import Node, NodeState, Role
-from pydrm.core.state.settings import Settings
+from pydrm.core.state.records.nodes import Node, NodeState, Role
+from pydrm.core.state.records.settings import Settings
 from pydrm.core.state.state import State
 
 __all__ = ["decide_drain", "decide_expire", "decide_join", "decide_renew", "decide_resign", "end_lease"]

@@ -18,17 +18,17 @@ from msgspec.structs import replace
 
 from pydrm.core.commands.handles import GiveUp
 from pydrm.core.commands.resources import EndQuarantine, PauseResources, ResumeResources
-from pydrm.core.decide.candidates import Candidates
-from pydrm.core.decide.decision import Decision, current, refused
-from pydrm.core.decide.draft import Draft
-from pydrm.core.decide.evenness import impaired
-from pydrm.core.decide.handoff import Trigger
+from pydrm.core.decide.placement.candidates import Candidates
+from pydrm.core.decide.placement.rebalance_delay import impaired
 from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.transitions.decision import Decision, current, refused
+from pydrm.core.decide.transitions.draft import Draft
+from pydrm.core.decide.transitions.handoff import Trigger
 from pydrm.core.state.answers import Done, Reason, Refused
-from pydrm.core.state.assignments import Assignment, Phase
 from pydrm.core.state.changes import Cause, ImpairmentChanged
-from pydrm.core.state.evenness import Impairment
-from pydrm.core.state.records import REASON_CHARACTERS_MAX, Parked, ParkedCause
+from pydrm.core.state.records.assignments import Assignment, Phase
+from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX, Parked, ParkedCause
+from pydrm.core.state.records.rebalancing import Impairment
 from pydrm.core.state.state import State
 
 __all__ = ["decide_end_quarantine", "decide_give_up", "decide_pause", "decide_resume"]

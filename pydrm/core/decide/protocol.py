@@ -27,7 +27,7 @@ from pydrm.core.commands.nodes import Assess, Cordon, Describe, Even, ForgetNode
 from pydrm.core.commands.resources import Move
 from pydrm.core.commands.settings import ChangeSettings, ConfirmLog
 from pydrm.core.state.answers import Reason, Refused
-from pydrm.core.state.settings import Settings
+from pydrm.core.state.records.settings import Settings
 from pydrm.core.state.state import State
 
 __all__ = ["PROTOCOL", "SINCE", "exceeds", "in_force", "objection", "raisable", "seen_since", "speaks"]

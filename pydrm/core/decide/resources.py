@@ -19,18 +19,18 @@ from msgspec.structs import replace
 from pydrm.core.commands.handles import HandleRef
 from pydrm.core.commands.resources import AddResources, ForceRelease, RemoveResources
 from pydrm.core.decide.budgets import takes_turns
-from pydrm.core.decide.candidates import accepts
-from pydrm.core.decide.decision import Decision, refused
-from pydrm.core.decide.draft import Draft
-from pydrm.core.decide.handoff import Trigger
-from pydrm.core.decide.placement import admit
+from pydrm.core.decide.placement.candidates import accepts
+from pydrm.core.decide.placement.placement import admit
 from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.transitions.decision import Decision, refused
+from pydrm.core.decide.transitions.draft import Draft
+from pydrm.core.decide.transitions.handoff import Trigger
 from pydrm.core.state.answers import Done, Reason, Refused
-from pydrm.core.state.assignments import Assignment, Holder, Phase
-from pydrm.core.state.audit import AuditEntry
 from pydrm.core.state.changes import Audited, Cause
-from pydrm.core.state.records import APPLIED, REASON_CHARACTERS_MAX, Definition, ParkedCause, Record
-from pydrm.core.state.resource import WEIGHT_MAX
+from pydrm.core.state.records.assignments import Assignment, Holder, Phase
+from pydrm.core.state.records.audit import AuditEntry
+from pydrm.core.state.records.definitions import APPLIED, REASON_CHARACTERS_MAX, Definition, ParkedCause, Record
+from pydrm.core.state.records.resource import WEIGHT_MAX
 from pydrm.core.state.state import State
 
 __all__ = ["decide_add", "decide_force", "decide_remove"]

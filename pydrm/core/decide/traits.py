@@ -13,12 +13,12 @@ Traits, which nodes tell of themselves: kinds, callbacks, labels and capacity.
 from __future__ import annotations
 
 from pydrm.core.commands.nodes import Describe
-from pydrm.core.decide.decision import Decision, current, refused
+from pydrm.core.decide.transitions.decision import Decision, current, refused
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Described
-from pydrm.core.state.needs import labels_of
+from pydrm.core.state.records.requirements import labels_of
+from pydrm.core.state.records.traits import Traits
 from pydrm.core.state.state import State
-from pydrm.core.state.traits import Traits
 
 __all__ = ["CAPACITY_MAX", "decide_describe", "traits_of"]
 

@@ -12,17 +12,17 @@ import enum
 import msgspec
 
 from pydrm.core.state.answers import Answer
-from pydrm.core.state.assignments import Assignment
-from pydrm.core.state.audit import AuditEntry
-from pydrm.core.state.budgets import Budget
-from pydrm.core.state.checkpoints import Checkpoint, Watermark
-from pydrm.core.state.cordons import Cordon
-from pydrm.core.state.evenness import Evenness, Impairment
 from pydrm.core.state.ledger_changes import LedgerChange
-from pydrm.core.state.nodes import Node
-from pydrm.core.state.records import Record
-from pydrm.core.state.settings import Settings
-from pydrm.core.state.traits import Traits
+from pydrm.core.state.records.assignments import Assignment
+from pydrm.core.state.records.audit import AuditEntry
+from pydrm.core.state.records.budgets import Budget
+from pydrm.core.state.records.checkpoints import Checkpoint, Watermark
+from pydrm.core.state.records.cordons import Cordon
+from pydrm.core.state.records.definitions import Record
+from pydrm.core.state.records.nodes import Node
+from pydrm.core.state.records.rebalancing import Evenness, Impairment
+from pydrm.core.state.records.settings import Settings
+from pydrm.core.state.records.traits import Traits
 
 __all__ = [
     "Answered",

@@ -14,8 +14,8 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from pydrm.core.state.assignments import Assignment, AssignmentKey, Condition, Phase
 from pydrm.core.state.changes import Cause
+from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Condition, Phase
 from pydrm.core.tables.table import ShortTable
 
 __all__ = ["RESOURCE_ROWS_MAX", "ROWS_MAX", "SINCE", "Happened", "History", "HistoryRow"]

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import assert_never
 
-from pydrm.core.state.events import Cleanup, Delivery, DeliveryKey, Event, Published
+from pydrm.core.state.indexes.topics import TopicIndex
 from pydrm.core.state.ledger_changes import (
     CleanupDone,
     DeliveryChanged,
@@ -24,8 +24,8 @@ from pydrm.core.state.ledger_changes import (
     LedgerChange,
     SubscriptionEnded,
 )
-from pydrm.core.state.records import Record
-from pydrm.core.state.topics import TopicIndex
+from pydrm.core.state.records.definitions import Record
+from pydrm.core.state.records.events import Cleanup, Delivery, DeliveryKey, Event, Published
 from pydrm.core.tables.grouped_table import GroupedTable
 from pydrm.core.tables.table import ShortTable, Table
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from pydrm.core.state.events import Delivery, Event, Published
+from pydrm.core.state.records.events import Delivery, Event, Published
 
 __all__ = [
     "CleanupDone",

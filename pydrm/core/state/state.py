@@ -11,9 +11,6 @@ from collections.abc import Iterator, Sequence
 from hashlib import blake2b
 from typing import Any
 
-from pydrm.core.state.assignments import AssignmentKey, Holder
-from pydrm.core.state.audit import AuditEntry
-from pydrm.core.state.budgets import Budget, Holdback, host_of
 from pydrm.core.state.changes import (
     Answered,
     AssignmentChanged,
@@ -48,21 +45,24 @@ from pydrm.core.state.changes import (
     WatermarkDropped,
     WatermarkRaised,
 )
-from pydrm.core.state.checkpoints import Watermark
-from pydrm.core.state.cordons import Cordon
-from pydrm.core.state.evenness import Evenness, Impairment
+from pydrm.core.state.client_sessions import Sessions
 from pydrm.core.state.history import SINCE as HISTORY_SINCE
 from pydrm.core.state.history import History
-from pydrm.core.state.index import Index
+from pydrm.core.state.indexes.assignments import Index
+from pydrm.core.state.indexes.ownership import Ownership
 from pydrm.core.state.ledger import Ledger
-from pydrm.core.state.needs import Needs, needs_of
-from pydrm.core.state.nodes import Incarnation, Node
-from pydrm.core.state.ownership import Ownership
-from pydrm.core.state.records import Definition, ParkedCause, Record
-from pydrm.core.state.sessions import Sessions
-from pydrm.core.state.settings import Settings
-from pydrm.core.state.tables import AssignmentTable, CheckpointTable, RecordTable
-from pydrm.core.state.traits import TraitsTable
+from pydrm.core.state.records.assignments import AssignmentKey, Holder
+from pydrm.core.state.records.audit import AuditEntry
+from pydrm.core.state.records.budgets import Budget, Holdback, host_of
+from pydrm.core.state.records.checkpoints import Watermark
+from pydrm.core.state.records.cordons import Cordon
+from pydrm.core.state.records.definitions import Definition, ParkedCause, Record
+from pydrm.core.state.records.nodes import Incarnation, Node
+from pydrm.core.state.records.rebalancing import Evenness, Impairment
+from pydrm.core.state.records.requirements import Needs, needs_of
+from pydrm.core.state.records.settings import Settings
+from pydrm.core.state.records.tables import AssignmentTable, CheckpointTable, RecordTable
+from pydrm.core.state.records.traits import TraitsTable
 from pydrm.core.tables.queue import Queue
 from pydrm.core.tables.table import Table
 

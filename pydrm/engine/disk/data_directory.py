@@ -19,7 +19,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from pydrm.codec import CodecError, decode_json, encode_json
+from pydrm.core.codec import CodecError, decode_json, encode_json
 from pydrm.engine.disk.disk import Disk, LockedDirectory
 from pydrm.engine.disk.journal import Journal, open_journal
 from pydrm.engine.disk.segment_format import is_segment

@@ -17,7 +17,7 @@ from pydrm.engine.disk.journal_records import Added, BaseSet, CommitNoted, CutFr
 from pydrm.engine.disk.replay import Replay, SegmentRead, read_journal
 from pydrm.engine.disk.segment_format import Header, JournalDamaged, encode_batch, is_unfinished_segment
 from pydrm.engine.disk.segments import Batch, Segments
-from pydrm.log import event, get_logger
+from pydrm.system.log import event, get_logger
 
 __all__ = ["FIRST_INDEX", "Batch", "Entry", "Journal", "JournalDamaged", "open_journal"]
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from pydrm.engine.disk.disk import SEGMENT_BYTES, AppendFile, LockedDirectory, NewFile
 from pydrm.errors import ConfigurationError
-from pydrm.forks import keep_from_children
+from pydrm.system.forks import keep_from_children
 
 __all__ = ["LocalDisk"]
 

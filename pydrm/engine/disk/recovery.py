@@ -19,11 +19,11 @@ from pathlib import Path
 
 import attrs
 
-from pydrm.codec import CodecError, decode_entry
+from pydrm.core.codec import CodecError, decode_entry
 from pydrm.core.decide.protocol import PROTOCOL, exceeds
 from pydrm.core.decide.recovery import decide_begin_recovery, longest_lease_s
 from pydrm.core.machine import apply
-from pydrm.core.picture import take
+from pydrm.core.snapshot import take
 from pydrm.core.state.answers import Refused
 from pydrm.core.state.state import State, evolve
 from pydrm.engine.disk.data_directory import DataDirectory, read_identity

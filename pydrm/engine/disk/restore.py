@@ -16,7 +16,7 @@ from pydrm.engine.disk.data_directory import DataDirectory
 from pydrm.engine.disk.disk import Files
 from pydrm.engine.disk.snapshots import Heading, Snapshot, SnapshotDamaged, Snapshots, blocks
 from pydrm.errors import ConfigurationError, Outdated
-from pydrm.log import event, get_logger
+from pydrm.system.log import event, get_logger
 
 __all__ = ["Readout", "restore_newest", "restored"]
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from pydrm.core.state.state import State
-from pydrm.log import event, get_logger
-from pydrm.pages import see
+from pydrm.system.log import event, get_logger
+from pydrm.text.doc_pages import see
 
 __all__ = ["SlowDisk"]
 

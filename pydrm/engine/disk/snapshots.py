@@ -4,7 +4,7 @@
     file    header, then blocks
     header  "pydrmsnp", version (u32)
     block   length of the body (u32), number of the block (u32), CRC-32 of number and body (u32), body
-            the first body is a `Heading`, each further one (section, records): see `core.picture`
+            the first body is a `Heading`, each further one (section, records): see `core.snapshot`
             (msgpack; all other numbers are little-endian)
 
 A file is written from a picture that was taken between two entries, while the log goes on. It appears when it is
@@ -20,9 +20,9 @@ from pathlib import Path
 
 import msgspec
 
-from pydrm.codec import UNREADABLE
-from pydrm.core.picture import Head, Picture
+from pydrm.core.codec import UNREADABLE
 from pydrm.core.sections import Section
+from pydrm.core.snapshot import Head, Picture
 from pydrm.engine.disk.disk import Files, MemoryFiles, NewFile
 from pydrm.errors import ConfigurationError
 

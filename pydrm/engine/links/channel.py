@@ -21,7 +21,7 @@ from typing import Any
 import msgspec
 
 from pydrm.errors import DrmError
-from pydrm.tls_context import node_named_in
+from pydrm.system.tls_context import node_named_in
 
 __all__ = ["Certificate", "Channel", "TlsFailed", "moment", "proven", "speaks_tls"]
 

@@ -11,13 +11,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 
-from pydrm.address import split_address
-from pydrm.clock import Clock, Random
 from pydrm.engine.links.link import Link
 from pydrm.engine.links.link_problems import LinkProblems
-from pydrm.engine.links.lobby import Lobby
+from pydrm.engine.links.pending import Lobby
 from pydrm.engine.links.tls_policy import TlsPolicy
-from pydrm.names import numeric_host, resolve
+from pydrm.system.address import split_address
+from pydrm.system.clock import Clock, Random
+from pydrm.system.dns import numeric_host, resolve
 
 __all__ = ["Dialler"]
 

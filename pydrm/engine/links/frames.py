@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from pydrm.codec import UNREADABLE, CodecError
+from pydrm.core.codec import UNREADABLE, CodecError
 
 __all__ = [
     "Append",

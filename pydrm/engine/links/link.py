@@ -12,7 +12,7 @@ import asyncio
 import struct
 from typing import Protocol, cast
 
-from pydrm.codec import CodecError
+from pydrm.core.codec import CodecError
 from pydrm.engine.links.channel import Channel, TlsFailed, speaks_tls
 from pydrm.engine.links.frames import (
     Frame,
@@ -21,8 +21,8 @@ from pydrm.engine.links.frames import (
     decode_frame,
     encode_frame,
 )
-from pydrm.forks import keep_from_children
-from pydrm.log import event, get_logger
+from pydrm.system.forks import keep_from_children
+from pydrm.system.log import event, get_logger
 
 __all__ = ["Link", "LinkOwner"]
 

@@ -7,8 +7,8 @@ lasts. The names in it come from unknown peers, so their number and length are l
 
 from __future__ import annotations
 
-from pydrm.clock import Clock
-from pydrm.log import event, get_logger
+from pydrm.system.clock import Clock
+from pydrm.system.log import event, get_logger
 
 __all__ = ["LinkProblems", "printable"]
 

@@ -16,11 +16,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from pydrm.clock import Clock
 from pydrm.core.decide.settings import LEASE_TTL_MAX_MS
 from pydrm.engine.links.frames import Hello
 from pydrm.errors import DrmError
-from pydrm.log import event, get_logger
+from pydrm.system.clock import Clock
+from pydrm.system.log import event, get_logger
 
 __all__ = ["OtherClusters"]
 

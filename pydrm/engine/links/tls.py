@@ -23,8 +23,8 @@ import msgspec
 
 from pydrm.engine.links.channel import Certificate, Channel, TlsFailed, moment, proven
 from pydrm.errors import ConfigurationError
-from pydrm.log import event, get_logger
-from pydrm.tls_context import context_of, stamp
+from pydrm.system.log import event, get_logger
+from pydrm.system.tls_context import context_of, stamp
 
 __all__ = ["Security", "Tls", "TlsFiles"]
 

@@ -8,11 +8,11 @@ import ipaddress
 
 import msgspec
 
-from pydrm.address import is_loopback, split_address
 from pydrm.errors import ConfigurationError
-from pydrm.log import event, get_logger
-from pydrm.names import numeric_host, resolve
-from pydrm.pages import see
+from pydrm.system.address import is_loopback, split_address
+from pydrm.system.dns import numeric_host, resolve
+from pydrm.system.log import event, get_logger
+from pydrm.text.doc_pages import see
 
 __all__ = ["TlsPolicy"]
 

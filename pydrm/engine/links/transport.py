@@ -21,9 +21,7 @@ from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
-from pydrm.address import split_address
-from pydrm.clock import Clock, Random
-from pydrm.codec import CodecError
+from pydrm.core.codec import CodecError
 from pydrm.engine.links.channel import Certificate, TlsFailed, moment
 from pydrm.engine.links.dialler import Dialler
 from pydrm.engine.links.frames import (
@@ -35,14 +33,16 @@ from pydrm.engine.links.frames import (
 from pydrm.engine.links.handshake import objection
 from pydrm.engine.links.link import Link
 from pydrm.engine.links.link_problems import LinkProblems, printable
-from pydrm.engine.links.lobby import Lobby
 from pydrm.engine.links.other_clusters import OtherClusters
+from pydrm.engine.links.pending import Lobby
 from pydrm.engine.links.tls import Security, Tls
 from pydrm.engine.links.tls_policy import TlsPolicy
 from pydrm.errors import ConfigurationError
-from pydrm.forks import keep_from_children
-from pydrm.log import event, get_logger
-from pydrm.names import numeric_host, resolve
+from pydrm.system.address import split_address
+from pydrm.system.clock import Clock, Random
+from pydrm.system.dns import numeric_host, resolve
+from pydrm.system.forks import keep_from_children
+from pydrm.system.log import event, get_logger
 
 __all__ = ["Transport"]
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from pydrm.core.commands.settings import AddVoter, RemoveVoter
-from pydrm.core.state.nodes import NodeState
-from pydrm.core.state.settings import Voter
+from pydrm.core.state.records.nodes import NodeState
+from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.state import State
 from pydrm.engine.config import EngineConfig
 from pydrm.engine.disk.data_directory import DataDirectory

@@ -17,8 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from pydrm.clock import Clock, Random
-from pydrm.core.state.nodes import NodeState
+from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.state import State
 from pydrm.engine.disk.data_directory import DataDirectory
 from pydrm.engine.links.frames import Hello
@@ -26,7 +25,8 @@ from pydrm.engine.links.handshake import objection
 from pydrm.engine.links.transport import Transport
 from pydrm.engine.membership.members import Members
 from pydrm.engine.raft.raft import Raft
-from pydrm.log import event, get_logger
+from pydrm.system.clock import Clock, Random
+from pydrm.system.log import event, get_logger
 
 __all__ = ["RaftMember"]
 

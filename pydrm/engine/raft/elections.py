@@ -13,13 +13,13 @@ from collections.abc import Iterable
 import msgspec
 from msgspec.structs import replace
 
-from pydrm.clock import Clock, Random
 from pydrm.engine.disk.journal import Journal
 from pydrm.engine.links.frames import PreVote, PreVoteAnswer
 from pydrm.engine.raft.acknowledgements import Acknowledgements
 from pydrm.engine.raft.peers import Peers
 from pydrm.engine.raft.prevote import PreVotes
 from pydrm.engine.raft.syncobj import Core
+from pydrm.system.clock import Clock, Random
 
 __all__ = ["Elections", "StaggeredTimeouts"]
 

@@ -15,10 +15,10 @@ from zlib import crc32
 
 import msgspec
 
-from pydrm.clock import Clock, Random
 from pydrm.engine.disk.journal import Journal
 from pydrm.engine.raft.messages import Message
 from pydrm.engine.raft.private_package import PrivatePackage
+from pydrm.system.clock import Clock, Random
 
 __all__ = ["Peer", "SyncObj", "Timing", "Wire", "WireTransport", "new_syncobj"]
 

@@ -19,8 +19,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 
 import msgspec
 
-from pydrm.clock import Clock, Random
-from pydrm.codec import changes_voters
+from pydrm.core.codec import changes_voters
 from pydrm.engine.disk.entries import FIRST_INDEX
 from pydrm.engine.disk.journal import Journal
 from pydrm.engine.links.frames import (
@@ -42,6 +41,7 @@ from pydrm.engine.raft.peers import Peers
 from pydrm.engine.raft.private_copy import Timing
 from pydrm.engine.raft.syncobj import Core
 from pydrm.engine.raft.voter_changes import VoterChanges
+from pydrm.system.clock import Clock, Random
 
 __all__ = ["ELECTION_TIMEOUT_MAX_S", "ENTRY_BYTES_MAX", "HEARTBEAT_S", "QUORUM_TIMEOUT_S", "Raft"]
 

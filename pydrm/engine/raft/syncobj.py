@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from pydrm.clock import Clock, Random
 from pydrm.engine.disk.entries import REGULAR
 from pydrm.engine.disk.journal import Journal
 from pydrm.engine.raft.messages import Message
 from pydrm.engine.raft.private_copy import Peer, Timing, Wire, WireTransport, new_syncobj
+from pydrm.system.clock import Clock, Random
 
 __all__ = ["Core"]
 

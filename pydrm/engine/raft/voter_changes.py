@@ -17,7 +17,7 @@ Practice", 2014, sections 4.1 and 4.2.2).
 
 from __future__ import annotations
 
-from pydrm.codec import changes_voters, voter_to_change
+from pydrm.core.codec import changes_voters, voter_to_change
 from pydrm.engine.disk.journal import Journal
 from pydrm.engine.raft.acknowledgements import Acknowledgements
 from pydrm.engine.raft.elections import Elections

@@ -13,10 +13,10 @@ from itertools import count
 
 import msgspec
 
-from pydrm.codec import request_of
+from pydrm.core.codec import request_of
 from pydrm.core.commands.request import RequestId
 from pydrm.core.state.answers import Answer
-from pydrm.core.state.nodes import Incarnation
+from pydrm.core.state.records.nodes import Incarnation
 from pydrm.errors import Unavailable
 
 __all__ = ["Proposals", "Resolve"]

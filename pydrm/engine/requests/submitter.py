@@ -19,7 +19,7 @@ import math
 from collections import deque
 from collections.abc import Iterable
 
-from pydrm.codec import (
+from pydrm.core.codec import (
     encode_entry,
     encode_request,
     is_confirmation,

@@ -10,9 +10,9 @@ import re
 from collections.abc import Mapping
 from math import inf
 
-from pydrm.handlers.http_exchange import all_lines
-from pydrm.handlers.retry_after import retry_after_s
-from pydrm.handlers.validators import http_date_s
+from pydrm.handlers.http.conditional import http_date_s
+from pydrm.handlers.http.response import all_lines
+from pydrm.handlers.http.retry_after import retry_after_s
 
 __all__ = ["fresh_s"]
 

@@ -15,22 +15,22 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from pydrm.agent.hold import Hold
-from pydrm.clock import Clock, Random
-from pydrm.core.state.resource import Resource
-from pydrm.handlers.callbacks import Callbacks
-from pydrm.handlers.counts import Counts
-from pydrm.handlers.definition_fields import FieldReader, names_read, read_held
-from pydrm.handlers.held_back_as import held_back_as
+from pydrm.agent.handles.hold import Hold
+from pydrm.core.state.records.resource import Resource
+from pydrm.handlers.delivery.callbacks import Callbacks
+from pydrm.handlers.delivery.counters import Counts
+from pydrm.handlers.fields.rate_limit_key import held_back_as
+from pydrm.handlers.fields.reader import FieldReader, names_read, read_held
+from pydrm.handlers.fields.route import ROUTE_FIELDS, Route, route_fields, route_problems
+from pydrm.handlers.fields.secrets import Secrets
+from pydrm.handlers.fields.warnings import remark
 from pydrm.handlers.http_poll.circuit_breakers import CircuitBreakers
 from pydrm.handlers.http_poll.plan import MAY_HOLD_SECRETS, PollPlan, fresh_max_s
 from pydrm.handlers.http_poll.poller import Poller
-from pydrm.handlers.remarks import remark
-from pydrm.handlers.route import ROUTE_FIELDS, Route, route_fields, route_problems
-from pydrm.handlers.secrets import Secrets
+from pydrm.system.clock import Clock, Random
 
 if TYPE_CHECKING:
-    from pydrm.handlers.http_client import HttpClient
+    from pydrm.handlers.http.client import HttpClient
 
 __all__ = ["HttpPollKind"]
 
@@ -103,7 +103,7 @@ class HttpPollKind:
             if route not in self._clients:
                 # In a thread, because loading aiohttp takes tenths of a second. sys.modules would not tell whether it
                 # is loaded: a module that another thread is still loading is there already.
-                module = await asyncio.to_thread(import_module, "pydrm.handlers.http_client")
+                module = await asyncio.to_thread(import_module, "pydrm.handlers.http.client")
                 if route not in self._clients:
                     self._clients[route] = module.HttpClient(route=route)
             yield self._clients[route]

@@ -10,10 +10,10 @@ from collections.abc import Mapping
 
 import attrs
 
-from pydrm.core.state.resource import Json, Resource
-from pydrm.handlers.callbacks import Callbacks
-from pydrm.handlers.decoding import DECODES
-from pydrm.handlers.definition_fields import (
+from pydrm.core.state.records.resource import Json, Resource
+from pydrm.handlers.delivery.callbacks import Callbacks
+from pydrm.handlers.delivery.decoding import DECODES
+from pydrm.handlers.fields.reader import (
     FieldReader,
     InvalidField,
     Values,
@@ -24,9 +24,9 @@ from pydrm.handlers.definition_fields import (
     url,
     whole_number,
 )
-from pydrm.handlers.retry_after import RETRY_AFTER_S_MAX
-from pydrm.handlers.template import is_in_template, render, render_json
-from pydrm.saved_text import duration_s
+from pydrm.handlers.fields.template import is_in_template, render, render_json
+from pydrm.handlers.http.retry_after import RETRY_AFTER_S_MAX
+from pydrm.text.parsing import duration_s
 
 __all__ = ["MAY_HOLD_SECRETS", "PollPlan", "fresh_max_s"]
 

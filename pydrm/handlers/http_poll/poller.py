@@ -31,13 +31,14 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from pydrm.agent.hold import Hold
-from pydrm.clock import Clock, Random
+from pydrm.agent.handles.hold import Hold
 from pydrm.errors import Fenced, Temporary
-from pydrm.handlers.callbacks import Callback, CallbackFailed, Callbacks, call, refuse_late
-from pydrm.handlers.counts import Counts
-from pydrm.handlers.decoding import decoded
-from pydrm.handlers.http_exchange import BodyTooLong, HttpResponse, RequestFailed
+from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, Callbacks, call, refuse_late
+from pydrm.handlers.delivery.counters import Counts
+from pydrm.handlers.delivery.decoding import decoded
+from pydrm.handlers.delivery.log_fields import log_fields
+from pydrm.handlers.http.response import BodyTooLong, HttpResponse, RequestFailed
+from pydrm.handlers.http.retry_after import OVERLOADED, asked_wait_s, may_soon_pass
 from pydrm.handlers.http_poll.circuit_breakers import CircuitBreakers
 from pydrm.handlers.http_poll.freshness import fresh_s
 from pydrm.handlers.http_poll.plan import TIMEOUT_S, PollPlan
@@ -45,12 +46,11 @@ from pydrm.handlers.http_poll.position import PollPosition
 from pydrm.handlers.http_poll.response import Response
 from pydrm.handlers.http_poll.schedule import SLEW, due_after_s, next_due_s, phase_after_s
 from pydrm.handlers.http_poll.target import Following, following, url_of
-from pydrm.handlers.log_fields import log_fields
-from pydrm.handlers.retry_after import OVERLOADED, asked_wait_s, may_soon_pass
-from pydrm.log import event, get_logger
+from pydrm.system.clock import Clock, Random
+from pydrm.system.log import event, get_logger
 
 if TYPE_CHECKING:
-    from pydrm.handlers.http_client import HttpClient
+    from pydrm.handlers.http.client import HttpClient
 
 __all__ = ["CLAIMED_FROM_S", "Poller"]
 

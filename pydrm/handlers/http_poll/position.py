@@ -11,8 +11,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from pydrm.core.state.resource import Json
-from pydrm.handlers.validators import validators
+from pydrm.core.state.records.resource import Json
+from pydrm.handlers.http.conditional import validators
 
 __all__ = ["TARGET_BYTES_MAX", "PollPosition"]
 

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from urllib.parse import urlsplit
 
 from pydrm.handlers.http_poll.position import TARGET_BYTES_MAX
-from pydrm.handlers.urls import linked_url, server_of, with_parameters
+from pydrm.handlers.net.urls import linked_url, server_of, with_parameters
 
 __all__ = ["Following", "following", "url_of"]
 

@@ -8,8 +8,8 @@ from urllib.parse import unquote
 
 import attrs
 
-from pydrm.handlers.definition_fields import FieldReader, template, url
-from pydrm.handlers.urls import ascii_host
+from pydrm.handlers.fields.reader import FieldReader, template, url
+from pydrm.handlers.net.urls import ascii_host
 
 __all__ = ["MAY_HOLD_SECRETS", "RedisAddress"]
 

@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from pydrm.agent.hold import Hold
+from pydrm.agent.handles.hold import Hold
 from pydrm.agent.reports.backoff import Backoff
-from pydrm.clock import Clock, Random
 from pydrm.handlers.redis.address import RedisAddress
 from pydrm.handlers.redis.errors import CommandRefused, ConnectionLost
 from pydrm.handlers.redis.subscription import ChannelSubscription, PublishedMessage, Topic
+from pydrm.system.clock import Clock, Random
 
 if TYPE_CHECKING:
     from pydrm.handlers.redis.link import RedisLink

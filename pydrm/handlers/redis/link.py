@@ -18,9 +18,9 @@ from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 from redis.exceptions import AskError, AuthenticationError, MovedError, RedisError, ResponseError
 
-from pydrm.agent.hold import Hold
-from pydrm.handlers.abort import abort
-from pydrm.handlers.dial import dial
+from pydrm.agent.handles.hold import Hold
+from pydrm.handlers.net.abort import abort
+from pydrm.handlers.net.dial import dial
 from pydrm.handlers.redis.address import RedisAddress
 from pydrm.handlers.redis.errors import CommandRefused, ConnectionLost, Moved
 

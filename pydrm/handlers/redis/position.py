@@ -13,7 +13,7 @@ from typing import Any
 
 import attrs
 
-from pydrm.core.state.resource import Json
+from pydrm.core.state.records.resource import Json
 
 __all__ = ["NONE", "Mark", "StreamInfo", "StreamPosition", "is_entry_id"]
 

@@ -16,15 +16,16 @@ from collections.abc import AsyncIterator
 
 import attrs
 
-from pydrm.agent.hold import Hold
-from pydrm.agent.message import Message
-from pydrm.clock import Clock, Random
-from pydrm.core.state.resource import Resource
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.message import Message
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource, Permanent
-from pydrm.handlers.callbacks import Callback, CallbackFailed, Callbacks, call
-from pydrm.handlers.counts import Counts
-from pydrm.handlers.decoding import DECODES, decoded
-from pydrm.handlers.definition_fields import (
+from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, Callbacks, call
+from pydrm.handlers.delivery.counters import Counts
+from pydrm.handlers.delivery.decoding import DECODES, decoded
+from pydrm.handlers.delivery.log_fields import log_fields
+from pydrm.handlers.fields.rate_limit_key import held_back_as
+from pydrm.handlers.fields.reader import (
     FieldReader,
     callback_name,
     choice,
@@ -33,15 +34,14 @@ from pydrm.handlers.definition_fields import (
     texts,
     whole_number,
 )
-from pydrm.handlers.held_back_as import held_back_as
-from pydrm.handlers.log_fields import log_fields
+from pydrm.handlers.fields.secrets import Secrets
+from pydrm.handlers.fields.warnings import remark
 from pydrm.handlers.redis.address import MAY_HOLD_SECRETS, RedisAddress
 from pydrm.handlers.redis.errors import MISSING, ConnectionLost, is_installed
 from pydrm.handlers.redis.hub import RedisHub
 from pydrm.handlers.redis.subscription import ChannelSubscription, PublishedMessage, Topic
-from pydrm.handlers.remarks import remark
-from pydrm.handlers.secrets import Secrets
-from pydrm.log import event, get_logger
+from pydrm.system.clock import Clock, Random
+from pydrm.system.log import event, get_logger
 
 __all__ = ["ChannelMessage", "RedisPubsubKind"]
 

@@ -8,11 +8,11 @@ response only the status and the headers count, whatever its body is.
 
 from __future__ import annotations
 
-from pydrm.agent.hold import Hold
+from pydrm.agent.handles.hold import Hold
 from pydrm.errors import Fenced
-from pydrm.handlers.http_client import HttpClient
-from pydrm.handlers.http_exchange import RequestFailed
-from pydrm.handlers.route import Route
+from pydrm.handlers.fields.route import Route
+from pydrm.handlers.http.client import HttpClient
+from pydrm.handlers.http.response import RequestFailed
 from pydrm.handlers.webhook.address_guard import Network, address_problem, network_of
 from pydrm.handlers.webhook.poster import NotSent, OutcomeUnknown, Post, Reply
 

@@ -11,18 +11,18 @@ import asyncio
 import importlib
 from collections.abc import Callable
 
-from pydrm.agent.hold import Hold
-from pydrm.clock import Clock, Random
-from pydrm.core.state.resource import Resource
+from pydrm.agent.handles.hold import Hold
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import Permanent
-from pydrm.handlers.definition_fields import FieldReader, names_read
-from pydrm.handlers.held_back_as import held_back_as
-from pydrm.handlers.remarks import remark
-from pydrm.handlers.route import ROUTE_FIELDS, Route, route_fields, route_problems
-from pydrm.handlers.webhook.courier import Courier, Envelope
+from pydrm.handlers.fields.rate_limit_key import held_back_as
+from pydrm.handlers.fields.reader import FieldReader, names_read
+from pydrm.handlers.fields.route import ROUTE_FIELDS, Route, route_fields, route_problems
+from pydrm.handlers.fields.warnings import remark
+from pydrm.handlers.webhook.dispatcher import Courier, Envelope
 from pydrm.handlers.webhook.poster import Poster
 from pydrm.handlers.webhook.signature import key_of
 from pydrm.handlers.webhook.subscription import WebhookSubscription, read_secret
+from pydrm.system.clock import Clock, Random
 
 __all__ = ["WebhookKind"]
 

@@ -9,8 +9,8 @@ from typing import Protocol
 
 import attrs
 
-from pydrm.agent.hold import Hold
-from pydrm.handlers.route import DIRECT, Route
+from pydrm.agent.handles.hold import Hold
+from pydrm.handlers.fields.route import DIRECT, Route
 from pydrm.handlers.webhook.address_guard import Network
 
 __all__ = ["NotSent", "OutcomeUnknown", "Post", "Poster", "Reply"]

@@ -8,10 +8,10 @@ from collections.abc import Mapping
 
 import attrs
 
-from pydrm.core.state.resource import Json
-from pydrm.core.state.topics import pattern_problem
+from pydrm.core.state.indexes.topics import pattern_problem
+from pydrm.core.state.records.resource import Json
 from pydrm.errors import Temporary
-from pydrm.handlers.definition_fields import (
+from pydrm.handlers.fields.reader import (
     FieldReader,
     InvalidField,
     Values,
@@ -21,7 +21,7 @@ from pydrm.handlers.definition_fields import (
     plain_headers,
     seconds,
 )
-from pydrm.handlers.secrets import SecretMissing, fetch_reference, is_reference
+from pydrm.handlers.fields.secrets import SecretMissing, fetch_reference, is_reference
 from pydrm.handlers.webhook.address_guard import Network, address_problem, network_of
 from pydrm.handlers.webhook.signature import key_of
 

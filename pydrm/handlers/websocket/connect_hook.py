@@ -24,12 +24,12 @@ from typing import Any, TypeVar
 import attrs
 import msgspec
 
-from pydrm.agent.hold import Hold
-from pydrm.agent.reports.texts import message_of
-from pydrm.core.state.resource import Resource
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.reports.truncation import message_of
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import ConfigurationError, Elsewhere, HandlerError, Temporary
-from pydrm.handlers.log_fields import log_fields
-from pydrm.log import event, get_logger
+from pydrm.handlers.delivery.log_fields import log_fields
+from pydrm.system.log import event, get_logger
 
 __all__ = ["Connect", "ConnectHook", "ConnectHooks", "Enclosed"]
 

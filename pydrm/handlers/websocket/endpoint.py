@@ -18,13 +18,13 @@ import msgspec
 from websockets.exceptions import InvalidURI
 from websockets.uri import WebSocketURI, parse_uri
 
-from pydrm.core.state.resource import Json, Resource
+from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import InvalidResource
-from pydrm.handlers.definition_fields import FieldReader, InvalidField, Read, Values, headers
-from pydrm.handlers.route import ProxySetting, proxy_setting
-from pydrm.handlers.secrets import Secrets, begun_url
-from pydrm.handlers.template import blame, in_url, quoted, render, render_json
-from pydrm.handlers.urls import as_sent
+from pydrm.handlers.fields.reader import FieldReader, InvalidField, Read, Values, headers
+from pydrm.handlers.fields.route import ProxySetting, proxy_setting
+from pydrm.handlers.fields.secrets import Secrets, begun_url
+from pydrm.handlers.fields.template import blame, in_url, quoted, render, render_json
+from pydrm.handlers.net.urls import as_sent
 from pydrm.handlers.websocket.options import OPTION_FIELDS, WebsocketOptions, options_of
 
 __all__ = ["FIELDS", "MAY_HOLD_SECRETS", "Endpoint", "message_text", "url_parts"]

@@ -13,26 +13,26 @@ from urllib.parse import urlsplit
 
 from websockets.exceptions import WebSocketException
 
-from pydrm.agent.hold import Hold
-from pydrm.clock import Clock, Random, SystemClock
-from pydrm.core.state.resource import Resource
+from pydrm.agent.handles.hold import Hold
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import HandlerError, InvalidResource, Reconnect, Temporary
-from pydrm.handlers.callbacks import Callbacks
-from pydrm.handlers.counts import Counts
-from pydrm.handlers.definition_fields import COMMON_FIELDS, FieldReader, callback_name
-from pydrm.handlers.held_back_as import held_back_as
-from pydrm.handlers.remarks import remark
-from pydrm.handlers.secrets import Secrets
-from pydrm.handlers.tls_contexts import TlsContexts
+from pydrm.handlers.delivery.callbacks import Callbacks
+from pydrm.handlers.delivery.counters import Counts
+from pydrm.handlers.fields.rate_limit_key import held_back_as
+from pydrm.handlers.fields.reader import COMMON_FIELDS, FieldReader, callback_name
+from pydrm.handlers.fields.secrets import Secrets
+from pydrm.handlers.fields.warnings import remark
+from pydrm.handlers.net.tls_contexts import TlsContexts
 from pydrm.handlers.websocket.connect_hook import ConnectHooks
-from pydrm.handlers.websocket.connection import WebsocketConnection
 from pydrm.handlers.websocket.endpoint import FIELDS, MAY_HOLD_SECRETS, Endpoint
-from pydrm.handlers.websocket.given import Hidden, connect_of, given
-from pydrm.handlers.websocket.newer_fields import NEWER_FIELDS, newer_options, newer_problems
-from pydrm.handlers.websocket.refusal import NotNow, refusal
+from pydrm.handlers.websocket.hook_overrides import Hidden, connect_of, given
+from pydrm.handlers.websocket.lenient_fields import NEWER_FIELDS, newer_options, newer_problems
+from pydrm.handlers.websocket.retry_policy import NotNow, refusal
 from pydrm.handlers.websocket.session import Session, leave
 from pydrm.handlers.websocket.text_pings import with_text_pings
-from pydrm.handlers.websocket.transport import Transport, connect_by
+from pydrm.handlers.websocket.transports.choice import Transport, connect_by
+from pydrm.handlers.websocket.transports.connection import WebsocketConnection
+from pydrm.system.clock import Clock, Random, SystemClock
 
 __all__ = ["WebsocketKind"]
 

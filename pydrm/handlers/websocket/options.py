@@ -8,8 +8,8 @@ from typing import Any
 
 import attrs
 
-from pydrm.core.state.resource import Json, Resource
-from pydrm.handlers.definition_fields import (
+from pydrm.core.state.records.resource import Json, Resource
+from pydrm.handlers.fields.reader import (
     TOKEN,
     FieldReader,
     InvalidField,
@@ -21,8 +21,8 @@ from pydrm.handlers.definition_fields import (
     seconds_or_off,
     whole_number,
 )
-from pydrm.handlers.route import tls_ca_path
-from pydrm.handlers.websocket.newer_fields import NO_NEWER_OPTIONS, NewerOptions, newer_options
+from pydrm.handlers.fields.route import tls_ca_path
+from pydrm.handlers.websocket.lenient_fields import NO_NEWER_OPTIONS, NewerOptions, newer_options
 from pydrm.handlers.websocket.position_path import PositionPath, position_of
 
 __all__ = ["OPEN_TIMEOUT_S", "OPTION_FIELDS", "WebsocketOptions", "options_of"]

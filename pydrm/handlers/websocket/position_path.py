@@ -8,8 +8,8 @@ from typing import Any
 
 import attrs
 
-from pydrm.core.state.resource import Json
-from pydrm.handlers.definition_fields import InvalidField, Values
+from pydrm.core.state.records.resource import Json
+from pydrm.handlers.fields.reader import InvalidField, Values
 
 __all__ = ["PositionPath", "position_of"]
 

@@ -19,17 +19,17 @@ from typing import Any, NoReturn
 
 from websockets.exceptions import ConnectionClosed, ConnectionClosedError
 
-from pydrm.agent.hold import Hold
-from pydrm.agent.message import Message
-from pydrm.core.state.resource import Json
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.message import Message
+from pydrm.core.state.records.resource import Json
 from pydrm.errors import InvalidResource, Reconnect, Temporary
-from pydrm.handlers.callbacks import Callback, CallbackFailed, call
-from pydrm.handlers.counts import Counts
-from pydrm.handlers.decoding import json_message
-from pydrm.handlers.log_fields import log_fields
-from pydrm.handlers.websocket.connection import LEAVE_TIMEOUT_S, WebsocketConnection
+from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, call
+from pydrm.handlers.delivery.counters import Counts
+from pydrm.handlers.delivery.decoding import json_message
+from pydrm.handlers.delivery.log_fields import log_fields
 from pydrm.handlers.websocket.endpoint import Endpoint
-from pydrm.log import event, get_logger
+from pydrm.handlers.websocket.transports.connection import LEAVE_TIMEOUT_S, WebsocketConnection
+from pydrm.system.log import event, get_logger
 
 __all__ = ["Session", "leave"]
 

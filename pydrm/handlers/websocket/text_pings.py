@@ -11,8 +11,8 @@ import asyncio
 
 from websockets.exceptions import ConnectionClosed
 
-from pydrm.handlers.websocket.connection import WebsocketConnection
-from pydrm.handlers.websocket.newer_fields import NewerOptions
+from pydrm.handlers.websocket.lenient_fields import NewerOptions
+from pydrm.handlers.websocket.transports.connection import WebsocketConnection
 
 __all__ = ["TextPings", "with_text_pings"]
 

@@ -7,8 +7,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Protocol
 
-from pydrm.agent.kind import Kind
-from pydrm.core.state.resource import Resource
+from pydrm.agent.handles.kind import Kind
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource
 from pydrm.manager.definitions import Subscriber
 from pydrm.testing.held import Held, until

@@ -15,11 +15,11 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable
 from random import SystemRandom
 
-from pydrm.clock import SystemClock
-from pydrm.core.state.assignments import Condition
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.custom import kind_of
-from pydrm.log import event
+from pydrm.system.clock import SystemClock
+from pydrm.system.log import event
 from pydrm.testing.conformance.checked import Checked, Counterpart
 
 __all__ = ["check_kind"]

@@ -17,15 +17,15 @@ import random
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, Protocol
 
-from pydrm.agent.hold import Hold
-from pydrm.agent.kind import Kinds
-from pydrm.clock import SystemClock
-from pydrm.core.state.assignments import Condition, Phase
-from pydrm.core.state.records import SOURCE_PREFIX
-from pydrm.core.state.resource import Resource
-from pydrm.log import event
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.kind import Kinds
+from pydrm.core.state.records.assignments import Condition, Phase
+from pydrm.core.state.records.definitions import SOURCE_PREFIX
+from pydrm.core.state.records.resource import Resource
 from pydrm.manager.definitions import DefinitionBuilder
 from pydrm.sources.registry import Sources
+from pydrm.system.clock import SystemClock
+from pydrm.system.log import event
 from pydrm.testing.conformance.checked import Checked, Counterpart
 from pydrm.testing.held import Held
 from pydrm.testing.held_cluster import HeldCluster

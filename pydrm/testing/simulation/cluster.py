@@ -6,7 +6,7 @@ from collections.abc import Callable
 from hashlib import blake2b
 from typing import Self
 
-from pydrm.core.state.records import ParkedCause
+from pydrm.core.state.records.definitions import ParkedCause
 from pydrm.manager.manager import ResourceManager
 from pydrm.testing.simulation.host import SimHost
 from pydrm.testing.simulation.machines import Machines

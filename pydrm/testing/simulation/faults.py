@@ -14,7 +14,7 @@ from typing import Any
 
 import attrs
 
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 from pydrm.manager.manager import ResourceManager
 from pydrm.testing.simulation.cluster import SimulatedCluster
 from pydrm.testing.simulation.host import SimHost

@@ -22,8 +22,8 @@ from functools import partial
 from math import floor
 from typing import cast
 
-from pydrm.agent.hold import Hold
-from pydrm.clock import Clock, Random
+from pydrm.agent.handles.hold import Hold
+from pydrm.system.clock import Clock, Random
 from pydrm.testing.simulation.third_party import Host, SimThirdParty
 
 __all__ = ["INSTANT_S", "held_by"]

@@ -9,8 +9,8 @@ from collections.abc import Callable, Coroutine
 from random import Random
 from typing import Any
 
-from pydrm.agent.hold import Hold
-from pydrm.engine.host import Check, LoopThread, RepeatedCalls
+from pydrm.agent.handles.hold import Hold
+from pydrm.engine.runtime.host import Check, LoopThread, RepeatedCalls
 from pydrm.testing.simulation.disk import SimDisk
 from pydrm.testing.simulation.network import SimNetwork
 from pydrm.testing.simulation.scheduler import Scheduler, SimLoop

@@ -15,8 +15,8 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Mapping
 
-from pydrm.core.state.assignments import Assignment, Phase
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.assignments import Assignment, Phase
+from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.state import State
 from pydrm.engine import resource_of
 from pydrm.testing.simulation.node import SimulatedNode
@@ -155,7 +155,7 @@ def _can_be_evened_out(state: State, loads: Mapping[str, int]) -> bool:
     """
     Whether a resource should move to a node with less load.
 
-    A resource stays where it is while a living node that gave it up is remembered: see `pydrm.agent.reports.proofs`. So
+    A resource stays where it is while a living node that gave it up is remembered: see `pydrm.agent.reports.stability`. So
     does one that an operator has moved there. Where nodes differ in traits or capacity, `invariants.check`
     decides.
     """

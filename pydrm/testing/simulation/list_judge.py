@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from pydrm.core.state.assignments import Phase
+from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.state import State
 from pydrm.engine import resource_of
 from pydrm.testing.simulation.listing import SimListing

@@ -14,9 +14,9 @@ from typing import Any, cast
 
 import attrs
 
-from pydrm.agent.hold import Hold
-from pydrm.core.state.resource import Json, Resource
-from pydrm.handlers.definition_fields import FieldReader
+from pydrm.agent.handles.hold import Hold
+from pydrm.core.state.records.resource import Json, Resource
+from pydrm.handlers.fields.reader import FieldReader
 from pydrm.sources.fetching import Api, FetchedList, FetchFailed
 from pydrm.sources.options import SourceOptions
 from pydrm.testing.simulation.third_party import Connection, SimThirdParty

@@ -10,8 +10,8 @@ import attrs
 from pydrm.core import invariants
 from pydrm.core.state.state import State
 from pydrm.engine.replica import Replica
+from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.manager import ResourceManager
-from pydrm.manager.node import RunningNode
 from pydrm.testing.simulation.host import SimHost
 
 __all__ = ["SimulatedNode", "Version"]

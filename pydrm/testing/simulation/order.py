@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from pydrm.core.state.events import DeliveryState
+from pydrm.core.state.records.events import DeliveryState
 from pydrm.core.state.state import State
 
 __all__ = ["Order"]

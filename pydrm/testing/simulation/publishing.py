@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import DrmError
 from pydrm.testing.simulation.stage import Stage
 

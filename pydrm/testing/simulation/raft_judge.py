@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection
 
 import attrs
 
-from pydrm.codec import changes_voters
+from pydrm.core.codec import changes_voters
 from pydrm.engine.disk.journal import Journal
 from pydrm.engine.replica import Replica
 from pydrm.testing.simulation.node import SimulatedNode

@@ -14,8 +14,8 @@ from functools import partial
 
 import attrs
 
-from pydrm.agent.hold import Hold
-from pydrm.core.state.events import DeliveryState
+from pydrm.agent.handles.hold import Hold
+from pydrm.core.state.records.events import DeliveryState
 from pydrm.core.state.state import State
 from pydrm.engine import resource_of
 from pydrm.handlers.webhook.poster import NotSent, OutcomeUnknown, Post, Reply

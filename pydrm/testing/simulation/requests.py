@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import DrmError
 from pydrm.manager.manager import ResourceManager
 from pydrm.testing.simulation.stage import Stage

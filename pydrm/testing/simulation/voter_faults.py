@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from random import Random
 
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 from pydrm.testing.simulation.cluster import SimulatedCluster
 
 _ELECTION_S = 6.0  # enough to make all links again and elect a leader several times over

@@ -15,18 +15,18 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from pydrm.clock import SystemClock
-from pydrm.codec import decode_checkpoint, encode_checkpoint
-from pydrm.core.state.assignments import Condition
-from pydrm.core.state.resource import Resource
-from pydrm.handlers.callbacks import Callbacks
-from pydrm.handlers.definition_fields import FieldReader
+from pydrm.core.codec import decode_checkpoint, encode_checkpoint
+from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.resource import Resource
+from pydrm.handlers.delivery.callbacks import Callbacks
+from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.http_poll import poller
 from pydrm.handlers.http_poll.kind import HttpPollKind
 from pydrm.handlers.http_poll.plan import PollPlan
 from pydrm.handlers.http_poll.position import PollPosition
 from pydrm.handlers.http_poll.response import Response
 from pydrm.handlers.http_poll.schedule import next_due_s, phase_after_s
+from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
 from tests.handlers.http_server import Site, says, says_late, site
 from tests.waiting import until

@@ -7,7 +7,7 @@ import os
 import time
 from pathlib import Path
 
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 from pydrm.testing.held import Held
 from tests.counterparts import nginx
 from tests.handlers.http_poll.test_kind import Inbox, play

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from pydrm.core.state.assignments import Condition
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.http_poll.response import Response
 from pydrm.handlers.http_poll.target import following, url_of
 from pydrm.testing.held import Held

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource
-from pydrm.handlers.callbacks import Callbacks
-from pydrm.handlers.definition_fields import FieldReader
+from pydrm.handlers.delivery.callbacks import Callbacks
+from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.http_poll.plan import MAY_HOLD_SECRETS, PollPlan
 
 

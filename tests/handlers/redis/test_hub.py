@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from pydrm.core.state.resource import Resource
-from pydrm.handlers.definition_fields import FieldReader
+from pydrm.core.state.records.resource import Resource
+from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.redis.address import RedisAddress
 from pydrm.handlers.redis.errors import ConnectionLost
 from pydrm.handlers.redis.hub import RedisHub

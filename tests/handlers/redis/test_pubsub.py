@@ -12,12 +12,12 @@ import pytest
 from redis.asyncio import Redis
 
 from pydrm import ResourceManager
-from pydrm.clock import SystemClock
-from pydrm.core.state.assignments import Condition
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource
-from pydrm.handlers.callbacks import Callbacks
+from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.redis.pubsub import ChannelMessage, RedisPubsubKind
+from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
 from tests.counterparts import Server, redis_server
 from tests.waiting import PATIENCE_S, until

@@ -15,15 +15,15 @@ import pytest
 from redis.asyncio import Redis
 
 from pydrm import ResourceManager
-from pydrm.clock import SystemClock
-from pydrm.codec import decode_checkpoint
-from pydrm.core.state.assignments import Condition
-from pydrm.core.state.resource import Resource
+from pydrm.core.codec import decode_checkpoint
+from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource, Temporary, Unavailable
-from pydrm.handlers.callbacks import Callbacks
+from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.redis import link
 from pydrm.handlers.redis.pubsub import RedisPubsubKind
 from pydrm.handlers.redis.stream import Entry, RedisStreamKind
+from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
 from tests.counterparts import Server, redis_cluster_node, redis_server
 from tests.waiting import until

@@ -10,7 +10,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import Resource, ResourceManager
-from pydrm.core.state.events import DeliveryState
+from pydrm.core.state.records.events import DeliveryState
 from tests.handlers.webhook.receiver import Receiver
 from tests.waiting import PATIENCE_S, until
 

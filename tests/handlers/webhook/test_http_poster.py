@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from pydrm.handlers import http_client
+from pydrm.handlers.http import client as http_client
 from pydrm.handlers.webhook.address_guard import Network, network_of
 from pydrm.handlers.webhook.http_poster import HttpPoster
 from pydrm.handlers.webhook.poster import NotSent, OutcomeUnknown, Post

@@ -13,11 +13,11 @@ from aiohttp import web
 from standardwebhooks import Webhook as Verifier
 
 from pydrm import Fenced, Hold, Resource, ResourceManager, event_id
-from pydrm.core.state import events
-from pydrm.core.state.assignments import Phase
-from pydrm.core.state.events import DeliveryState
+from pydrm.core.state.records import events
+from pydrm.core.state.records.assignments import Phase
+from pydrm.core.state.records.events import DeliveryState
 from pydrm.errors import ClusterRefused, ConfigurationError, InvalidResource
-from pydrm.handlers.definition_fields import FieldReader
+from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.webhook import kind as webhook_kind
 from pydrm.handlers.webhook import schedule as webhook_schedule
 from pydrm.handlers.webhook.subscription import WebhookSubscription

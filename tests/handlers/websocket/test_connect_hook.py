@@ -13,10 +13,10 @@ import pytest
 from websockets.asyncio.server import ServerConnection, serve
 from websockets.http11 import Request, Response
 
-from pydrm.core.state.assignments import Condition
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import ConfigurationError, InvalidResource, Temporary
-from pydrm.handlers.callbacks import Callbacks
+from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.websocket.connect_hook import Connect
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.testing.held import Held

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from websockets.uri import WebSocketURI, parse_uri
 
-from pydrm.core.state.resource import Resource
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource
 from pydrm.handlers.websocket.endpoint import Endpoint, _parse
 from pydrm.handlers.websocket.options import WebsocketOptions

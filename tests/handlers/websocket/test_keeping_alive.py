@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 from websockets.asyncio.server import ServerConnection, serve
 
-from pydrm.agent.message import Message
-from pydrm.core.state.resource import Resource
-from pydrm.handlers.callbacks import Callbacks
+from pydrm.agent.handles.message import Message
+from pydrm.core.state.records.resource import Resource
+from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.websocket.endpoint import Endpoint
 from pydrm.handlers.websocket.kind import WebsocketKind
-from pydrm.handlers.websocket.newer_fields import NO_NEWER_OPTIONS, newer_options
+from pydrm.handlers.websocket.lenient_fields import NO_NEWER_OPTIONS, newer_options
 from pydrm.testing.held import Held
 from tests.waiting import PATIENCE_S, until
 

@@ -14,11 +14,11 @@ import pytest
 from websockets.asyncio.server import Server, ServerConnection, serve
 from websockets.exceptions import ConnectionClosed
 
-from pydrm.agent.message import Message
-from pydrm.core.state.assignments import Condition
-from pydrm.core.state.resource import Resource
+from pydrm.agent.handles.message import Message
+from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource
-from pydrm.handlers.callbacks import Callbacks
+from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.testing.held import Held
 from pydrm.testing.third_party import ThirdParty

@@ -18,12 +18,12 @@ from typing import Any
 
 import pytest
 
-from pydrm.agent.message import Message
-from pydrm.codec import decode_checkpoint
-from pydrm.core.state.assignments import Condition
-from pydrm.core.state.resource import Resource
+from pydrm.agent.handles.message import Message
+from pydrm.core.codec import decode_checkpoint
+from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import Temporary
-from pydrm.handlers.callbacks import Callbacks
+from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.testing.held import Held
 from tests.waiting import PATIENCE_S, until

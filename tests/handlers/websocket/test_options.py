@@ -18,12 +18,12 @@ from websockets.asyncio.server import ServerConnection, serve
 from websockets.exceptions import ConnectionClosed
 from websockets.utils import accept_key
 
-from pydrm.agent.message import Message
-from pydrm.codec import decode_checkpoint, encode_checkpoint
-from pydrm.core.state.assignments import Condition
-from pydrm.core.state.resource import Resource
+from pydrm.agent.handles.message import Message
+from pydrm.core.codec import decode_checkpoint, encode_checkpoint
+from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import Fenced, Permanent, Temporary
-from pydrm.handlers.callbacks import Callbacks
+from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.testing.held import Held
 from tests.handlers.self_signed import SelfSigned

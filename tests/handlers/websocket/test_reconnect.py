@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 from websockets.asyncio.server import ServerConnection, serve
 
-from pydrm.agent.message import Message
-from pydrm.core.state.assignments import Condition
-from pydrm.core.state.resource import Resource
+from pydrm.agent.handles.message import Message
+from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.resource import Resource
 from pydrm.errors import Reconnect, Temporary
-from pydrm.handlers.callbacks import Callbacks
+from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.testing.held import Held
 from tests.waiting import until

@@ -1,0 +1,84 @@
+"""
+`Message`: data that a handler delivers to the app, with the hold under which it arrived.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import attrs
+
+from pydrm.agent.events.publishing import Publication
+from pydrm.agent.handles.hold import Connection, Hold
+from pydrm.core.state.records.resource import Json, Resource
+from pydrm.errors import Permanent
+from pydrm.text.timeouts import Timeout, seconds_of
+
+__all__ = ["Message"]
+
+
+@attrs.frozen
+class Message:
+    """
+    Data that arrived for a resource while this node held it.
+
+    Attributes:
+        data: As the third party sent it: text as str, binary as bytes; or as the resource's kind decoded it.
+        hold: The hold under which the data arrived.
+    """
+
+    data: Any
+    hold: Hold = attrs.field(repr=False)
+    _connection: Connection | None = attrs.field(default=None, kw_only=True, repr=False, eq=False)
+
+    @property
+    def resource(self) -> Resource:
+        """The definition of the resource that the data is for."""
+        return self.hold.resource
+
+    @property
+    def token(self) -> int:
+        """The fencing token under which the data arrived. Pass it on to systems that must refuse a former holder."""
+        return self.hold.token
+
+    @property
+    def valid(self) -> bool:
+        """Whether this node still holds the resource. Ask again right before an action that must not be done twice."""
+        return self.hold.valid
+
+    async def checkpoint(self, value: Json | bytes) -> None:
+        """Save *value* as the position that the app has reached, and wait until it is saved; see `Hold.checkpoint`."""
+        await self.hold.checkpoint(value)
+
+    def note_checkpoint(self, value: Json | bytes) -> None:
+        """Save *value* soon, without waiting; see `Hold.note_checkpoint`."""
+        self.hold.note_checkpoint(value)
+
+    async def reply(self, data: str | bytes) -> None:
+        """Send *data* back over the connection that this came from; see `Hold.send`."""
+        await self.hold.send(data)
+
+    def reconnect(self, why: str = "") -> None:
+        """
+        Have the connection that this came from closed, and another one opened. *why* is shown to people.
+
+        Messages that have arrived are still delivered. Asked again for the same connection, it does nothing. To drop
+        them, raise `Reconnect` in the callback.
+
+        Raises:
+            Permanent: Resources of this kind have no connection of their own.
+        """
+        if self._connection is None:
+            raise Permanent(f"a resource of kind {self.resource.kind!r} has no connection of its own")
+        self._connection.reconnect(why)
+
+    async def publish(
+        self, topic: str, payload: bytes | str | Json, *, event_id: str | None = None, timeout: Timeout = 10
+    ) -> Publication:
+        """
+        Publish an event that follows from this message, but only while the hold is valid; see `Hold.publish`.
+
+        `ResourceManager.publish` publishes also when another node holds the resource by then, and may have published
+        the same event already.
+        """
+        return await self.hold.publish(topic, payload, event_id=event_id, timeout=seconds_of(timeout))

@@ -1,0 +1,119 @@
+"""
+Decides whether the agent has to open, keep or close the handles of one assignment. Pure and level-triggered.
+
+It compares the state as it is now with the handles that this node has now, and never sees what changed. So a lost,
+repeated or late event does no harm: looking again is always right.
+
+    Rule 1.  A handle belongs to a token. With `overlap` a node may have two for one assignment.
+    Rule 2.  A claim counts only if it belongs to this very incarnation. A handle without a claim is cut at once:
+             another node may hold the resource by now.
+    Rule 3.  A node that has proposed the release of a token never opens under it again.
+    Rule 4.  A release is proposed for as long as the state wants this node to let go and the node has no handle,
+             whether it ever had one or not.
+    Rule 5.  Only the newest revision of a definition is opened. A handle with an older revision stays open until the
+             state wants it closed.
+    Rule 6.  Nothing is opened for an assignment while a handle without a claim is left. It may belong to this node's
+             former incarnation, and then both would hold the same resource.
+
+                 no handle    live     closing    gone
+    OPEN         open         -        -          -
+    KEEP         -            -        -          -
+    LET_GO       release      close    -          release
+    CUT          release      cut      cut        release
+    no claim     -            cut      cut        forget
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterator, Mapping
+
+import msgspec
+
+from pydrm.core.state.records.assignments import Assignment, Holder, Phase
+from pydrm.core.state.records.definitions import Record
+from pydrm.core.state.records.nodes import Incarnation
+
+__all__ = ["Action", "ActionType", "Desired", "HandleStage", "desired", "reconcile"]
+
+
+class Desired(enum.Enum):
+    """How the state wants one handle of this node: open, closed, or as it is."""
+
+    OPEN = "open"
+    KEEP = "keep"  # leave an open handle as it is, and open none
+    LET_GO = "let-go"
+    CUT = "cut"  # taken by force: another node may have the resource open already
+
+
+class HandleStage(enum.Enum):
+    """The state of a token's handle on this node."""
+
+    LIVE = "live"  # open, opening, or waiting for the next try
+    CLOSING = "closing"
+    GONE = "gone"  # its release was proposed: there is no handle, and never will be
+
+
+class ActionType(enum.Enum):
+    OPEN = "open"
+    CLOSE = "close"
+    CUT = "cut"  # close without politeness
+    RELEASE = "release"  # propose the release: there is no handle
+    FORGET = "forget"  # the cluster has applied the release
+
+
+class Action(msgspec.Struct, frozen=True):
+    type: ActionType
+    token: int
+
+
+def desired(assignment: Assignment | None, record: Record | None, me: Incarnation) -> dict[int, Desired]:
+    """Return, by token, how the state wants the handles of incarnation *me* for one assignment."""
+    if assignment is None or record is None:
+        return {}
+    mine: dict[int, Desired] = {}
+    for claim in assignment.holders():
+        if (claim.node, claim.incarnation) == me:
+            mine[claim.token] = _desired(assignment, claim, record)
+    return mine
+
+
+def _desired(assignment: Assignment, claim: Holder, record: Record) -> Desired:
+    if claim in assignment.excluded:
+        return Desired.CUT
+    phase = assignment.phase
+    if phase is Phase.REMOVING or (phase is Phase.RELEASING and claim is assignment.holder):
+        return Desired.LET_GO
+    return Desired.OPEN if claim.revision == record.revision else Desired.KEEP
+
+
+def reconcile(wanted: Mapping[int, Desired], had: Mapping[int, HandleStage]) -> Iterator[Action]:
+    """Yield what to do for one assignment, oldest token first."""
+    others_left = any(stage is not HandleStage.GONE and token not in wanted for token, stage in had.items())
+    for token in sorted({*wanted, *had}):
+        chosen = _TABLE[wanted.get(token), had.get(token)]
+        if chosen is not None and not (chosen is ActionType.OPEN and others_left):
+            yield Action(chosen, token)
+
+
+_TABLE: dict[tuple[Desired | None, HandleStage | None], ActionType | None] = {
+    (Desired.OPEN, None): ActionType.OPEN,
+    (Desired.OPEN, HandleStage.LIVE): None,
+    (Desired.OPEN, HandleStage.CLOSING): None,
+    (Desired.OPEN, HandleStage.GONE): None,
+    (Desired.KEEP, None): None,
+    (Desired.KEEP, HandleStage.LIVE): None,
+    (Desired.KEEP, HandleStage.CLOSING): None,
+    (Desired.KEEP, HandleStage.GONE): None,
+    (Desired.LET_GO, None): ActionType.RELEASE,
+    (Desired.LET_GO, HandleStage.LIVE): ActionType.CLOSE,
+    (Desired.LET_GO, HandleStage.CLOSING): None,
+    (Desired.LET_GO, HandleStage.GONE): ActionType.RELEASE,
+    (Desired.CUT, None): ActionType.RELEASE,
+    (Desired.CUT, HandleStage.LIVE): ActionType.CUT,
+    (Desired.CUT, HandleStage.CLOSING): ActionType.CUT,
+    (Desired.CUT, HandleStage.GONE): ActionType.RELEASE,
+    (None, HandleStage.LIVE): ActionType.CUT,
+    (None, HandleStage.CLOSING): ActionType.CUT,
+    (None, HandleStage.GONE): ActionType.FORGET,
+}

@@ -1,0 +1,116 @@
+"""
+`Readable`: the variables and files of this node that definitions may refer to.
+
+A definition refers to secrets as `{env:NAME}` and `{file:PATH}`, and also names the host to which they are sent. So
+without a limit, everyone who may add resources could have any variable or file of the holder's process sent to a host
+of their own. The limit is checked before any handler runs, because every kind may read references.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+
+import msgspec
+
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.kind import Kind, is_guarded
+from pydrm.core.state.records.resource import Json, Resource
+from pydrm.errors import Temporary
+
+__all__ = ["REFERENCE", "SECRET_SOURCES", "Guarded", "Readable"]
+
+# Where a secret may be: in a variable of the environment, or in a file.
+SECRET_SOURCES = ("env", "file")
+
+# A reference to a secret: its source, and a name or a path. Kinds and sources find references with this pattern or with
+# a stricter one, so the limits below hold for every reference that is read.
+REFERENCE = re.compile(rf"\{{({'|'.join(SECRET_SOURCES)}):([^{{}}]*)\}}")
+
+
+class Readable(msgspec.Struct, frozen=True):
+    """
+    Attributes:
+        variables: The prefixes of the variables that may be read; None: any variable.
+        directories: The directories whose files may be read, after links are followed; None: any file.
+    """
+
+    variables: Sequence[str] | None = None
+    directories: Sequence[Path] | None = None
+
+    @property
+    def is_limited(self) -> bool:
+        """Whether there is any limit."""
+        return self.variables is not None or self.directories is not None
+
+    def problem(self, resource: Resource) -> str:
+        """Return in words why *resource* must not be opened here; "" if it may. Reads directories, so it may block."""
+        for source, name in _references(dict(resource.fields)):
+            problem = self.variable_problem(name) if source == "env" else self.file_problem(name)
+            if problem:
+                return f"{{{source}:{name}}} {problem}"
+        return ""
+
+    def variable_problem(self, name: str) -> str:
+        """Return in words why variable *name* must not be read; "" if it may."""
+        if self.variables is None or any(name.startswith(prefix) for prefix in self.variables):
+            return ""
+        return "may not be read here: readable_variables does not allow it"
+
+    def file_problem(self, path: str | Path) -> str:
+        """
+        Return in words why the file *path* must not be read; "" if it may. Links can change: ask right before opening
+        it.
+        """
+        if self.directories is None:
+            return ""
+        try:
+            real = Path(os.path.realpath(path))
+            if any(real.is_relative_to(os.path.realpath(directory)) for directory in self.directories):
+                return ""
+        except (OSError, ValueError) as error:
+            return f"cannot be checked: {error}"
+        return "may not be read here: readable_directories does not allow it"
+
+
+class Guarded:
+    """A kind that runs only if the resource refers to nothing but readable variables and files."""
+
+    def __init__(self, kind: Kind, readable: Readable) -> None:
+        self._kind = kind
+        self._readable = readable
+        self.only_guarded_sockets = is_guarded(kind)
+
+    def validate(self, resource: Resource) -> None:
+        self._kind.validate(resource)
+
+    async def run(self, hold: Hold) -> None:
+        problem = ""
+        if _refers(hold.resource):
+            # In a thread, because a directory may be on a network.
+            problem = await asyncio.to_thread(self._readable.problem, hold.resource)
+        if problem:
+            # Temporary, because another node may have other limits.
+            raise Temporary(f"{problem} on node {hold.node!r}")
+        await self._kind.run(hold)
+
+
+def _refers(resource: Resource) -> bool:
+    """Whether *resource* refers to any variable or file. Most do not, and need no thread, which costs a millisecond."""
+    return any(True for _ in _references(dict(resource.fields)))
+
+
+def _references(value: Json) -> Iterator[tuple[str, str]]:
+    """Yield the source and the name of each reference in *value*, also in the names of members."""
+    if isinstance(value, str):
+        yield from REFERENCE.findall(value)
+    elif isinstance(value, Mapping):
+        for name, item in value.items():
+            yield from REFERENCE.findall(name)
+            yield from _references(item)
+    elif isinstance(value, (list, tuple)):
+        for item in value:
+            yield from _references(item)

@@ -1,0 +1,97 @@
+"""
+`EvennessWatch`: tells when nodes get their share of the resources. Sans I/O; `core.decide.placement.rebalance_delay` has the rules.
+
+One time rules all: `even_after`, 60 s by default.
+
+- A node that has joined, or whose cordon has ended, gets its share when that has happened to no node for that long. A
+  node that joins again and again does not put it off for ever: after ten times as long it is time anyway.
+- A node that is passed over gets its share after half of that time. With each further loss it takes twice as long, up
+  to ten times `even_after`.
+
+As with leases, each node counts from when it applied a change itself. So a new leader may be late, and never early.
+"""
+
+from __future__ import annotations
+
+import math
+
+from pydrm.core.commands.nodes import Even, Trust
+from pydrm.core.decide.placement.rebalance_delay import LOSSES_MIN
+from pydrm.core.decide.protocol import speaks
+from pydrm.core.state.changes import Change, EvennessChanged, NodeChanged, Uncordoned
+from pydrm.core.state.records.rebalancing import Evenness, Unstable
+from pydrm.core.state.state import State
+
+__all__ = ["EvennessWatch"]
+
+_AGAIN_S = 0.5
+_LONGEST = 10
+
+
+class EvennessWatch:
+    def __init__(self, even_after_s: float) -> None:
+        self._even_after_s = even_after_s
+        self._newest = 0
+        self._counted = 0
+        self._uncordoned: tuple[str, ...] = ()
+        # When the newest node joined, and the first one that waits for its share.
+        self._joined_at = -math.inf
+        self._waits_since = math.inf
+        self._proposed_at = -math.inf
+        # For each node that is passed over: the number of the loss, and until when.
+        self._until: dict[str, tuple[int, float]] = {}
+
+    def note(self, change: Change, now: float) -> None:
+        """Note a change that was applied at *now*; only joins, cordons and changes of evenness matter."""
+        match change:
+            case NodeChanged(node=node) if node.incarnation > self._newest:
+                self._newest = node.incarnation
+                if node.name not in self._until:
+                    self._wait_from(now)
+            case Uncordoned():
+                self._wait_from(now)
+            case EvennessChanged(evenness=evenness):
+                self._note_evenness(evenness, now)
+
+    def restored(self, state: State, now: float) -> None:
+        """Go on with *state*, read from a snapshot at *now*."""
+        newest = max([node.incarnation for node in state.nodes.values()], default=0)
+        if newest > self._newest:
+            self._newest = newest
+            self._wait_from(now)
+        self._note_evenness(state.evenness, now)
+
+    def due(self, now: float, leads_since: float | None, state: State) -> list[Even | Trust]:
+        """Return the commands that are due; none unless this node leads."""
+        if leads_since is None or not speaks(state.settings, Even) or now - self._proposed_at < _AGAIN_S:
+            return []
+        due: list[Even | Trust] = [Trust(node, number) for node, (number, until) in self._until.items() if now >= until]
+        through = state.next_incarnation - 1
+        if (state.evenness.counted < through or state.evenness.uncordoned) and self._is_quiet(now):
+            due.append(Even(through))
+        if due:
+            self._proposed_at = now
+        return due
+
+    def _is_quiet(self, now: float) -> bool:
+        longest_s = _LONGEST * self._even_after_s
+        return now - self._joined_at >= self._even_after_s or now - self._waits_since >= longest_s
+
+    def _wait_from(self, now: float) -> None:
+        self._joined_at = now
+        self._waits_since = min(self._waits_since, now)
+
+    def _note_evenness(self, evenness: Evenness, now: float) -> None:
+        if evenness.counted > self._counted or (self._uncordoned and not evenness.uncordoned):
+            self._waits_since = math.inf
+        self._counted, self._uncordoned = evenness.counted, evenness.uncordoned
+        before, self._until = self._until, {}
+        for unstable in evenness.unstable:
+            if unstable.passed_over:
+                known = before.get(unstable.node)
+                is_known = known is not None and known[0] == unstable.number
+                self._until[unstable.node] = known if known and is_known else self._pass_over(unstable, now)
+
+    def _pass_over(self, unstable: Unstable, now: float) -> tuple[int, float]:
+        doublings = len(unstable.losses_ms) - LOSSES_MIN - 1
+        return unstable.number, now + self._even_after_s * min(2.0**doublings, _LONGEST)

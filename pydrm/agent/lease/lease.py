@@ -1,0 +1,330 @@
+"""
+The lease rule: when this node may hold anything at all. Sans I/O; its caller is the engine's thread.
+
+A node holds resources only under a lease, and others take them over only when that lease is over. The clocks of two
+nodes are never compared. The rule compares durations on two clocks whose rates differ by less than 1 %:
+
+    the holder      records the time, then sends Renew(count)            r
+                    sees that renewal applied; its lease runs until      r + ttl - margin
+    every voter     applies that renewal, at some time a >= r            a
+                    proposes Expire(count) not before                    a + ttl
+
+    So when a voter expires the lease, the holder has already stopped by its own clock: a >= r because nothing is
+    applied before it was sent, and the margin is larger than 1 % of ttl. Expire names the count. If a newer renewal
+    comes first in the log, Expire does nothing: the log's order decides, and no clock does.
+
+    Rule 1.  The time is recorded before any queue, by the thread that makes the renewal. A renewal is never sent
+             again: each try has its own count, and so its own recorded time. A Join is renewal 0 under the same rule;
+             each try has its own nonce.
+    Rule 2.  Only a healthy node renews. A node that does not hear the leader, has not applied what it heard of, or
+             has an app that does not answer could not learn that it lost something. So it must let its lease end.
+    Rule 3.  The lease is valid while now < deadline, computed at each point of use. There is no flag, which would
+             have to be cleared in time.
+    Rule 4.  A lease that ended is fenced: everything under it is cut. It goes on only by a renewal that was recorded
+             after the fence. An expired incarnation is over for ever; the node joins as a new one.
+    Rule 5.  A lease runs by the ttl that its newest renewal carried, on both sides. That is the cluster's as this node
+             knows it, and never the one of its configuration. After a renewal with a shorter ttl was sent, the lease
+             runs no longer than that one allows: it may be applied without this node learning of it.
+
+This follows Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File Cache Consistency"
+(SOSP 1989), with the grant timed on the holder's side from the request.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+from collections.abc import Callable
+
+import msgspec
+
+from pydrm.core.commands.nodes import Join, Renew
+from pydrm.core.commands.request import Command
+from pydrm.core.decide.protocol import PROTOCOL
+from pydrm.core.state.answers import Done, Reason, Refused
+from pydrm.core.state.records.nodes import Node, Role
+from pydrm.core.state.state import State
+from pydrm.errors import ClusterRefused, DrmError, Outdated, Superseded
+
+__all__ = ["Lease", "LeaseKeeper", "Step", "margin_s"]
+
+_RENEWALS_PER_TTL = 5
+# A renewal that is due waits for a tick for this part of the ttl. Most often a heartbeat comes meanwhile. Then all
+# nodes renew at that heartbeat, and none wakes up for it.
+_SLACK = 1 / 20
+_SLACK_MAX_S = 0.1
+# A node waits for a heartbeat only if its last renewal was applied within this part of the ttl.
+_QUICK = 1 / 40
+_JOIN_AGAIN_S = 0.2
+
+
+def margin_s(ttl_s: float) -> float:
+    """
+    Return how long before the end of its lease a node stops. This covers the clocks' rates and the time to cut
+    everything.
+
+    At least 0.3 s, which is enough to abort the handles of a node (benchmarks/failover.py measures it).
+    """
+    return max(0.15 * ttl_s, 0.3)
+
+
+class Lease:
+    """
+    Whether this node may hold anything. Written by the engine's thread, read by all.
+
+    Attributes:
+        incarnation: 0 while the node has not joined.
+        deadline: When the lease is over, in seconds of the node's clock.
+        length_s: For how long the newest renewal is good on this node.
+        margin_s: How much earlier the lease is over on this node than for the cluster.
+        cut_at: When `LeaseEnd` last found the lease over and cut connections. Written by its threads.
+    """
+
+    def __init__(self) -> None:
+        self.incarnation = 0
+        self.deadline = float("-inf")
+        self.length_s = 0.0
+        self.margin_s = margin_s(0.0)
+        self.cut_at = float("-inf")
+
+    def valid(self, now: float) -> bool:
+        return now < self.deadline
+
+    def runs_short(self, now: float) -> bool:
+        """Whether renewals come late: less than half of the lease is left."""
+        return self.deadline - now < self.length_s / 2
+
+
+class Step(enum.Enum):
+    """The effect of an applied command on this node's lease."""
+
+    NOTHING = "nothing"
+    JOINED = "joined"
+    RENEWED = "renewed"
+    RESTORED = "restored"  # the lease was fenced, and goes on
+    ENDED = "ended"  # this incarnation is over; the node may join as a new one
+    FAILED = "failed"  # the node has to stop: see `LeaseKeeper.failure`
+
+
+def _deadline(recorded: float, ttl_s: float) -> float:
+    """Return when a lease is over on this node by a renewal that was recorded then."""
+    return recorded + ttl_s - margin_s(ttl_s)
+
+
+class _Renewal(msgspec.Struct):
+    recorded: float
+    ttl_s: float
+
+
+class LeaseKeeper:
+    """Makes this node's joins and renewals, and finds out when its lease is over."""
+
+    def __init__(
+        self,
+        lease: Lease,
+        node: str,
+        *,
+        address: str,
+        new_nonce: Callable[[], str],
+        role: Role = Role.VOTER,
+    ) -> None:
+        self.failure: DrmError | None = None
+        self.waits_for = ""
+        self.directory = ""
+        self._lease = lease
+        self._node = node
+        self._address = address
+        self._role = role
+        self._new_nonce = new_nonce
+        self._joins: dict[str, float] = {}
+        self._join_at = float("-inf")
+        self._renewals: dict[int, _Renewal] = {}
+        self._renewed_at = float("-inf")
+        self._applied_at = float("-inf")  # the newest one
+        self._joins_others = False
+        self._passed_at = math.inf  # when another node's renewal was first applied since this node's last one
+        self._lag_s = 0.0  # from the last renewal until it was applied
+        self._count = 0
+        self._fenced_at: float | None = None
+        # When the renewal that the lease runs by was recorded, and its ttl.
+        self._recorded = float("-inf")
+        self._ttl_s = math.inf
+        self._resigned = False
+
+    @property
+    def fenced_at(self) -> float | None:
+        """When the lease was found to be over; None while it runs."""
+        return self._fenced_at
+
+    def resign(self) -> None:
+        """Stop joining and renewing."""
+        self._resigned = True
+
+    def note_new_leader(self) -> None:
+        """Renew at once if a renewal is under way: the former leader may have taken it along."""
+        if self._renewals:
+            self._renewed_at = -math.inf
+
+    def due(self, now: float, state: State, *, up_to_date_at: float, app_answers: bool) -> Command | None:
+        """Return the Join or Renew to propose now, if any. Propose it at once and only once."""
+        if self._resigned or self.failure is not None or state.settings is None:
+            return None
+        ttl_ms = state.settings.lease_ttl_ms
+        if now - up_to_date_at > ttl_ms / 1000 / 2 or not app_answers:
+            return None  # rule 2
+        if self._lease.incarnation == 0:
+            return self._join(now, state, ttl_ms)
+        if now < min(self._renew_at, self._renewed_at + min(self._ttl_s, ttl_ms / 1000) / _RENEWALS_PER_TTL):
+            return None
+        # The others made theirs so much earlier than this node learns of it, and make the next one with it.
+        ahead_s = min(self._lag_s, self._ttl_s / _RENEWALS_PER_TTL / 2) if self._joins_others else 0.0
+        self._joins_others = False
+        self._passed_at = math.inf
+        self._count += 1
+        self._renewed_at = now - ahead_s
+        self._renewals[self._count] = _Renewal(now, ttl_ms / 1000)
+        self._lease.deadline = min(self._lease.deadline, _deadline(now, ttl_ms / 1000))  # rule 5
+        return Renew(self._node, self._lease.incarnation, self._count, ttl_ms)
+
+    @property
+    def next_at(self) -> float:
+        """When the lease has to be renewed or is over, whichever comes first."""
+        renew_at = self._renew_at if not self._resigned and self.failure is None else math.inf
+        return min(renew_at, self._lease.deadline if self._fenced_at is None else math.inf)
+
+    @property
+    def _renew_at(self) -> float:
+        """When the lease that runs has to be renewed."""
+        if self._joins_others:
+            return self._renewed_at
+        is_quick = not self._renewals and self._lag_s < _QUICK * self._ttl_s
+        slack_s = min(_SLACK * self._ttl_s, _SLACK_MAX_S) if is_quick else 0.0
+        return self._renewed_at + self._ttl_s / _RENEWALS_PER_TTL + slack_s
+
+    def over(self, now: float) -> bool:
+        """Whether the lease has just ended. True once for each end: the caller must then cut everything."""
+        if self._lease.incarnation == 0 or self._fenced_at is not None:
+            return False
+        # A renewal that was recorded before all was cut may have been applied just after.
+        if self._lease.valid(now) and self._lease.cut_at <= self._recorded:
+            return False
+        self._fenced_at = now
+        return True
+
+    def applied_join(self, command: Join, answer: Done | Refused, now: float) -> Step:
+        if command.node != self._node:
+            return Step.NOTHING
+        recorded = self._joins.pop(command.nonce, None)
+        if recorded is None:
+            # This process did not make the Join. Either the log is replayed and an earlier process of this node did, or
+            # another process has taken the name.
+            if isinstance(answer, Done) and self._lease.incarnation:
+                return self._fail(Superseded(f"another process has joined as {self._node}", reason="superseded"))
+            return Step.NOTHING
+        if isinstance(answer, Refused):
+            return self._join_refused(answer)
+        if self._lease.incarnation:
+            return Step.NOTHING
+        self.waits_for = ""
+        self._joins.clear()
+        self._renewals.clear()
+        self._count = 0
+        self._renewed_at = recorded
+        self._fenced_at = None
+        self._run_from(recorded, command.lease_ttl_ms / 1000)
+        self._lease.incarnation = answer.number
+        return Step.JOINED
+
+    def applied_renew(self, command: Renew, answer: Done | Refused, now: float) -> Step:
+        if (command.node, command.incarnation) != (self._node, self._lease.incarnation):
+            # Renewals that are made at the same time share an entry of the log. So a node whose own is due soon renews
+            # together with the others from now on.
+            since_s = now - self._applied_at if not self._renewals else 0.0
+            self._joins_others |= since_s > self._ttl_s / _RENEWALS_PER_TTL / 2
+            self._passed_at = min(self._passed_at, now)
+            return Step.NOTHING
+        self._applied_at = now
+        renewal = self._renewals.pop(command.count, None)
+        for older in [count for count in self._renewals if count < command.count]:
+            del self._renewals[older]
+        if renewal is None or isinstance(answer, Refused):
+            return Step.NOTHING
+        self._lag_s = now - renewal.recorded
+        if self._passed_at < now and not self._renewals:
+            # It has just missed the entry of the others. At the same pace it would miss each of their entries.
+            sooner_s = min(now - self._passed_at, _SLACK * self._ttl_s)
+            self._renewed_at = min(self._renewed_at, renewal.recorded - sooner_s)
+        if self._fenced_at is not None and renewal.recorded <= self._fenced_at:
+            return Step.NOTHING  # rule 4
+        self._run_from(renewal.recorded, renewal.ttl_s)
+        if self._fenced_at is None:
+            return Step.RENEWED
+        self._fenced_at = None
+        return Step.RESTORED
+
+    def lease_ended(self, node: str, incarnation: int, now: float) -> Step:
+        """Note that *incarnation* of *node* was expired, has resigned or was replaced."""
+        if (node, incarnation) != (self._node, self._lease.incarnation):
+            return Step.NOTHING
+        self._lease.deadline = float("-inf")
+        self._lease.incarnation = 0
+        self._fenced_at = now
+        self._renewals.clear()
+        return Step.ENDED
+
+    def restored(self, node: Node | None, now: float) -> list[Step]:
+        """
+        Go on with a state that was read from a snapshot at *now*; return what that means for the lease.
+
+        *node* is this node's record in the state, or None.
+        """
+        steps = []
+        mine = self._lease.incarnation
+        if mine and (node is None or node.incarnation != mine or not node.lives):
+            steps.append(self.lease_ended(self._node, mine, now))
+        if node is None or not node.lives:
+            return steps
+        if node.incarnation == mine:
+            # The newest renewal is enough; this node need not have seen the ones before.
+            steps.append(self.applied_renew(Renew(node.name, mine, node.count, node.ttl_ms), Done(), now))
+        elif node.nonce in self._joins:
+            join = Join(node.name, node.nonce, 0, node.ttl_ms)
+            steps.append(self.applied_join(join, Done(number=node.incarnation), now))
+        elif mine:
+            steps.append(self._fail(Superseded(f"another process has joined as {self._node}", reason="superseded")))
+        return steps
+
+    def _run_from(self, recorded: float, ttl_s: float) -> None:
+        self._recorded = recorded
+        self._ttl_s = ttl_s
+        self._lease.margin_s = margin_s(ttl_s)
+        self._lease.length_s = ttl_s - margin_s(ttl_s)
+        sent = (_deadline(renewal.recorded, renewal.ttl_s) for renewal in self._renewals.values())
+        self._lease.deadline = min([_deadline(recorded, ttl_s), *sent])  # rule 5
+
+    def _join(self, now: float, state: State, ttl_ms: int) -> Command | None:
+        if now - self._join_at < _JOIN_AGAIN_S:
+            return None
+        self._join_at = now
+        nonce = self._new_nonce()
+        self._joins[nonce] = now
+        former = state.nodes.get(self._node)
+        replaces = former.incarnation if former else 0
+        return Join(self._node, nonce, replaces, ttl_ms, self.directory, self._address, PROTOCOL, self._role)
+
+    def _join_refused(self, refused: Refused) -> Step:
+        match refused.reason:
+            # The cluster's lease_ttl has changed since the Join was made.
+            case Reason.STALE | Reason.NOT_FORMED | Reason.SETTINGS_DIFFER:
+                return Step.NOTHING
+            case Reason.LEASE_RUNNING:
+                self.waits_for = f"{refused.detail}; if it does not end soon, another process has the same name"
+                return Step.NOTHING
+            case Reason.TOO_OLD:
+                return self._fail(Outdated(f"cannot join: {refused.detail}"))
+            case reason:
+                return self._fail(ClusterRefused(f"cannot join: {refused.detail}", reason=reason.value))
+
+    def _fail(self, failure: DrmError) -> Step:
+        self.failure = failure
+        return Step.FAILED

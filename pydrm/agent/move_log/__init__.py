@@ -1,0 +1,1 @@
+"""Log records about resources that changed their holder, and why."""

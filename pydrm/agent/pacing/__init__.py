@@ -1,0 +1,1 @@
+"""When this node opens and closes each resource, and how many at a time."""

@@ -1,0 +1,186 @@
+"""
+`Turns`: which handle is opened or closed next, and how many at once. Sans I/O.
+
+    Rule 1.  At most `open_concurrency` handles are in their first try to open. One that takes long loses its slot,
+             because a handler that never reports ready must not keep others from being opened.
+    Rule 2.  At most `close_concurrency` handles are closing politely.
+    Rule 3.  A handle that another node is to open next is closed only while few others are on their way there: see
+             `handoffs`. The first of many wait until all of them are known: the cluster decides about some hundred in
+             one step, each step keeps every node busy, and what is closed meanwhile has no holder for longer.
+    Rule 4.  First come, first served.
+    Rule 5.  While the lease runs short, only few are opened or handed over at once. Thousands of connections that are
+             opened keep the processor and the interpreter's lock from the thread that renews the lease, and without the
+             lease all of them are lost.
+    Rule 6.  While the cluster reassigns the resources of a dead node in several steps, nothing is opened, for
+             `TAKEOVER_MOST_S` at most. Steps and openings share the interpreter's lock. So a step beside openings takes
+             twice as long, and each renewal waits for several steps.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import OrderedDict
+from collections.abc import Iterable
+
+from pydrm.agent.pacing.handoffs import Handoffs, part_of
+from pydrm.core.state.records.assignments import AssignmentKey
+from pydrm.core.state.state import State
+
+__all__ = ["Turns"]
+
+OPEN_SLOT_S = 1.0
+FEW = 4
+# After so long without another order to hand something over, all of them are known.
+ORDERED_S = 0.1
+ORDERED_MOST_S = 1.0
+TAKEOVER_MOST_S = 2.0
+
+Turn = tuple[AssignmentKey, int]
+
+# Not a dict: finding its first key means passing all keys deleted before, which takes seconds for a hundred thousand.
+_Queue = OrderedDict[int, AssignmentKey]
+
+
+class Turns:
+    def __init__(
+        self,
+        *,
+        open_concurrency: int,
+        close_concurrency: int,
+        handoff_window: int,
+        handoff_window_most: int | None = None,
+    ) -> None:
+        self._open_concurrency = open_concurrency
+        self._close_concurrency = close_concurrency
+        self._to_open: _Queue = OrderedDict()
+        self._to_close: _Queue = OrderedDict()
+        self._to_hand_off: _Queue = OrderedDict()
+        self._queues = (self._to_open, self._to_close, self._to_hand_off)
+        self._opening: dict[int, float] = {}  # token -> when the try began
+        self._closing: set[int] = set()
+        self._handoffs = Handoffs(handoff_window, window_most=handoff_window_most)
+        self._ordered = False  # whether another handoff was queued since the last `update`
+        self._ordered_since = math.inf
+        self._hand_off_at = -math.inf
+        self._takeover_since = math.inf
+        self._waits_for_takeover = False
+
+    @property
+    def any_wait(self) -> bool:
+        """Whether a handle is queued to be opened, or to be closed for another node."""
+        return bool(self._to_open or self._to_hand_off)
+
+    @property
+    def opens(self) -> bool:
+        """Whether any handle is in its first try to open."""
+        return bool(self._opening)
+
+    @property
+    def closes(self) -> bool:
+        """Whether any handle is closing politely."""
+        return bool(self._closing)
+
+    def queue_to_open(self, key: AssignmentKey, token: int) -> None:
+        """Queue the handle under *token* to be opened."""
+        self._to_open[token] = key
+
+    def queue_to_close(self, key: AssignmentKey, token: int, *, moves: bool) -> None:
+        """Queue the handle under *token* to be closed. *moves* tells that another node is to open the resource next."""
+        (self._to_hand_off if moves else self._to_close)[token] = key
+        self._ordered |= moves
+
+    def unqueue(self, tokens: Iterable[int]) -> None:
+        """Take *tokens* out of the queues."""
+        for queue in self._queues:
+            if queue:
+                for token in tokens:
+                    queue.pop(token, None)
+
+    def unqueue_all(self) -> None:
+        for queue in self._queues:
+            queue.clear()
+
+    def joined(self) -> None:
+        """Forget the handoffs of the older incarnation."""
+        self._handoffs.clear()
+
+    def keep_pace(self, per_s: float) -> None:
+        """Have so many handoffs done each second, even if that makes each gap longer."""
+        self._handoffs.keep_pace(per_s)
+
+    def update(self, state: State, node: str, now: float) -> None:
+        """Free the slots of handoffs of *node* that are over, and of handles that have been opening for too long."""
+        if self._to_hand_off:
+            self._handoffs.part = part_of(state, node)
+        self._handoffs.update(state, now)
+        self._wait_for_orders(now)
+        self._takeover_since = min(self._takeover_since, now) if state.index.dead else math.inf
+        self._waits_for_takeover = 0 <= now - self._takeover_since < TAKEOVER_MOST_S
+        if now - min(self._opening.values(), default=now) > OPEN_SLOT_S:
+            self._opening = {token: began for token, began in self._opening.items() if now - began <= OPEN_SLOT_S}
+
+    def _wait_for_orders(self, now: float) -> None:
+        """Put the first of many handoffs off while others are still being queued."""
+        if not self._to_hand_off:
+            self._ordered_since = math.inf
+        elif self._ordered:
+            self._ordered_since = min(self._ordered_since, now)
+            if len(self._to_hand_off) > self._handoffs.most and not self._handoffs.any:
+                self._hand_off_at = min(now + ORDERED_S, self._ordered_since + ORDERED_MOST_S)
+        self._ordered = False
+
+    def next_to_open(self, *, spares: bool = False) -> Turn | None:
+        """
+        Take the next handle to open out of its queue. Call `opening` if it is opened.
+
+        Args:
+            spares: Whether the lease runs short.
+        """
+        most = min(FEW, self._open_concurrency) if spares else self._open_concurrency
+        if not self._to_open or self._waits_for_takeover or len(self._opening) >= most:
+            return None
+        token, key = self._to_open.popitem(last=False)
+        return key, token
+
+    def next_to_close(self, now: float, *, spares: bool = False) -> Turn | None:
+        """
+        Take the next handle to close out of its queue. Call `closing` if it is closed.
+
+        Args:
+            spares: Whether the lease runs short.
+        """
+        if len(self._closing) >= self._close_concurrency:
+            return None
+        if self._to_close:
+            token, key = self._to_close.popitem(last=False)
+        elif self._may_hand_off(now) and not (spares and len(self._closing) >= FEW):
+            token, key = self._to_hand_off.popitem(last=False)
+            self._handoffs.began(key, token, now)
+        else:
+            return None
+        return key, token
+
+    def _may_hand_off(self, now: float) -> bool:
+        return bool(self._to_hand_off) and not self._handoffs.full and now >= self._hand_off_at
+
+    def opening(self, token: int, now: float) -> None:
+        """Give the handle under *token* a slot for its first try to open."""
+        self._opening[token] = now
+
+    def free_open_slot(self, token: int) -> bool:
+        """Free the slot of a handle whose first try is over, or that waits; return whether it had one."""
+        return self._opening.pop(token, None) is not None
+
+    def closing(self, token: int) -> None:
+        """Give the handle under *token* a slot for closing."""
+        self._closing.add(token)
+
+    def stuck(self, token: int) -> None:
+        """Free the slot of a handle that does not end: others can still be closed."""
+        self._closing.discard(token)
+
+    def gone(self, token: int) -> None:
+        """Free all that the handle under *token* had."""
+        self._opening.pop(token, None)
+        self._closing.discard(token)
+        self.unqueue((token,))

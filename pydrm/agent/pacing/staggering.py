@@ -1,0 +1,150 @@
+"""
+`Staggering`: planned moves close the resources of one anti-affinity group (`apart`) one at a time. Sans I/O.
+
+The state machine may begin several moves of a group at once. Each holder keeps its resource open until its turn. All
+nodes apply the same log, so they agree on the order without a message or a replicated record.
+
+    Rule 1.  Planned moves of a group take turns in the order in which the log has asked for their releases.
+    Rule 2.  A turn begins when no other resource of the group is in transit: closed by a move, a failover or a new
+             definition, and not yet open again.
+    Rule 3.  A resource counts as in transit for `timeout_s` at most, and not at all if it was failing before.
+    Rule 4.  A node that stops waits only until its deadline.
+    Rule 5.  A pause, a removal and a new definition never wait.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+
+from pydrm.agent.leader.timetable import Timetable
+from pydrm.core.state.changes import Cause
+from pydrm.core.state.records.assignments import Assignment, Condition, Phase
+from pydrm.core.state.records.definitions import Record
+from pydrm.core.state.records.requirements import needs_of
+
+__all__ = ["Staggering"]
+
+# With OPENED the next holder is ready, after a move by hand or within a budget.
+_PLANNED = (Cause.BALANCED, Cause.STOPPED, Cause.DRAINED, Cause.OPENED)
+_FAILING = (Condition.RETRYING, Condition.FAILED, Condition.STUCK)
+_TIMEOUTS_AT_ONCE_MAX = 1000
+
+
+class Staggering:
+    """
+    The engine's thread writes; the app's loop calls `may_close` and sets `deadline`.
+
+    Args:
+        on_turn: Called with the id of a resource that has waited and may be closed now.
+
+    Attributes:
+        deadline: From this time on nothing waits on this node (rule 4).
+    """
+
+    def __init__(self, timeout_s: float, on_turn: Callable[[str], None]) -> None:
+        self.deadline = math.inf
+        self._timeout_s = timeout_s
+        self._on_turn = on_turn
+        # The group of each resource that waits or is in transit, and these resources by group.
+        # Those that wait have the revision of their definition.
+        self._group_of: dict[str, str] = {}
+        self._waiting: dict[str, dict[str, int]] = {}
+        self._in_transit: dict[str, set[str]] = {}
+        self._timeouts: Timetable[str] = Timetable()
+        # The token of each release that was noted. The app's loop may see a release in the state before that.
+        self._noted: dict[str, int] = {}
+
+    def may_close(self, assignment: Assignment, record: Record) -> bool:
+        """Whether the holder may close a resource that it has to release. If not, `on_turn` follows."""
+        resource, holder = assignment.resource, assignment.holder
+        if assignment.phase is not Phase.RELEASING or holder is None:
+            return True
+        if record.parked is not None or record.revision != holder.revision:
+            return True
+        group = needs_of(record.definition).apart
+        return not group or (self._noted.get(resource) == holder.token and resource not in self._waiting.get(group, ()))
+
+    def note(self, assignment: Assignment, record: Record | None, cause: Cause, now: float) -> None:
+        """Note a changed assignment, which was applied at *now*."""
+        resource, holder = assignment.resource, assignment.holder
+        if record is None or assignment.phase in (Phase.PARKED, Phase.REMOVING):
+            self.drop(resource, now)
+        elif assignment.phase is Phase.RELEASING:
+            assert holder is not None
+            if self._noted.get(resource) != holder.token and (group := needs_of(record.definition).apart):
+                self._note_release(assignment, group, cause, now)
+                self._noted[resource] = holder.token
+        elif holder is not None and holder.condition in (Condition.OPEN, Condition.FAILED):
+            self.drop(resource, now)
+        elif self._noted.pop(resource, None) is not None:
+            if resource in self._group_of:
+                self._begin_transit(resource, self._group_of[resource], now)
+        elif cause in (Cause.EXPIRED, Cause.FORCED) and (group := needs_of(record.definition).apart):
+            self._begin_transit(resource, group, now)
+
+    def redefined(self, record: Record, now: float) -> None:
+        """Note a new definition or a pause: the resource waits no longer (rule 5)."""
+        resource = record.definition.id
+        group = self._group_of.get(resource)
+        if group is None or resource not in self._waiting.get(group, ()):
+            return
+        if record.parked is not None or record.revision != self._waiting[group][resource]:
+            self._begin_transit(resource, group, now)
+
+    def drop(self, resource: str, now: float) -> None:
+        """Note that *resource* is open again, or is not going to be."""
+        self._noted.pop(resource, None)
+        self._leave(resource, now)
+
+    def restored(self, mine: list[Assignment]) -> None:
+        """Start over after a snapshot, which does not tell the order. Releases among *mine* do not wait."""
+        self._group_of, self._waiting, self._in_transit, self._timeouts = {}, {}, {}, Timetable()
+        self._noted = {one.resource: one.holder.token for one in mine if one.holder and one.phase is Phase.RELEASING}
+
+    def tick(self, now: float) -> None:
+        """End the waits that have timed out (rules 3 and 4)."""
+        for resource in self._timeouts.due(now, _TIMEOUTS_AT_ONCE_MAX, 0.0):
+            self._leave(resource, now)
+        if now >= self.deadline:
+            for group, waiting in list(self._waiting.items()):
+                for resource in list(waiting):
+                    self._begin_transit(resource, group, now)
+
+    def _note_release(self, assignment: Assignment, group: str, cause: Cause, now: float) -> None:
+        resource, holder, target = assignment.resource, assignment.holder, assignment.target
+        assert holder is not None
+        overlaps = target is not None and target.condition is Condition.OPEN
+        if resource in self._group_of or overlaps or holder.condition in _FAILING or cause is Cause.GIVEN_UP:
+            return
+        if cause in _PLANNED and group in self._in_transit:
+            self._group_of[resource] = group
+            self._waiting.setdefault(group, {})[resource] = holder.revision
+        else:
+            self._begin_transit(resource, group, now)
+
+    def _begin_transit(self, resource: str, group: str, now: float) -> None:
+        group = self._group_of.setdefault(resource, group)
+        self._in_transit.setdefault(group, set()).add(resource)
+        self._timeouts.put(resource, now + self._timeout_s)
+        self._end_wait(resource, group)
+
+    def _leave(self, resource: str, now: float) -> None:
+        group = self._group_of.pop(resource, None)
+        if group is None:
+            return
+        self._timeouts.drop(resource)
+        self._end_wait(resource, group)
+        self._in_transit[group].discard(resource)
+        if not self._in_transit[group]:
+            del self._in_transit[group]
+            if group in self._waiting:
+                self._begin_transit(next(iter(self._waiting[group])), group, now)
+
+    def _end_wait(self, resource: str, group: str) -> None:
+        waiting = self._waiting.get(group, {})
+        if resource in waiting:
+            del waiting[resource]
+            if not waiting:
+                del self._waiting[group]
+            self._on_turn(resource)

@@ -1,0 +1,1 @@
+"""Forwards `send` and `reconnect` to the node that holds the resource."""

@@ -1,0 +1,271 @@
+"""
+`Relay`: passes data from any node to the holder of a resource, and returns the outcome. See `drm.send`.
+
+    sender                                             holder
+    finds the holder in its own state  ------------->  looks for the handle under that token, and a valid lease
+      (resource, token, data)                            gives the data to the handler
+                                       <-------------  delivered | a refusal | unknown
+
+Every answer but "unknown" is certain. While a resource moves, its holder refuses, or there is none. Then the sender
+waits and asks again. `send_line` keeps the order of the data meanwhile.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Protocol
+
+from pydrm.agent.agent import Agent
+from pydrm.agent.relay.messages import Order, OrderAnswer, answer_of, encoded, order_of
+from pydrm.agent.relay.reconnects import Reconnects, reconnect
+from pydrm.agent.relay.send_queue import SendLines
+from pydrm.core.codec import UNREADABLE
+from pydrm.core.state.records.assignments import Condition, Holder, Phase
+from pydrm.core.state.state import State
+from pydrm.errors import ClusterRefused, ConfigurationError, DrmError, Fenced, HandlerError, Unavailable
+from pydrm.results import Delivered
+from pydrm.system.log import event, get_logger
+
+__all__ = ["DATA_BYTES_MAX", "Delivered", "Messenger", "Relay"]
+
+logger = get_logger("pydrm.agent.courier")
+
+DATA_BYTES_MAX = 1024 * 1024
+TIMEOUT_S_MAX = 600.0
+
+# How long a sender waits before it asks again: twice as long each time, up to the second figure.
+_ASK_SOON_S = 0.005
+_ASK_AGAIN_S = 0.1
+_ANSWER_LEAST_S = 0.3
+
+# After a refusal, the last part of the time is left to the answer: without one, nobody knows whether the data was sent.
+_ANSWER_S = 0.25
+_ANSWER_SHARE = 0.1
+
+
+class Messenger(Protocol):
+    """The relay's interface to the engine."""
+
+    @property
+    def state(self) -> State: ...
+
+    async def ask(self, node: str, payload: bytes, *, timeout: float) -> bytes:
+        """
+        Send *payload* to another *node*; return that node's answer.
+
+        Raises:
+            Unavailable: No answer came within *timeout* seconds.
+        """
+
+
+class Relay:
+    """
+    Use it on the app's loop only.
+
+    Attributes:
+        reconnects: Has holders open other connections.
+    """
+
+    def __init__(self, node: str, messenger: Messenger, agent: Agent) -> None:
+        self._node = node
+        self._messenger = messenger
+        self._agent = agent
+        self._lines = SendLines()
+        self.reconnects = Reconnects(lambda: messenger.state, self._ask)
+
+    async def send(self, resource: str, data: str | bytes, *, timeout: float) -> Delivered:
+        """See `ResourceManager.send`."""
+        content = _content(data)
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + min(timeout, TIMEOUT_S_MAX)
+        last_ask_at = deadline - min(_ANSWER_S, _ANSWER_SHARE * timeout)
+        refusal: DrmError = _not_held(resource)
+        pause_s = 0.0
+        with self._lines.line(resource) as line:
+            place = line.place()
+            while True:
+                try:
+                    async with asyncio.timeout_at(deadline), line.turn(place):
+                        if line.is_late(place):
+                            raise refusal
+                        if pause_s:
+                            await asyncio.sleep(pause_s)
+                        holder = await self._holder(resource)
+                        if pause_s and loop.time() > last_ask_at:
+                            raise refusal
+                        line.asked()
+                except TimeoutError:
+                    raise refusal from None
+                order = Order(resource, holder.token, isinstance(data, str), content, deadline - loop.time())
+                answer: Delivered | DrmError | None = None
+                try:
+                    answer = await self._request(holder, order)
+                finally:
+                    line.answered(place, sent=isinstance(answer, Delivered), waits=isinstance(answer, DrmError))
+                if isinstance(answer, Delivered):
+                    return answer
+                refusal, pause_s = answer, min(2 * pause_s, _ASK_AGAIN_S) or _ASK_SOON_S
+                if deadline - loop.time() < _ANSWER_LEAST_S:
+                    # The holder could not answer in time, and then it would be unknown whether the data was sent.
+                    raise refusal
+
+    def receive(self, origin: str, payload: bytes, answer: Callable[[bytes], None]) -> None:
+        """Take a request of node *origin* to send data over a connection of this node. *answer* is called once."""
+
+        def answered(delivery: asyncio.Task[OrderAnswer]) -> None:
+            # Answer even if the task was cancelled before its first step: a request without an answer keeps its place.
+            gone = delivery.cancelled() or delivery.exception() is not None
+            answer(_readable(OrderAnswer("unknown", "the node stopped meanwhile") if gone else delivery.result()))
+
+        try:
+            order = order_of(payload)
+        except UNREADABLE as error:
+            logger.warning(
+                "a request from %s to send data cannot be read: %s",
+                origin,
+                error,
+                extra=event("send.unreadable", node=self._node),
+            )
+            answer(_readable(OrderAnswer("refused", "the request cannot be read")))
+            return
+        delivery = self._agent.spawn(self._deliver(order), f"pydrm send {order.resource}")
+        if delivery is None:
+            answer(_readable(OrderAnswer("not-held")))
+        else:
+            delivery.add_done_callback(answered)
+
+    # --- the sender's side -------------------------------------------------------------------------------------------
+
+    async def _holder(self, resource: str) -> Holder:
+        """Return the holder of *resource*; wait for one while there is none."""
+        pause_s = _ASK_SOON_S
+        while True:
+            assignment = self._messenger.state.assignments.get((resource, 0))
+            if assignment is None:
+                raise ClusterRefused(f"there is no resource {resource!r}", reason="not-found")
+            if assignment.holder is not None:
+                return assignment.holder
+            if assignment.phase is Phase.PARKED:
+                raise _not_held(resource)
+            await asyncio.sleep(pause_s)
+            pause_s = min(2 * pause_s, _ASK_AGAIN_S)
+
+    async def _request(self, holder: Holder, order: Order) -> Delivered | DrmError:
+        """
+        Ask *holder* to send the data. Return the refusal if *holder* or the next one may send it soon.
+
+        Raises:
+            ClusterRefused: It was not sent, and waiting does not help.
+            Unavailable: It may have been sent.
+        """
+        try:
+            answer = await self._ask(holder, order)
+        except Unavailable as error:
+            if error.unsent:
+                return error
+            raise
+        if answer.outcome == "delivered":
+            return Delivered(holder.node, holder.token)
+        if answer.outcome == "unknown":
+            raise Unavailable(f"{answer.detail}; it is unknown whether resource {order.resource!r} has sent the data")
+        if answer.outcome == "not-held":
+            return _not_held(order.resource)
+        refusal = ClusterRefused(
+            f"resource {order.resource!r} on {holder.node}: {answer.detail}", reason=answer.outcome
+        )
+        if answer.outcome == "not-open" and not self._is_failing(order):
+            return refusal
+        raise refusal
+
+    def _is_failing(self, order: Order) -> bool:
+        assignment = self._messenger.state.assignments.get((order.resource, 0))
+        holder = assignment.holder_under(order.token) if assignment is not None else None
+        return holder is not None and holder.condition.settled and holder.condition is not Condition.OPEN
+
+    async def _ask(self, holder: Holder, order: Order) -> OrderAnswer:
+        if order.timeout_s <= 0:
+            raise _unsent(f"no time is left to ask {holder.node}")
+        if holder.node == self._node:
+            return await self._deliver(order)
+        try:
+            async with asyncio.timeout(order.timeout_s):
+                reply = await self._messenger.ask(holder.node, encoded(order), timeout=order.timeout_s)
+            return answer_of(reply)
+        except TimeoutError:
+            return OrderAnswer("unknown", f"{holder.node} did not answer within {order.timeout_s:.3g} s")
+        except UNREADABLE:
+            return OrderAnswer("unknown", f"the answer of {holder.node} cannot be read")
+
+    # --- the holder's side -------------------------------------------------------------------------------------------
+
+    async def _deliver(self, order: Order) -> OrderAnswer:
+        if order.reconnects:
+            return reconnect(self._agent, order)
+        handle = self._agent.handle(order.resource, order.token)
+        hold = handle.hold if handle is not None else None
+        if handle is None or hold is None:
+            return OrderAnswer("not-held")
+        if handle.condition is not Condition.OPEN:
+            return OrderAnswer("not-open", f"it is {handle.condition.value}: {handle.detail or 'not open yet'}")
+        if not hold.sends:
+            return OrderAnswer("no-send", f"kind {hold.resource.kind!r} does not send")
+        try:
+            data = order.data
+        except UnicodeDecodeError:
+            return OrderAnswer("refused", "the text is not UTF-8")
+        try:
+            async with asyncio.timeout(min(order.timeout_s, TIMEOUT_S_MAX)):
+                await hold.send(data)
+        except HandlerError as refused:
+            return OrderAnswer("refused", str(refused)[:200] or "its handler refused")
+        except TimeoutError:
+            return OrderAnswer("unknown", "it could not be written in time")
+        except Fenced:
+            return OrderAnswer("unknown", "the hold ended meanwhile")
+        except asyncio.CancelledError:
+            if _is_being_cancelled():
+                raise
+            return OrderAnswer("unknown", "something that its handler waited for was cancelled")
+        except Exception as error:  # noqa: BLE001 (the border to the handler's code)
+            # Not the error's message: it may show the secrets with which the connection was opened.
+            if not isinstance(error, DrmError):
+                logger.info(
+                    "sending failed: %s", type(error).__name__, extra=event("send.failed", resource=order.resource)
+                )
+            return OrderAnswer("unknown", f"{type(error).__name__} while it was written")
+        return OrderAnswer("delivered")
+
+
+def _not_held(resource: str) -> ClusterRefused:
+    return ClusterRefused(f"no node holds resource {resource!r} now; nothing was sent", reason="not-held")
+
+
+def _unsent(problem: str) -> Unavailable:
+    error = Unavailable(f"{problem}; nothing was sent")
+    error.unsent = True
+    return error
+
+
+def _is_being_cancelled() -> bool:
+    """Whether the current task is being cancelled, and not just something that it waits for."""
+    task = asyncio.current_task()
+    return task is not None and task.cancelling() > 0
+
+
+def _readable(answer: OrderAnswer) -> bytes:
+    # The detail may come from a handler, and contain characters that cannot be encoded.
+    detail = answer.detail.encode(errors="backslashreplace").decode()
+    return encoded(OrderAnswer(answer.outcome, detail))
+
+
+def _content(data: object) -> bytes:
+    if not isinstance(data, str | bytes):
+        raise ConfigurationError(f"must be str or bytes, not {type(data).__name__}", field="data")
+    try:
+        content = data.encode() if isinstance(data, str) else data
+    except UnicodeEncodeError:
+        raise ConfigurationError("is not valid Unicode", field="data") from None
+    if len(content) > DATA_BYTES_MAX:
+        raise ClusterRefused(f"data has {len(content)} bytes, more than {DATA_BYTES_MAX}", reason="too-large")
+    return content

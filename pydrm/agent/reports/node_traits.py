@@ -1,0 +1,106 @@
+"""
+`Describing`: tells the cluster the kinds, callbacks and labels of this node, after each join and whenever that changes.
+
+An app may register a callback after the start, and nothing announces that. So the names are compared once a second.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping
+
+import msgspec
+
+from pydrm.agent.cluster import Cluster
+from pydrm.core.commands.nodes import Describe
+from pydrm.core.decide.protocol import speaks
+from pydrm.core.decide.traits import traits_of
+from pydrm.core.state.answers import Refused
+from pydrm.errors import DrmError
+from pydrm.system.clock import Clock
+from pydrm.system.log import event, get_logger
+
+__all__ = ["Abilities", "Describing"]
+
+logger = get_logger("pydrm.agent.describing")
+
+_LOOK_AGAIN_S = 1.0
+_TIMEOUT_S = 5.0
+
+
+class Abilities(msgspec.Struct, frozen=True):
+    """
+    The names that the app of this node has registered, and the node's labels and capacity.
+
+    Attributes:
+        kinds, callbacks, hooks: Return the names that are registered now. Hooks are those for connections.
+        capacity: In proportion to other nodes.
+    """
+
+    kinds: Callable[[], Iterable[str]]
+    callbacks: Callable[[], Iterable[str]]
+    hooks: Callable[[], Iterable[str]]
+    labels: Mapping[str, str] = {}
+    capacity: float = 1.0
+
+
+class Describing:
+    """
+    Args:
+        incarnation: Returns this node's incarnation; 0 before it has joined.
+    """
+
+    def __init__(
+        self, node: str, incarnation: Callable[[], int], cluster: Cluster, abilities: Abilities, *, clock: Clock
+    ) -> None:
+        self._node = node
+        self._incarnation = incarnation
+        self._cluster = cluster
+        self._abilities = abilities
+        self._clock = clock
+        self._woken = asyncio.Event()
+
+    def look(self) -> None:
+        """Have `run` compare soon: this node has joined, or the protocol in force has changed."""
+        self._woken.set()
+
+    async def run(self) -> None:
+        """Tell the cluster after each join and each change, until cancelled."""
+        while True:
+            self._woken.clear()
+            await self.catch_up(_TIMEOUT_S)
+            try:
+                async with asyncio.timeout(_LOOK_AGAIN_S):
+                    await self._woken.wait()
+            except TimeoutError:
+                pass
+
+    async def catch_up(self, timeout: float) -> None:
+        """Tell the cluster what has changed; return when it knows that, or after *timeout* seconds."""
+        command = self._due()
+        if command is not None:
+            await self._tell(command, timeout)
+
+    def _due(self) -> Describe | None:
+        state, incarnation = self._cluster.state, self._incarnation()
+        if incarnation == 0 or not speaks(state.settings, Describe):
+            return None
+        command = Describe(
+            self._node,
+            incarnation,
+            tuple(self._abilities.kinds()),
+            tuple(self._abilities.callbacks()),
+            tuple(self._abilities.hooks()),
+            dict(self._abilities.labels),
+            round(self._abilities.capacity * 1000),
+        )
+        return command if state.traits.get(self._node) != traits_of(command) else None
+
+    async def _tell(self, command: Describe, timeout: float) -> None:
+        try:
+            answer = await self._cluster.propose(command, timeout=timeout)
+        except DrmError as error:
+            logger.debug("cannot tell what this node can hold: %s", error, extra=event("node.describing"))
+            return
+        if isinstance(answer, Refused):
+            logger.debug("the cluster refused what this node can hold: %s", answer, extra=event("node.describing"))

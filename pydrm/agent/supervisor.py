@@ -1,0 +1,410 @@
+"""
+`Warden`: keeps this node's lease and does the duties of a leader. On the engine's thread.
+
+It decides nothing itself: `lease` and `leader.duties` return the commands that are due. News for the agent go to the
+app's loop through the mailbox, which also shows whether that loop still answers. When the lease is over, `lease_end`
+cuts the connections; the warden reports it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import chain
+from typing import Protocol
+
+from msgspec.structs import replace
+
+from pydrm.agent.budgets.shares import Shares
+from pydrm.agent.events.due import DueDeliveries
+from pydrm.agent.handles.kind import Kinds
+from pydrm.agent.handles.preload import KindsInUse
+from pydrm.agent.leader.duties import LeaderDuties
+from pydrm.agent.leader.timer_recovery import Resuming
+from pydrm.agent.leader.upgrade import UpgradeWait
+from pydrm.agent.lease.fence import Fence
+from pydrm.agent.lease.lease import Lease, LeaseKeeper, Step
+from pydrm.agent.move_log.move_log import Story
+from pydrm.agent.move_log.suspects import warn_of_suspects
+from pydrm.agent.move_log.tracker import Moves
+from pydrm.agent.pacing.staggering import Staggering
+from pydrm.core.commands.handles import Report
+from pydrm.core.commands.nodes import Expire, Join, Renew
+from pydrm.core.commands.request import Request
+from pydrm.core.commands.resources import Place
+from pydrm.core.machine import Outcome
+from pydrm.core.state.changes import (
+    Answered,
+    AssignmentChanged,
+    AssignmentDropped,
+    BudgetChanged,
+    BudgetDropped,
+    Cause,
+    Defined,
+    FloorRaised,
+    LeaseEnded,
+    SettingsChanged,
+)
+from pydrm.core.state.records.assignments import Assignment, AssignmentKey
+from pydrm.core.state.records.definitions import ParkedCause
+from pydrm.core.state.records.events import Delivery
+from pydrm.core.state.records.nodes import Role
+from pydrm.engine import Mailbox, Membership, Port, RaftStatus
+from pydrm.errors import DrmError
+from pydrm.monitoring.instruments import Histogram
+from pydrm.system.clock import Clock
+from pydrm.system.log import event, get_logger
+
+__all__ = ["Listener", "Warden"]
+
+_log = get_logger("pydrm.agent.warden")
+
+_ASK_APP_S = 0.5
+
+
+class Listener(Protocol):
+    """The news of the warden, which it posts to the app's loop."""
+
+    def changed(self, keys: Sequence[AssignmentKey]) -> None:
+        """Compare these assignments with this node's handles again, and go on with handoffs."""
+
+    def deliveries_changed(self, news: Sequence[Delivery]) -> None:
+        """Look at these deliveries: they have become due, or have a new time."""
+
+    def joined(self, incarnation: int) -> None:
+        """Cut all handles of older incarnations: this node has joined as *incarnation*."""
+
+    def fenced(self, reason: str) -> None:
+        """Cut all handles: the lease is over."""
+
+    def unfenced(self) -> None:
+        """Open again all that this node still holds: its lease goes on."""
+
+    def budgets_changed(self, groups: Sequence[str]) -> None:
+        """Read the budgets of these groups again: they have changed."""
+
+    def settings_changed(self) -> None:
+        """Read the settings of the cluster again."""
+
+
+class Warden:
+    """
+    The engine's participant: it is called after each applied entry and at each tick.
+
+    Attributes:
+        moves: The resources that come from one node to another.
+        staggering: Tells the agent when it may close a resource with `apart`.
+        lease_left: How many seconds of the lease were left at each renewal.
+        loop_lag: After how many seconds the app's loop has answered.
+    """
+
+    def __init__(
+        self,
+        node: str,
+        lease: Lease,
+        fence: Fence,
+        *,
+        lease_ttl_s: float,
+        even_after_s: float,
+        stall_timeout_s: float,
+        address: str,
+        role: Role,
+        app: Mailbox,
+        listener: Listener,
+        kinds: Kinds,
+        on_failure: Callable[[DrmError], None],
+        clock: Clock,
+        new_nonce: Callable[[], str],
+        deliveries: DueDeliveries,
+        shares: Shares,
+        story: Story,
+        drain_timeout_s: float = 20.0,
+    ) -> None:
+        """
+        Args:
+            on_failure: Called on the app's loop if this node cannot go on, such as when it is superseded.
+        """
+        self._node = node
+        self._lease = lease
+        self._fence = fence
+        self._stall_timeout_s = stall_timeout_s
+        self._app = app
+        self._listener = listener
+        self._kinds_in_use = KindsInUse(kinds, app)
+        self._on_failure = on_failure
+        self._clock = clock
+        self._keeper = LeaseKeeper(lease, node, address=address, new_nonce=new_nonce, role=role)
+        self._deliveries = deliveries
+        self._leader_duties = LeaderDuties(round(lease_ttl_s * 1000), even_after_s)
+        self._resuming = Resuming()
+        self.upgrade_wait = UpgradeWait(node)
+        self._shares = shares
+        self._story = story
+        self.moves = Moves(node, story)
+        self.staggering = Staggering(drain_timeout_s, self._note_turn)
+        self.lease_left = Histogram()
+        self.loop_lag = Histogram()
+        self._term = 0  # of the last leader
+        self._handoffs_go_on = False
+        self._mine: set[AssignmentKey] = set()
+        self._changed: dict[AssignmentKey, None] = {}
+        self._budgeted: dict[str, None] = {}
+        self._answered_at = clock.now()
+        self._asked_at: float | None = None
+        # Handles whose lease is over, and since when, until it is checked whether they still run.
+        self._cut_off: dict[int, float] = {}
+        # Those of which the log says already that they go on.
+        self._reported: set[int] = set()
+
+    @property
+    def waits_for(self) -> str:
+        """The reason why this node has not joined yet, or "". From any thread."""
+        return self._keeper.waits_for
+
+    def resign(self) -> None:
+        """Stop renewing; the lease ends by a Resign or by itself. From any thread."""
+        self._keeper.resign()
+
+    # --- called by the engine ----------------------------------------------------------------------------------------
+
+    def formed(self, port: Port, membership: Membership) -> None:
+        self._port = port
+        self._membership = membership
+        self._keeper.directory = membership.directory
+
+    def applied(self, request: Request, outcome: Outcome, now: float) -> None:
+        # Before its changes: a Join that replaces this process must be seen while the lease has its incarnation.
+        if isinstance(request.command, Join):
+            self._act(self._keeper.applied_join(request.command, outcome.answer, now))
+        for change in outcome.changes:
+            # The most frequent ones first. Answers are passed on by the engine.
+            if isinstance(change, AssignmentChanged):
+                record = self._port.state.records.get(change.assignment.resource)
+                self.staggering.note(change.assignment, record, change.cause, now)
+                # A report on a handle gives no node anything to do.
+                if change.cause is not Cause.REPORTED:
+                    self.moves.note(change.assignment, change.cause, now)
+                    self._note_assignment(change.assignment)
+                if change.cause is Cause.PARKED:
+                    self._note_parked(change.assignment)
+            elif isinstance(change, Defined):
+                self._leader_duties.note_defined(change, now)
+                self.staggering.redefined(change.record, now)
+            elif isinstance(change, (Answered, FloorRaised)):
+                continue
+            elif isinstance(change, AssignmentDropped):
+                self.moves.dropped((change.resource, change.slot))
+                self.staggering.drop(change.resource, now)
+                self._note_dropped((change.resource, change.slot))
+            else:
+                self._leader_duties.note(change, now)
+                self._deliveries.note(change, now)
+                if isinstance(change, LeaseEnded):
+                    self.moves.lease_ended(change.node.name, request.command)
+                    self._act(self._keeper.lease_ended(change.node.name, change.node.incarnation, now))
+                elif isinstance(change, (BudgetChanged, BudgetDropped)):
+                    self._note_budget(change, now)
+                elif isinstance(change, SettingsChanged):
+                    self._app.post(self._listener.settings_changed)
+        if self._port.state.index.touched:
+            self._shares.update(self._port.state, now)
+        self._leader_duties.applied(request, outcome)
+        if isinstance(request.command, (Expire, Place)):
+            self._leader_duties.note_step(now, self._clock.now(), self._port.state.lease_ttls_s()[0])
+        if isinstance(request.command, Report) and request.command.node != self._node:
+            # The agent may wait for this report before it hands over more.
+            self._handoffs_go_on |= bool(self._port.state.index.moving)
+        if isinstance(request.command, (Expire, Join)) and self._lease.valid(now):
+            warn_of_suspects(self._node, self._port.state, outcome.changes)
+        if isinstance(request.command, Renew):
+            left_s = self._lease.deadline - now
+            step = self._keeper.applied_renew(request.command, outcome.answer, now)
+            if step is Step.RENEWED:
+                self.lease_left.note(left_s)
+            self._act(step)
+
+    def restored(self, now: float) -> None:
+        state = self._port.state
+        self._leader_duties.restored(state, now)
+        waiting = chain.from_iterable(queue.copy() for queue in state.index.waiting.values())
+        self.moves.restored((assignment.key for assignment in waiting), now)
+        self._deliveries.restored(state, now)
+        self._resuming.restored()
+        # Also those that have none any more.
+        self._budgeted.update(dict.fromkeys([*self._shares.groups(), *state.budgets]))
+        self._shares.restored(state, now)
+        for step in self._keeper.restored(state.nodes.get(self._node), now):
+            self._act(step)
+        mine = set(state.held_by(self._node, self._lease.incarnation))
+        self.staggering.restored([state.assignments[key] for key in mine])
+        self._changed.update(dict.fromkeys(sorted(self._mine | mine)))
+        self._mine = mine
+
+    def tick(self, now: float, status: RaftStatus) -> None:
+        if self._keeper.over(now):
+            # Where nothing hangs, `lease_end` has closed all handles by now, and the fence is empty.
+            self._cut("the lease ran out", held=len(self._mine))
+        self._report_running(now)
+        self._ask_app(now)
+        if status.leader is not None and status.term != self._term:
+            self._term = status.term
+            self._keeper.note_new_leader()
+        app_answers = now - self._answered_at <= self._stall_timeout_s
+        due = None
+        if self._lease.incarnation or not self._kinds_in_use.load(self._port.state):
+            due = self._keeper.due(now, self._port.state, up_to_date_at=status.up_to_date_at, app_answers=app_answers)
+        if isinstance(due, Renew) and self._port.state.history.is_kept:
+            due = replace(due, wall_ms=round(self._clock.wall() * 1000))
+        if due is not None:
+            self._port.submit(due)
+        if self._lease.incarnation and (ages := self._resuming.due(self._port.state)) is not None:
+            self._leader_duties.resume(self._port.state, ages, now)
+            self._deliveries.resume(self._port.state, ages, now)
+        for command in self._leader_duties.due(now, status, self._port.state, self._membership):
+            self._port.submit(command)
+        raising = self.upgrade_wait.due(now, status, self._port.state)
+        if raising is not None:
+            self._port.submit(raising)
+        self._story.tell(now)
+        self.staggering.tick(now)
+        if self._changed or self._handoffs_go_on:
+            self._handoffs_go_on = False
+            self._app.post(self._listener.changed, list(self._changed))
+            self._changed.clear()
+        if self._budgeted:
+            self._app.post(self._listener.budgets_changed, list(self._budgeted))
+            self._budgeted.clear()
+        if news := self._deliveries.news():
+            self._app.post(self._listener.deliveries_changed, news)
+
+    def next_at(self, now: float) -> float:
+        # Nothing announces that a node may join, or that a handle which is being cut is gone.
+        if self._cut_off or self._lease.incarnation == 0:
+            return now
+        return min(self._keeper.next_at, self._leader_duties.next_at)
+
+    async def stopped(self) -> None:
+        # The lease ends before the handles are looked at: a handler that opens something now has noted it in the fence,
+        # or sees that the lease is over. After this the lock of the data directory goes, and with it the right to hold
+        # anything; so a handle that cannot be cut has to end the process before.
+        self._lease.deadline = float("-inf")
+        self._story.tell(self._clock.now(), at_once=True)
+        if not self._fence.tokens():
+            return
+        self._cut("the node stops")
+        limit = self._clock.now() + self._lease.margin_s
+        while self._fence.tokens() and self._clock.now() < limit:
+            await self._clock.sleep(0.01)
+        self._report_running(self._clock.now())
+
+    # --- after an applied entry --------------------------------------------------------------------------------------
+
+    def _act(self, step: Step) -> None:
+        match step:
+            case Step.JOINED:
+                incarnation = self._lease.incarnation
+                _log.info("joined as incarnation %d", incarnation, extra=event("node.joined", node=self._node))
+                self.moves.joined = True
+                self._mine = set(self._port.state.held_by(self._node, incarnation))
+                self._port.propose_as((self._node, incarnation))
+                self._app.post(self._listener.joined, incarnation)
+            case Step.RESTORED:
+                _log.info("the lease goes on", extra=event("node.unfenced", node=self._node))
+                self._cut_off.clear()
+                self._reported.clear()
+                self._app.post(self._listener.unfenced)
+            case Step.ENDED:
+                self._cut("the lease was ended by the cluster")
+            case Step.FAILED:
+                self._cut("this node cannot go on")
+                assert self._keeper.failure is not None
+                self._app.post(self._on_failure, self._keeper.failure)
+            case Step.RENEWED | Step.NOTHING:
+                pass
+
+    def _note_assignment(self, assignment: Assignment) -> None:
+        key = assignment.key
+        for claim in assignment.holders():
+            if claim.node == self._node and claim.incarnation == self._lease.incarnation:
+                self._mine.add(key)
+                self._changed[key] = None
+                return
+        self._note_dropped(key)
+
+    def _note_turn(self, resource: str) -> None:
+        if (resource, 0) in self._mine:
+            self._changed[resource, 0] = None
+
+    def _note_parked(self, assignment: Assignment) -> None:
+        record, holder = self._port.state.records.get(assignment.resource), assignment.holder
+        if record is None or record.parked is None or record.parked.cause is not ParkedCause.QUARANTINED:
+            return
+        if holder is not None and (holder.node, holder.incarnation) == (self._node, self._lease.incarnation):
+            self._story.quarantined(assignment.resource, holder.token, record.parked.reason)
+
+    def _note_budget(self, change: BudgetChanged | BudgetDropped, now: float) -> None:
+        self._shares.note(self._port.state, change, now)
+        self._budgeted[change.budget.group if isinstance(change, BudgetChanged) else change.group] = None
+
+    def _note_dropped(self, key: AssignmentKey) -> None:
+        if key in self._mine:
+            self._mine.discard(key)
+            self._changed[key] = None
+
+    # --- the end of a lease; `lease_end` cuts the connections, whatever this thread does -----------------------------
+
+    def _cut(self, reason: str, held: int = 0) -> None:
+        now = self._clock.now()
+        tokens = self._fence.tokens()
+        self._reported.intersection_update(tokens)
+        # A lease that ran out is ended by the cluster later, and that is no second event.
+        new = [token for token in tokens if token not in self._cut_off and token not in self._reported]
+        if new or held:
+            _log.warning(
+                "the lease is over (%s): %d resources are closed",
+                reason,
+                held or len(new),
+                extra=event("node.fenced", self._fields()),
+            )
+        self._cut_off.update(dict.fromkeys(new, now))
+        self._app.post(self._listener.fenced, reason)
+
+    def _report_running(self, now: float) -> None:
+        """Log each handler that still runs after the margin and cannot be cut, once."""
+        if not self._cut_off or now - min(self._cut_off.values()) < self._lease.margin_s:
+            return
+        calls, left = self._fence.calls(), set(self._fence.tokens())
+        late = [token for token, since in self._cut_off.items() if now - since >= self._lease.margin_s]
+        self._reported.update(late)
+        for token in late:
+            del self._cut_off[token]
+            if token in calls:
+                _log.error(
+                    "a callback goes on after the lease: it was called before, and only the app can end it",
+                    extra=event("callback.late", self._fields() | {"resource": calls[token][0], "token": token}),
+                )
+        if uncut := [token for token in late if token in left and not self._fence.is_guarded(token)]:
+            tokens = ", ".join(map(str, uncut[:10]))
+            _log.error(
+                "%d handlers go on after the lease and cannot be cut (tokens %s): the third parties have to refuse "
+                "these tokens",
+                len(uncut),
+                tokens,
+                extra=event("resource.not_cut", self._fields()),
+            )
+
+    def _fields(self) -> dict[str, object]:
+        return {"node": self._node}
+
+    # --- the app's health --------------------------------------------------------------------------------------------
+
+    def _ask_app(self, now: float) -> None:
+        if self._asked_at is None and now - self._answered_at >= _ASK_APP_S:
+            self._asked_at = now
+            self._app.post(self._app_answers)
+
+    def _app_answers(self) -> None:
+        """Runs on the app's loop."""
+        self._answered_at = self._clock.now()
+        if self._asked_at is not None:
+            self.loop_lag.note(self._answered_at - self._asked_at)
+        self._asked_at = None

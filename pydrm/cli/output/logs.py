@@ -1,0 +1,67 @@
+"""`set_up_logging`: makes `pydrm run` log to stderr, one record a line, with the fields in `extra`."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Mapping
+from datetime import UTC, datetime
+
+from pydrm.system.log import quoted
+from pydrm.text.escaping import one_line
+
+__all__ = ["set_up_logging"]
+
+# The attributes of every record. All others came in `extra`.
+_STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
+
+
+def set_up_logging(level: str, *, as_json: bool) -> None:
+    handler = logging.StreamHandler()
+    handler.setFormatter(JsonLines() if as_json else Lines())
+    logging.basicConfig(level=level.upper(), handlers=[handler], force=True)
+    if level != "debug":
+        # websockets logs each connection that opens or closes; pydrm logs the same for the resource.
+        logging.getLogger("websockets").setLevel(logging.WARNING)
+
+
+class Lines(logging.Formatter):
+    """`2031-05-01T12:00:00.123Z INFO    pydrm.agent: opened resource=btc token=7`"""
+
+    def format(self, record: logging.LogRecord) -> str:
+        text = record.getMessage()
+        # Those that name something stand in the text of pydrm's own records. `event_name` is for programs.
+        fields = [f" {name}={quoted(value)}" for name, value in _extra(record).items() if name != "event_name"]
+        more = "".join(field for field in fields if field not in text)
+        line = f"{_when(record)} {record.levelname:<7} {record.name}: {one_line(text)}{more}"
+        # Indented, so that no line of an error's text looks like a record.
+        traces = [one_line(part) for text in _traces(self, record) for part in text.splitlines()]
+        return line + "".join(f"\n    {part}" for part in traces)
+
+
+class JsonLines(logging.Formatter):
+    def format(self, record: logging.LogRecord) -> str:
+        line = {
+            "time": _when(record),
+            "level": record.levelname.lower(),
+            "logger": record.name,
+            "message": record.getMessage(),
+            **_extra(record),
+        }
+        if traces := _traces(self, record):
+            line["trace"] = "\n".join(traces)
+        return json.dumps(line, default=str, ensure_ascii=False)
+
+
+def _when(record: logging.LogRecord) -> str:
+    moment = datetime.fromtimestamp(record.created, UTC)
+    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def _extra(record: logging.LogRecord) -> Mapping[str, object]:
+    return {name: value for name, value in vars(record).items() if name not in _STANDARD}
+
+
+def _traces(formatter: logging.Formatter, record: logging.LogRecord) -> list[str]:
+    traces = [formatter.formatException(record.exc_info)] if record.exc_info else []
+    return traces + ([formatter.formatStack(record.stack_info)] if record.stack_info else [])

@@ -1,0 +1,55 @@
+"""`print_table`: prints rows in columns; with rich, if that is installed and stdout is a terminal."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+
+from pydrm.text.escaping import one_line
+
+__all__ = ["print_table"]
+
+# The least width of a last column whose cells go on in further lines.
+LAST_WIDTH = 20
+COLUMN_GAP = 2
+
+
+def print_table(head: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
+    """
+    Print to stdout; None shows as "-".
+
+    Nothing is cut. If the last column is too long for the terminal, it goes on in further lines; if there is no room
+    for that, the lines are as long as they need.
+    """
+    texts = [["-" if cell is None else one_line(str(cell)) for cell in row] for row in rows]
+    if not (sys.stdout.isatty() and _print_rich(head, texts)):
+        print("\n".join(_plain(head, texts)))
+
+
+def _plain(head: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
+    lines = [[name.upper() for name in head], *rows]
+    widths = [max(len(line[column]) for line in lines) for column in range(len(head))]
+    return ["  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip() for line in lines]
+
+
+def _print_rich(head: Sequence[str], rows: Sequence[Sequence[str]]) -> bool:
+    try:
+        from rich.cells import cell_len
+        from rich.console import Console
+        from rich.table import Table
+    except ImportError:
+        return False
+    # An id may look like rich's markup, or like an emoji's name.
+    console = Console(markup=False, emoji=False, highlight=False)
+    widths = [max(map(cell_len, column)) for column in zip(head, *rows, strict=True)]
+    if sum(widths[:-1]) + min(widths[-1], LAST_WIDTH) + COLUMN_GAP * (len(widths) - 1) > console.width:
+        return False
+    table = Table(box=None, header_style="bold", pad_edge=False)
+    for name, width in zip(head[:-1], widths[:-1], strict=True):
+        table.add_column(name, min_width=width)
+    # "fold" goes on in the next line where others would end in "...".
+    table.add_column(head[-1], overflow="fold")
+    for row in rows:
+        table.add_row(*row)
+    console.print(table)
+    return True

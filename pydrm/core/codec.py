@@ -1,0 +1,338 @@
+"""
+Encodes and decodes the content of the log: commands, definitions and checkpoints, as msgpack; and small JSON files.
+
+Bytes that cannot be decoded as the type they should have are refused with `CodecError`. Nothing is ever unpickled.
+Commands are written as maps by field name, so that a field with a default can be added without a new command number.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, TypeVar
+
+import msgspec
+
+from pydrm.core.commands.budgets import EndHoldback, EndHour, HoldBack, ReturnPermits, SetBudget, TakePermits
+from pydrm.core.commands.handles import GiveUp, RaiseWatermark, Release, Report, SaveCheckpoints
+from pydrm.core.commands.ledger import (
+    ClaimDeliveries,
+    ForgetPublished,
+    Publish,
+    ReplayDeliveries,
+    SettleDeliveries,
+)
+from pydrm.core.commands.nodes import (
+    Assess,
+    Cordon,
+    Describe,
+    Drain,
+    Even,
+    Expire,
+    ForgetNode,
+    Join,
+    Renew,
+    Resign,
+    Trust,
+    Uncordon,
+)
+from pydrm.core.commands.request import Command, Request, RequestId
+from pydrm.core.commands.resources import (
+    AddResources,
+    EndQuarantine,
+    ForceRelease,
+    Move,
+    PauseResources,
+    Place,
+    RemoveResources,
+    ResumeResources,
+)
+from pydrm.core.commands.settings import (
+    AddVoter,
+    ChangeSettings,
+    ConfirmLog,
+    EndRecovery,
+    Form,
+    RaiseProtocol,
+    RemoveVoter,
+)
+from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.resource import FIELDS_BYTES_MAX, Resource
+from pydrm.errors import DrmError, InvalidResource
+
+__all__ = [
+    "UNREADABLE",
+    "CodecError",
+    "UnknownCommand",
+    "changes_voters",
+    "decode_checkpoint",
+    "decode_entry",
+    "decode_json",
+    "definition_of",
+    "encode_checkpoint",
+    "encode_command",
+    "encode_entry",
+    "encode_json",
+    "encode_request",
+    "encoded_bytes",
+    "is_confirmation",
+    "is_participants",
+    "is_renewal",
+    "is_voters_change",
+    "request_of",
+    "resource_of",
+    "split_entry",
+]
+
+
+T = TypeVar("T")
+
+
+# The exceptions of msgspec for bytes that it cannot decode. It does not wrap the last two: bad strings, deep nesting.
+UNREADABLE = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
+
+
+class CodecError(DrmError):
+    """Bytes that cannot be decoded: they are damaged, hostile, or of a newer version."""
+
+
+class UnknownCommand(CodecError):
+    """A command of a newer version of pydrm. An entry of the log must not be skipped, so this node has to stop."""
+
+
+# --- the log's entries -----------------------------------------------------------------------------------------------
+
+# A number is never given to another command, because logs have it.
+_NUMBERS: dict[type, int] = {
+    Form: 1,
+    Join: 2,
+    Renew: 3,
+    Expire: 4,
+    Drain: 5,
+    Resign: 6,
+    AddResources: 7,
+    RemoveResources: 8,
+    Release: 9,
+    Report: 10,
+    ForceRelease: 11,
+    Place: 12,
+    AddVoter: 13,
+    RemoveVoter: 14,
+    RaiseProtocol: 15,
+    EndRecovery: 16,
+    SaveCheckpoints: 17,
+    PauseResources: 18,
+    ResumeResources: 19,
+    GiveUp: 20,
+    EndQuarantine: 21,
+    Publish: 22,
+    ClaimDeliveries: 23,
+    SettleDeliveries: 24,
+    ReplayDeliveries: 25,
+    ForgetPublished: 26,
+    RaiseWatermark: 27,
+    SetBudget: 30,
+    TakePermits: 31,
+    HoldBack: 32,
+    EndHoldback: 33,
+    EndHour: 34,
+    ReturnPermits: 35,
+    ForgetNode: 36,
+    ConfirmLog: 40,
+    ChangeSettings: 37,
+    Even: 38,
+    Trust: 39,
+    Cordon: 41,
+    Uncordon: 42,
+    Move: 43,
+    Describe: 44,
+    Assess: 50,
+}
+
+_RENEWAL = bytes((0x93, _NUMBERS[Renew]))
+_CONFIRMATION = bytes((0x93, _NUMBERS[ConfirmLog]))
+_VOTERS_CHANGES = (bytes((0x93, _NUMBERS[AddVoter])), bytes((0x93, _NUMBERS[RemoveVoter])))
+
+_encoder = msgspec.msgpack.Encoder()
+
+
+class _Voter(msgspec.Struct):
+    name: str
+
+
+_voter_decoder = msgspec.msgpack.Decoder(_Voter)
+_raw_decoder = msgspec.msgpack.Decoder(list[msgspec.Raw])
+_entry_decoder = msgspec.msgpack.Decoder(list[tuple[int, RequestId | None, msgspec.Raw]])
+_command_decoders: dict[int, msgspec.msgpack.Decoder[Any]] = {
+    number: msgspec.msgpack.Decoder(command) for command, number in _NUMBERS.items()
+}
+
+
+def encode_request(request: Request) -> bytes:
+    """Encode one request; `encode_entry` puts it into an entry."""
+    return _encoder.encode((_NUMBERS[type(request.command)], request.id, request.command))
+
+
+def encode_command(command: Command) -> bytes:
+    """
+    Encode a command for `request_of`: its number, which is below 128, then its fields.
+
+    Raises:
+        CodecError: A field has a wrong type, such as a number where a name belongs. Making a command does not check
+            that, and once such a command is in the log, no replica can read it.
+    """
+    number = _NUMBERS[type(command)]
+    try:
+        encoded = _encoder.encode(command)
+        _command_decoders[number].decode(encoded)
+    except (*UNREADABLE, UnicodeEncodeError, TypeError, OverflowError) as error:
+        raise CodecError(f"{type(command).__name__} cannot be written to the log: {error}") from error
+    return number.to_bytes() + encoded
+
+
+def encoded_bytes(part: object) -> int:
+    """How many bytes *part* takes in an encoded command."""
+    return len(_encoder.encode(part))
+
+
+def request_of(command: bytes, id: RequestId) -> bytes:
+    """Make the same bytes as `encode_request`, from those of `encode_command`: a long command is not encoded twice."""
+    return _encoder.encode((command[0], id, msgspec.Raw(memoryview(command)[1:])))
+
+
+def encode_entry(requests: Iterable[bytes]) -> bytes:
+    """Make an entry of the log from encoded requests. They are applied in this order."""
+    return _encoder.encode([msgspec.Raw(request) for request in requests])
+
+
+def decode_entry(data: bytes) -> list[Request]:
+    """
+    Decode an entry of the log.
+
+    An entry that raises must not be skipped.
+
+    Raises:
+        UnknownCommand: The entry has a command of a newer version.
+        CodecError: The entry cannot be decoded.
+    """
+    try:
+        return [Request(_decode_command(number, raw), id) for number, id, raw in _entry_decoder.decode(data)]
+    except UNREADABLE as error:
+        raise CodecError(f"an entry of the log cannot be read: {error}") from error
+
+
+# The functions below look only at the first bytes. A request is an array of three whose first item is a number below
+# 128; an entry of one request is that in an array of one.
+
+
+def is_renewal(request: bytes) -> bool:
+    """Whether an encoded request is a Renew."""
+    return request[:2] == _RENEWAL
+
+
+def is_confirmation(request: bytes) -> bool:
+    """Whether an encoded request is a ConfirmLog, which is made together with a Renew."""
+    return request[:2] == _CONFIRMATION
+
+
+def is_participants(request: bytes) -> bool:
+    """Whether an encoded request has no id. The node itself makes those, and its lease may depend on them."""
+    return request[2:3] == b"\xc0"
+
+
+def is_voters_change(request: bytes) -> bool:
+    """Whether an encoded request changes the voters. Such a request must be alone in its entry."""
+    return request[:2] in _VOTERS_CHANGES
+
+
+def changes_voters(entry: bytes) -> bool:
+    """Whether *entry* changes the voters."""
+    return entry[:1] == b"\x91" and entry[1:3] in _VOTERS_CHANGES
+
+
+def voter_to_change(entry: bytes) -> tuple[str, bool]:
+    """The name of the voter that such an entry adds or removes, and whether it removes it."""
+    ((number, _, raw),) = _entry_decoder.decode(entry)
+    return _voter_decoder.decode(raw).name, bytes((0x93, number)) == _VOTERS_CHANGES[1]
+
+
+def split_entry(entry: bytes) -> list[bytes]:
+    """
+    Split an entry into its encoded requests.
+
+    Raises:
+        ValueError: `decode_entry` cannot decode it. In the log it would stop every replica.
+    """
+    try:
+        decode_entry(entry)
+        return [bytes(raw) for raw in _raw_decoder.decode(entry)]
+    except (CodecError, *UNREADABLE) as error:
+        raise ValueError(str(error)) from error
+
+
+def _decode_command(number: int, raw: msgspec.Raw) -> Command:
+    decoder = _command_decoders.get(number)
+    if decoder is None:
+        raise UnknownCommand(f"command {number} is of a newer version of pydrm")
+    command: Command = decoder.decode(raw)
+    return command
+
+
+# --- resources -------------------------------------------------------------------------------------------------------
+
+# Sorted, so that equal definitions have equal bytes, in whatever order the app wrote their fields.
+_canonical = msgspec.msgpack.Encoder(order="sorted")
+_fields_decoder: msgspec.msgpack.Decoder[dict[str, Any]] = msgspec.msgpack.Decoder(dict[str, Any])
+
+
+def definition_of(resource: Resource, *, topics: tuple[str, ...] = (), group: str = "") -> Definition:
+    """
+    Make the definition that the cluster keeps of *resource*.
+
+    Raises:
+        InvalidResource: The free fields have more than `FIELDS_BYTES_MAX` bytes together.
+    """
+    fields = _canonical.encode(dict(resource.fields))
+    if len(fields) > FIELDS_BYTES_MAX:
+        largest = max(resource.fields, key=lambda name: len(_canonical.encode(resource.fields[name])))
+        message = f"all fields together are {len(fields)} bytes, more than {FIELDS_BYTES_MAX}; this is the largest"
+        raise InvalidResource(message, resource=resource.id, field=largest)
+    return Definition(resource.id, resource.kind, fields, resource.weight, resource.overlap, topics=topics, group=group)
+
+
+def resource_of(definition: Definition) -> Resource:
+    """Make the resource again from its definition."""
+    fields = _fields_decoder.decode(definition.fields)
+    return Resource.as_kept(definition.id, definition.kind, definition.weight, definition.overlap, fields)
+
+
+# --- checkpoints ------------------------------------------------------------------------------------------------------
+
+
+def encode_checkpoint(value: object) -> bytes:
+    """
+    Encode a checkpoint of JSON values and bytes.
+
+    Raises:
+        TypeError: *value* contains something else.
+    """
+    return _encoder.encode(value)
+
+
+def decode_checkpoint(data: bytes) -> Any:
+    """Decode a checkpoint. As with JSON, a tuple comes back as a list."""
+    return msgspec.msgpack.decode(data)
+
+
+# --- small files -----------------------------------------------------------------------------------------------------
+
+
+def encode_json(value: object) -> bytes:
+    """Encode *value* as indented JSON, for files that people read."""
+    return msgspec.json.format(msgspec.json.encode(value), indent=2) + b"\n"
+
+
+def decode_json(data: bytes, type: type[T]) -> T:
+    try:
+        return msgspec.json.decode(data, type=type)
+    except UNREADABLE as error:
+        raise CodecError(str(error)) from error

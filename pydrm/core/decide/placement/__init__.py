@@ -1,0 +1,1 @@
+"""Decides which node holds which resource."""

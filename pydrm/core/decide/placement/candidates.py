@@ -1,0 +1,314 @@
+"""
+`Candidates`: which nodes may hold a resource.
+
+Placement, moves and quarantine all ask here. So a new rule, such as labels, zones or capacity, has one place.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
+from copy import copy
+from functools import cached_property
+
+from pydrm.core.decide.placement.isolation import is_feared, isolated, kept_from, suspected
+from pydrm.core.decide.placement.loads import Loads
+from pydrm.core.decide.placement.rebalance_delay import impaired, passed_over, silent, unsteady
+from pydrm.core.decide.protocol import in_force
+from pydrm.core.state.records.assignments import Assignment
+from pydrm.core.state.records.budgets import CONNECTIONS_MAX
+from pydrm.core.state.records.nodes import Node, NodeState
+from pydrm.core.state.records.requirements import Needs
+from pydrm.core.state.records.traits import CAPACITY_ONE
+from pydrm.core.state.state import State
+
+__all__ = ["Candidates", "accepts"]
+
+
+def accepts(node: Node) -> bool:
+    """Whether *node* may be given resources: it has a lease and does not drain."""
+    return node.state is NodeState.ALIVE
+
+
+class Candidates:
+    """
+    The nodes that may be given resources, as of one state.
+
+    Nearly every resource may go to each of them. So the answers name the few nodes that are barred, and cost nothing
+    where there are none.
+
+    Attributes:
+        nodes: By name, in the order of names.
+        passed_over: Nodes that get nothing that another one can hold: see `evenness`.
+        suspects: The resources that may end their holders, by id: see `isolation`.
+        cordoned, drained: The cordoned ones among them, and of these the drained ones: see `cordons`.
+        capacities: By name; None if all have the usual one.
+        differ: Whether some may be able to hold what others cannot.
+        spreads: Whether resources can be apart.
+
+    Args:
+        needs: Returns the needs of a resource, if a new definition is not in *state* yet.
+    """
+
+    def __init__(self, state: State, needs: Callable[[str], Needs] | None = None) -> None:
+        self.passed_over = passed_over(state)
+        self.suspects = {one.resource: one for one in suspected(state)} if state.evenness.suspects else {}
+        self._isolated = isolated(state) if self.suspects else ()
+        self.nodes = {name: node for name, node in sorted(state.nodes.items()) if accepts(node)}
+        # A copy, because other threads ask as well, and a cordon may end meanwhile.
+        cordons = dict(state.cordons)
+        self.cordoned = tuple([name for name in sorted(cordons) if name in self.nodes]) if cordons else ()
+        self.drained = tuple([name for name in self.cordoned if cordons[name].drains]) if cordons else ()
+        self.capacities: dict[str, int] | None = None
+        self._state = state
+        self._needs = needs or state.needs
+        self._silent: tuple[str, ...] = ()
+        if state.traits and in_force(state.settings, 3):
+            self._silent = tuple(sorted(name for name in silent(state) if name in self.nodes))
+        elif state.traits:
+            self._silent = tuple([name for name in self.nodes if name not in state.traits])
+        if state.traits.capacities_differ:
+            said = {name: state.traits.get(name) for name in self.nodes}
+            self.capacities = {name: traits.capacity if traits else CAPACITY_ONE for name, traits in said.items()}
+        self.spreads = in_force(state.settings, 2)
+        self._accepting = self.nodes
+        self._are_equal = not (self.capacities or self.cordoned or self.passed_over or self.suspects)
+        self.differ = bool(state.index.companions.counts) or bool(self._silent) or not state.traits.are_alike
+
+    def choose(self, loads: Loads, assignment: Assignment, previous: str) -> str | None:
+        """
+        The node to hold it: the one with the least load, and of equals *previous*; None if all are barred.
+
+        A node that is passed over is better than one that gave it up, and that one is better than none.
+        """
+        if self._may_go_anywhere(assignment):
+            return loads.least(previous)
+        barred = self.barred_or_cordoned(assignment) if self.cordoned else self.barred(assignment)
+        if self.suspects and assignment.resource in self.suspects:
+            return self._isolate(loads, assignment, previous, barred)
+        if not assignment.failed and not self.passed_over:
+            return self._least(loads, assignment, previous, barred)
+        tried = self.barred_or_tried(assignment)
+        unwanted = [self._or_passed_over(assignment.group, tried), tried, barred]
+        if assignment.failed and in_force(self._state.settings, 3):
+            # All have given it up. A node that fails at everything has the least load, and must not get each retry.
+            healthy = (*barred, *impaired(self._state))
+            unwanted[2:2] = [(*healthy, assignment.failed[-1][0]), healthy]
+        chosen = (self._least(loads, assignment, previous, names) for names in unwanted)
+        return next((name for name in chosen if name is not None), None)
+
+    def _may_go_anywhere(self, assignment: Assignment) -> bool:
+        """Whether the loads alone decide about it."""
+        if not self._are_equal or assignment.excluded or assignment.failed or assignment.group in self._state.per_node:
+            return False
+        if not self.spreads and not self._state.traits:
+            return True
+        needs = self._needs(assignment.resource)
+        return not needs.apart and not self.unfit(needs)
+
+    def _isolate(self, loads: Loads, assignment: Assignment, previous: str, barred: Sequence[str]) -> str | None:
+        """
+        Choose a node for a suspected resource. From now on that one is passed over for others.
+
+        Two of them go to different nodes, so that the next death clears one.
+        """
+        unwanted = self._or_passed_over(assignment.group, barred)
+        suspect = self.suspects[assignment.resource]
+        if is_feared(suspect):
+            barred = (*barred, *kept_from(self._state, suspect))
+            unwanted = (*barred, *self._isolated)
+        name = self._least(loads, assignment, previous, unwanted) or self._least(loads, assignment, previous, barred)
+        if name is not None:
+            self._isolated = (*self._isolated, name)
+            self.passed_over = (*self.passed_over, name)
+        return name
+
+    def next_after_drain(self, loads: Loads, assignment: Assignment) -> str | None:
+        """The node to take it over from one that drains; `choose` decides anew if the holder releases it first."""
+        if self._may_go_anywhere(assignment):
+            return loads.least("")
+        barred = self.barred_or_cordoned(assignment)
+        steady = self._or_passed_over(assignment.group, barred)
+        return self._least(loads, assignment, "", steady) or self._least(loads, assignment, "", barred)
+
+    def _or_passed_over(self, group: str, barred: Sequence[str]) -> Sequence[str]:
+        """*barred* and the nodes that are passed over, unless only these have room for one more resource of *group*."""
+        names = (*barred, *self.passed_over)
+        # A node without room could not open it, and would have to release it for one of these.
+        return barred if self.passed_over and not self._roomy(group, names) and self._roomy(group, barred) else names
+
+    def _least(self, loads: Loads, assignment: Assignment, previous: str, excluded: Sequence[str]) -> str | None:
+        """The least loaded node without *excluded*, among those with room and with the fewest companions of it."""
+        if assignment.group in self._state.per_node and (roomy := self._roomy(assignment.group, excluded)):
+            excluded = (*excluded, *[name for name in self.nodes if name not in roomy])
+        apart = self._needs(assignment.resource).apart if self.spreads else ""
+        if apart:
+            able = [name for name in self.nodes if name not in excluded]
+            near = {name: self.companions(apart, name) for name in able}
+            fewest = min(near.values(), default=0)
+            excluded = (*excluded, *[name for name in able if near[name] > fewest])
+        name = loads.least(previous, excluded, assignment.weight)
+        if apart and name is not None:
+            self.note_move(apart, None, name)
+        if name is not None and assignment.group in self._state.per_node:
+            self.take_room(assignment.group, name)
+        return name
+
+    def _roomy(self, group: str, excluded: Sequence[str]) -> list[str]:
+        """The nodes without *excluded* that could connect one more resource of *group*."""
+        return [name for name in self.nodes if name not in excluded and self.room(group, name) > 0]
+
+    def take_room(self, group: str, name: str) -> None:
+        """Count one more resource of *group* at the node, which the state does not show yet."""
+        self._taken[group, name] += 1
+
+    def room(self, group: str, name: str) -> int:
+        """How many more resources of *group* the node could connect; it may be below 0."""
+        limit = self._state.per_node.get(group)
+        if limit is None:
+            return CONNECTIONS_MAX
+        return limit - self._state.index.groups.get(group, {}).get(name, 0) - self._taken[group, name]
+
+    @cached_property
+    def places(self) -> dict[str, str]:
+        """The zone of each node, or its name if it has none."""
+        return {name: self._state.traits.zones.get(name, name) for name in self._accepting}
+
+    @cached_property
+    def _taken(self) -> Counter[tuple[str, str]]:
+        """How many resources were placed by this object and are not in the state yet, by (group, node)."""
+        return Counter()
+
+    @cached_property
+    def _companions(self) -> dict[str, Counter[str]]:
+        """For names in `apart`, how many resources each place has, with the moves that the state does not show yet."""
+        return {}
+
+    def companions(self, apart: str, name: str) -> int:
+        """How many resources that are to be *apart* the node has, or its zone if the nodes have that label."""
+        return self._companions_by_place(apart)[self.places[name]]
+
+    def _companions_by_place(self, apart: str) -> Counter[str]:
+        counts = self._companions.get(apart)
+        if counts is None:
+            counts = self._companions[apart] = self._state.index.companions.by_place(apart, self.places)
+        return counts
+
+    def note_move(self, apart: str, giver: str | None, receiver: str) -> None:
+        """Count a resource at its next node already: more may be placed before the state shows it."""
+        counts = self._companions_by_place(apart)
+        counts[self.places[receiver]] += 1
+        if giver is not None:
+            counts[self.places[giver]] -= 1
+
+    def may_go(self, needs: Needs, giver: str, receiver: str) -> bool:
+        """Whether *receiver* has all of *needs*, and fewer resources to keep this one apart from than *giver*."""
+        if receiver in self.unfit(needs):
+            return False
+        if not needs.apart or not self.spreads or self.places[giver] == self.places[receiver]:
+            return True
+        return self.companions(needs.apart, receiver) < self.companions(needs.apart, giver)
+
+    def steady(self) -> Candidates:
+        """These candidates without the nodes that take no part in evening out."""
+        apart = unsteady(self._state)
+        if not apart:
+            return self
+        steady = copy(self)
+        steady.nodes = {name: node for name, node in self.nodes.items() if name not in apart}
+        return steady
+
+    def barred(self, assignment: Assignment) -> tuple[str, ...]:
+        """
+        The nodes that must not hold it.
+
+        They lack some of its needs; or it was taken from them by force, and they may still have a handle.
+        """
+        unfit = self.unfit(self._needs(assignment.resource)) if self._state.traits else ()
+        if not assignment.excluded:
+            return unfit
+        excluded = [(holder.node, holder.incarnation) for holder in assignment.excluded]
+        return (*unfit, *[name for name, incarnation in excluded if self._is_current(name, incarnation)])
+
+    def unfit(self, needs: Needs) -> tuple[str, ...]:
+        """The nodes that lack some of *needs*, as far as it is known: see `traits`."""
+        if not self._state.traits:
+            return ()
+        lacking = self._state.traits.lacking(needs)
+        unknown = self._silent if needs.labels and self._state.traits.counts_labels else ()
+        return (*lacking, *unknown) if unknown else lacking
+
+    def fit_nowhere(self, needs: Needs) -> bool:
+        """Whether each node that may be given resources lacks some of *needs*."""
+        unfit = self.unfit(needs)
+        return bool(unfit) and all(name in unfit for name in self.nodes)
+
+    def placeable(self) -> Collection[Needs]:
+        """The needs of the resources that wait, without those that `fit_nowhere`; in no order."""
+        basis = (self._state.traits.revision, self._silent, *self.nodes)
+        index = self._state.index
+        return index.placeable.passing(index.waiting, lambda needs: not self.fit_nowhere(needs), basis)
+
+    def is_left_to_cordoned(self, needs: Needs) -> bool:
+        """Whether each node that has all of *needs* is cordoned."""
+        unfit = self.unfit(needs)
+        return all(name in unfit or name in self.cordoned for name in self.nodes)
+
+    @cached_property
+    def full_groups(self) -> frozenset[str]:
+        """The groups for which each node has no room, or is cordoned."""
+        others = [name for name in self.nodes if name not in self.cordoned]
+        groups = list(self._state.per_node)
+        return frozenset(group for group in groups if all(self.room(group, name) <= 0 for name in others))
+
+    def is_left_for_room(self, name: str) -> bool:
+        """Whether all that the node *name* has is of `full_groups`. It looks at no single resource."""
+        groups = self._state.index.groups
+        full = sum(groups.get(group, {}).get(name, 0) for group in self.full_groups)
+        return 0 < full == self._state.held_count(name, self.nodes[name].incarnation) and not self._state.index.dead
+
+    def lacks(self, name: str, needs: Needs) -> str:
+        """Say in words which of *needs* the node *name* lacks, such as "no label region"; "" if none."""
+        if lacks := self._state.traits.lacks(name, needs):
+            return lacks
+        return "yet to say which labels it has" if name in self.unfit(needs) else ""
+
+    def relative(self, name: str, load: int) -> int:
+        """*load* in proportion to the capacity of the node *name*; to compare with others only."""
+        return load if self.capacities is None else load * 10**9 // self.capacities[name]
+
+    def place_of(self, name: str, load: int) -> tuple[int, int]:
+        """(load, capacity) of the node *name*, for `loads.difference`."""
+        return load, 1 if self.capacities is None else self.capacities[name]
+
+    def barred_or_cordoned(self, assignment: Assignment) -> tuple[str, ...]:
+        """The nodes that must not hold it, and the cordoned ones if that leaves a node, or else the drained ones."""
+        barred = self.barred(assignment)
+        for cordoned in (self.cordoned, self.drained) if self.cordoned else ():
+            names = (*barred, *cordoned)
+            if any(name not in names for name in self.nodes):
+                return names
+        return barred
+
+    def barred_or_tried(self, assignment: Assignment) -> tuple[str, ...]:
+        """The nodes of `barred_or_cordoned`, and those that gave it up since it was last open for good."""
+        tried = [name for name, incarnation in assignment.failed if self._is_current(name, incarnation)]
+        return (*self.barred_or_cordoned(assignment), *tried)
+
+    def why_not(self, assignment: Assignment, name: str) -> str:
+        """Why an operator cannot have the node *name* hold it, in words; "" if it can."""
+        if name not in self.nodes:
+            return "it does not run, or stops"
+        if name in self.cordoned:
+            return f"it is cordoned; to end that: pydrm uncordon {name}"
+        if lacks := self.lacks(name, self._needs(assignment.resource)):
+            return f"it has {lacks}"
+        if name in self.barred(assignment):
+            return "it was taken from there by force, and may still be open"
+        if self.room(assignment.group, name) <= 0:
+            return f"it has as many connections of {assignment.group} as each node may have"
+        return ""
+
+    def _is_current(self, name: str, incarnation: int) -> bool:
+        node = self.nodes.get(name)
+        return node is not None and node.incarnation == incarnation

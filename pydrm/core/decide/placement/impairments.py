@@ -1,0 +1,50 @@
+"""
+Impaired nodes: nodes that reach their peers, but cannot open resources that work on other nodes.
+
+Such a node gives its resources up and then looks idle, so placement by load alone would keep giving it more.
+
+    Rule 1.  A node that gives a resource up takes no part in rebalancing until it has assessed the failure.
+    Rule 2.  Only the node itself can tell whether it still fails while other nodes succeed. So it reports the result,
+             in `Assess`; `agent.reports.self_check` has the criteria.
+    Rule 3.  An impaired node keeps what works there. It gets only resources that no other node can hold or open.
+    Rule 4.  It may ask for one resource as a trial. It is impaired until it reports otherwise, also after a restart.
+
+All of this counts from protocol 3 on.
+"""
+
+from __future__ import annotations
+
+from pydrm.core.commands.nodes import Assess
+from pydrm.core.decide.placement.candidates import Candidates
+from pydrm.core.decide.transitions.decision import Decision, current, refused
+from pydrm.core.decide.transitions.draft import Draft
+from pydrm.core.decide.transitions.handoff import Trigger
+from pydrm.core.state.answers import Done, Reason, Refused
+from pydrm.core.state.changes import Cause, ImpairmentChanged
+from pydrm.core.state.records.assignments import Holder, Phase
+from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
+from pydrm.core.state.records.rebalancing import Impairment
+from pydrm.core.state.state import State
+
+__all__ = ["decide_assess"]
+
+
+def decide_assess(state: State, command: Assess) -> Decision:
+    node = current(state, command.node, command.incarnation)
+    if isinstance(node, Refused):
+        return Decision(node)
+    draft = Draft(state)
+    reason = command.reason[:REASON_CHARACTERS_MAX]
+    impairment = Impairment(command.resource, reason, command.failures) if reason else None
+    if impairment != state.impairments.get(node.name):
+        draft.changes.append(ImpairmentChanged(node.name, impairment))
+    if command.trial:
+        assignment = state.assignments.get((command.trial, 0))
+        holder = assignment.holder if assignment is not None and assignment.phase is Phase.HELD else None
+        if assignment is None or holder is None or holder.node == node.name or assignment.previous:
+            return refused(Reason.STALE, f"{command.trial} cannot be moved to {node.name} now")
+        if why_not := Candidates(state).why_not(assignment, node.name):
+            return refused(Reason.INVALID, f"{node.name} cannot hold {command.trial}: {why_not}")
+        target = Holder(node.name, node.incarnation, draft.number(), state.records[command.trial].revision)
+        draft.happen(assignment.key, Trigger.MOVED, Cause.TRIAL, target=target)
+    return Decision(Done(), tuple(draft.changes))

@@ -1,0 +1,189 @@
+"""
+Placement: which node holds a resource that waits for a holder, and which resources move so that the load is even.
+
+    Rule 1.  A resource without a holder goes to the node with the least load; of equals to the node that held it
+             last, then to the first by name.
+    Rule 2.  A resource with a holder stays, unless its node stops, is drained or cannot hold it, or a move makes the
+             load more even: see `evening_out`.
+    Rule 3.  A resource that no node can hold waits, and costs nothing meanwhile: see `candidates`.
+    Rule 4.  One step decides about a limited number of assignments; `Place` goes on with the rest.
+    Rule 5.  Nothing is placed or moved while the cluster recovers: see `recovery`.
+
+The stages run after every command, each on the state that the one before left. `admit` is a part of deciding about an
+add: a new resource has its holder from its first change on, the one that the stages would give it right after.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from heapq import merge
+from itertools import chain, islice
+
+from msgspec.structs import replace
+
+from pydrm.core.decide.placement.candidates import Candidates
+from pydrm.core.decide.placement.loads import Loads
+from pydrm.core.decide.placement.orphans import sweep
+from pydrm.core.decide.placement.rebalance import (
+    begin_move,
+    correct,
+    even_out,
+    held,
+    is_even,
+    loads_of,
+    may_leave,
+    takers,
+)
+from pydrm.core.decide.placement.rebalance_delay import waits
+from pydrm.core.decide.transitions.draft import Draft
+from pydrm.core.state.changes import Cause, Change
+from pydrm.core.state.records.assignments import Assignment, Holder, Phase
+from pydrm.core.state.records.nodes import NodeState
+from pydrm.core.state.state import State
+
+__all__ = ["STAGES", "STEP_ASSIGNMENTS_MAX", "Stage", "admit", "balance", "place", "reclaim", "unfinished"]
+
+STEP_ASSIGNMENTS_MAX = 500
+
+Stage = Callable[[State, int], list[Change]]
+
+
+def admit(state: State, draft: Draft, newcomers: Sequence[Assignment]) -> None:
+    """
+    Create *newcomers*, which are WAITING, in the order of their tickets. Their records are in *draft* already.
+
+    They get their holders here if `place`, run right after this command, would give one to each of them and no stage
+    would change anything before. Their tokens are those that `place` would give them. So the state comes out the same
+    either way, and replicas of a version that knows only the other way may apply the same log.
+    """
+    candidates = Candidates(state, draft.needs)
+    left_behind = state.index.dead or state.ownership.gone or (state.index.waiting and candidates.placeable())
+    others_first = draft.touches_assignments or left_behind or _recovers(state)
+    before = len(draft.changes)
+    if candidates.nodes and not others_first and len(newcomers) <= STEP_ASSIGNMENTS_MAX:
+        _place(state, draft, candidates, newcomers, STEP_ASSIGNMENTS_MAX, Cause.ADDED)
+    if len(draft.changes) - before < len(newcomers):
+        for newcomer in newcomers:
+            if not draft.touched(newcomer.key):
+                draft.change(newcomer, Cause.ADDED)
+
+
+def reclaim(state: State, limit: int) -> list[Change]:
+    """Take assignments from dead incarnations, oldest token first."""
+    if not state.index.dead or _recovers(state):
+        return []
+    draft = Draft(state)
+    left = limit
+    for incarnation in sorted(state.index.dead, key=lambda dead: dead[1]):
+        assignments = list(islice(state.index.handles[incarnation].oldest_first(), left))
+        for key in dict.fromkeys(assignment.key for assignment in assignments):
+            draft.incarnation_died(key, incarnation, Cause.EXPIRED)
+        left -= len(assignments)
+        if left <= 0:
+            break
+    return draft.changes
+
+
+def place(state: State, limit: int) -> list[Change]:
+    """Give holders to WAITING assignments, in the order in which they began to wait."""
+    if not state.index.waiting or _recovers(state):
+        return []
+    candidates = Candidates(state)
+    if not candidates.nodes:
+        return []
+    draft = Draft(state)
+    _place(state, draft, candidates, _waiting_oldest_first(state, candidates), limit, Cause.PLACED)
+    return draft.changes
+
+
+def balance(state: State, limit: int) -> list[Change]:
+    """Begin to move resources off nodes that are not to hold them, and those whose move makes the load more even."""
+    if is_even(state) or _recovers(state):
+        return []
+    candidates = Candidates(state)
+    draft = Draft(state)
+    _drain(state, draft, candidates, limit)
+    correct(state, draft, candidates, limit)
+    # What leaves a drained node counts only once it is being moved.
+    if waits(state) or (draft.changes and candidates.drained):
+        return draft.changes
+    candidates = candidates.steady()
+    unplaced = state.index.dead or place(state, 1)
+    if len(candidates.nodes) > 1 and len(draft.changes) < limit and not unplaced:
+        even_out(state, draft, candidates, limit - len(draft.changes))
+    return draft.changes
+
+
+STAGES: tuple[Stage, ...] = (sweep, reclaim, place, balance)
+
+
+def unfinished(state: State) -> bool:
+    """Whether a stage has more to do, because it stopped at its limit. Then a node should propose `Place`."""
+    return bool(state.ledger.cleanups) or any(stage(state, 1) for stage in STAGES)
+
+
+def _recovers(state: State) -> bool:
+    return state.settings is not None and state.settings.recovering
+
+
+def _place(
+    state: State, draft: Draft, candidates: Candidates, waiting: Iterable[Assignment], limit: int, cause: Cause
+) -> None:
+    nodes = candidates.nodes
+    loads = Loads(loads_of(state, candidates), candidates.capacities)
+    for assignment in waiting:
+        # An assignment that no node may hold is passed over and does not count, so that those behind it need not wait.
+        if limit <= 0:
+            break
+        name = candidates.choose(loads, assignment, assignment.previous)
+        if name is None:
+            continue
+        loads.add(name, assignment.weight)
+        limit -= 1
+        record = draft.record(assignment.resource)
+        assert record is not None
+        holder = Holder(name, nodes[name].incarnation, draft.number(), record.revision)
+        held = replace(assignment, phase=Phase.HELD, holder=holder, ticket=0, previous="")
+        draft.change(held, cause)
+
+
+def _drain(state: State, draft: Draft, candidates: Candidates, limit: int) -> None:
+    if all(node.state is not NodeState.DRAINING for node in state.nodes.values()) and not candidates.drained:
+        return
+    loads = Loads(loads_of(state, candidates), candidates.capacities)
+    for name, node in sorted(state.nodes.items()):
+        stops = node.state is NodeState.DRAINING
+        if not stops and (name not in candidates.drained or candidates.is_left_for_room(name)):
+            continue
+        # What cannot leave is not looked through after each command.
+        lines = [line for line in state.index.lines(name) if stops or not candidates.is_left_to_cordoned(line[0][1])]
+        leaving = held(state, draft, state.index.newest_first(lines))
+        if not stops and candidates.full_groups:
+            leaving = (one for one in leaving if one.group not in candidates.full_groups)
+        for assignment, receiver in takers(candidates, loads, leaving):
+            if not stops and not may_leave(candidates, assignment, receiver):
+                continue
+            begin_move(state, draft, assignment, candidates, receiver, Cause.STOPPED if stops else Cause.DRAINED)
+            if len(draft.changes) >= limit:
+                return
+
+
+def _waiting_oldest_first(state: State, candidates: Candidates) -> Iterator[Assignment]:
+    """
+    The assignments that wait, and that some node has all it takes for, in the order in which they began to wait.
+
+    Suspected ones come first, so that the others do not go to the same node.
+    """
+    queues = [state.index.waiting[needs] for needs in candidates.placeable()]
+    waiting = (
+        queues[0].oldest_first() if len(queues) == 1 else merge(*[one.oldest_first() for one in queues], key=_ticket)
+    )
+    if not candidates.suspects:
+        return waiting
+    suspects = [state.assignments.get((resource, 0)) for resource in candidates.suspects]
+    first = [one for one in suspects if one is not None and one.phase is Phase.WAITING]
+    return chain(first, (one for one in waiting if one.resource not in candidates.suspects))
+
+
+def _ticket(assignment: Assignment) -> int:
+    return assignment.ticket

@@ -1,0 +1,1 @@
+"""Decisions, the drafts that collect their changes, and the handoff table."""

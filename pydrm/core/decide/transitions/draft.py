@@ -1,0 +1,190 @@
+"""`Draft`: collects the changes of one decision."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from pydrm.core.decide.transitions.handoff import Given, Trigger, after
+from pydrm.core.state.changes import (
+    AssignmentChanged,
+    AssignmentDropped,
+    Cause,
+    Change,
+    CheckpointDropped,
+    CheckpointSaved,
+    Defined,
+    Undefined,
+)
+from pydrm.core.state.ledger import CLEANUP_EVENTS_MAX
+from pydrm.core.state.ledger_changes import SubscriptionEnded
+from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Holder, Phase
+from pydrm.core.state.records.checkpoints import Checkpoint
+from pydrm.core.state.records.definitions import Record
+from pydrm.core.state.records.nodes import Incarnation
+from pydrm.core.state.records.requirements import Needs, needs_of
+from pydrm.core.state.state import State
+
+__all__ = ["Draft"]
+
+
+class Draft:
+    """
+    The changes of one decision.
+
+    Reads show the state with these changes applied; the state itself stays as it is.
+
+    Attributes:
+        changes: In the order in which they are to be written.
+    """
+
+    def __init__(self, state: State) -> None:
+        self.changes: list[Change] = []
+        self._state = state
+        self._next_number = state.next_number
+        self._assignments: dict[AssignmentKey, Assignment | None] = {}
+        self._records: dict[str, Record | None] = {}
+        self._checkpoints: dict[AssignmentKey, Checkpoint | None] = {}
+        self._ended: dict[str, None] = {}
+
+    def number(self) -> int:
+        """Returns a new token, ticket or revision."""
+        self._next_number += 1
+        return self._next_number - 1
+
+    def assignment(self, key: AssignmentKey) -> Assignment | None:
+        return self._assignments[key] if key in self._assignments else self._state.assignments.get(key)
+
+    def held_by(self, by: Incarnation, key: AssignmentKey, token: int) -> tuple[Assignment, Holder] | None:
+        """The assignment and its holder under *token*, if that is incarnation *by*."""
+        assignment = self.assignment(key)
+        holder = assignment.holder_under(token) if assignment is not None else None
+        if assignment is None or holder is None or not _is(holder, by):
+            return None
+        return assignment, holder
+
+    def record(self, resource: str) -> Record | None:
+        return self._records[resource] if resource in self._records else self._state.records.get(resource)
+
+    def needs(self, resource: str) -> Needs:
+        """The needs of *resource*, which is defined: a node must have all of them to hold it."""
+        record = self.record(resource)
+        assert record is not None
+        return needs_of(record.definition)
+
+    def checkpoint(self, key: AssignmentKey) -> Checkpoint | None:
+        return self._checkpoints[key] if key in self._checkpoints else self._state.checkpoints.get(key)
+
+    @property
+    def touches_assignments(self) -> bool:
+        return bool(self._assignments)
+
+    def touched(self, key: AssignmentKey) -> bool:
+        return key in self._assignments
+
+    def define(self, record: Record) -> None:
+        self._records[record.definition.id] = record
+        self.changes.append(Defined(record))
+        if not (record.following or record.definition).topics:
+            self._end_subscription(record.definition.id)
+
+    def change(self, assignment: Assignment, cause: Cause) -> None:
+        self._assignments[assignment.key] = assignment
+        self.changes.append(AssignmentChanged(assignment, cause))
+
+    def happen(self, key: AssignmentKey, trigger: Trigger, cause: Cause, *, target: Holder | None = None) -> bool:
+        """Change an assignment as the handoff table says for *trigger*; returns whether that changed it."""
+        old = self.assignment(key)
+        record = self.record(key[0])
+        assert old is not None and record is not None
+        if trigger is Trigger.REMOVED:
+            self._end_subscription(key[0])
+        if trigger in (Trigger.HOLDER_DIES, Trigger.FORCED):
+            self.keep_watermark(key, old.holder)
+        elif trigger is Trigger.TARGET_DIES:
+            self.keep_watermark(key, old.target)
+        definition = record.following or record.definition
+        given = Given(
+            weight=definition.weight,
+            revision=record.revision,
+            ticket=self._next_number,
+            following=record.following is not None,
+            # A resource that was removed and then added again is not parked any more.
+            parked=record.parked is not None and old.phase is not Phase.REMOVING,
+            target=target,
+            group=definition.group,
+        )
+        new = after(old, trigger, given)
+        if new is old:
+            return False
+        if new is None:
+            self._assignments[key] = self._records[key[0]] = None
+            self._drop_checkpoint(key)
+            self.changes.append(AssignmentDropped(*key))
+            self.changes.append(Undefined(key[0]))
+            return True
+        if new.ticket == given.ticket:
+            self.number()
+        if old.phase is Phase.REMOVING and new.phase is Phase.WAITING and record.following is not None:
+            self.define(Record(record.following, revision=self.number()))
+            self._drop_checkpoint(key)
+        if new.phase is not Phase.WAITING and new.ticket:
+            new = replace(new, ticket=0, previous="")
+        self.change(new, cause)
+        return True
+
+    def save(self, checkpoint: Checkpoint) -> None:
+        self._checkpoints[checkpoint.key] = checkpoint
+        self.changes.append(CheckpointSaved(checkpoint))
+
+    def keep_watermark(self, key: AssignmentKey, holder: Holder | None) -> None:
+        """Add the node's watermark to the last checkpoint, because *holder* ended without a new one."""
+        watermark = self._state.watermarks.get((holder.node, holder.incarnation)) if holder is not None else None
+        checkpoint = self.checkpoint(key) if watermark is not None else None
+        if holder is None or watermark is None or checkpoint is None or checkpoint.token != holder.token:
+            return
+        if watermark.until_us > checkpoint.watermark_us:
+            self.save(replace(checkpoint, watermark_us=watermark.until_us))
+
+    def _drop_checkpoint(self, key: AssignmentKey) -> None:
+        if self.checkpoint(key) is not None:
+            self._checkpoints[key] = None
+            self.changes.append(CheckpointDropped(*key))
+
+    def _end_subscription(self, resource: str) -> None:
+        deliveries = self._state.ledger.by_subscription.groups.get(resource)
+        if deliveries is not None and resource not in self._ended:
+            self._ended[resource] = None
+            self.changes.append(SubscriptionEnded(resource, self._next_number))
+            self._next_number += -(-len(deliveries) // CLEANUP_EVENTS_MAX)
+
+    def forget_failures(self, key: AssignmentKey, cause: Cause) -> None:
+        """Forget which nodes gave it up, so that all may try it again."""
+        assignment = self.assignment(key)
+        if assignment is not None and assignment.failed:
+            self.change(replace(assignment, failed=()), cause)
+
+    def drop_exclusion(self, key: AssignmentKey, token: int, cause: Cause) -> None:
+        """Allow a node to hold it again: its handle, which was taken from it by force, is gone."""
+        old = self.assignment(key)
+        assert old is not None
+        kept = tuple(holder for holder in old.excluded if holder.token != token)
+        if kept != old.excluded:
+            self.change(replace(old, excluded=kept), cause)
+
+    def incarnation_died(self, key: AssignmentKey, incarnation: Incarnation, cause: Cause) -> None:
+        """Take one assignment from a dead incarnation, whether that is its holder, its target or excluded."""
+        assignment = self.assignment(key)
+        if assignment is not None and assignment.target is not None and _is(assignment.target, incarnation):
+            self.happen(key, Trigger.TARGET_DIES, cause)
+            assignment = self.assignment(key)
+        if assignment is not None and assignment.holder is not None and _is(assignment.holder, incarnation):
+            self.happen(key, Trigger.HOLDER_DIES, cause)
+            assignment = self.assignment(key)
+        if assignment is not None:
+            kept = tuple(holder for holder in assignment.excluded if not _is(holder, incarnation))
+            if kept != assignment.excluded:
+                self.change(replace(assignment, excluded=kept), cause)
+
+
+def _is(holder: Holder, incarnation: Incarnation) -> bool:
+    return (holder.node, holder.incarnation) == incarnation

@@ -1,0 +1,1 @@
+"""Lookup structures that are derived from the records and are not stored."""

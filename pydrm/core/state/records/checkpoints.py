@@ -1,0 +1,60 @@
+"""`Checkpoint` and `Watermark`: how far holders have got, for those that come after them."""
+
+from __future__ import annotations
+
+import msgspec
+
+from pydrm.core.state.records.assignments import AssignmentKey
+from pydrm.core.state.records.nodes import Incarnation
+
+__all__ = ["CHECKPOINT_BYTES_MAX", "Checkpoint", "Watermark"]
+
+CHECKPOINT_BYTES_MAX = 4096
+
+
+class Checkpoint(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """
+    How far the handler of a resource has got, for the next holder.
+
+    Attributes:
+        token: The token that it was saved under.
+        value: At most `CHECKPOINT_BYTES_MAX` bytes, which only the handler reads.
+        watermark_us: The node's `Watermark` when the holder ended without a last checkpoint; 0: none.
+    """
+
+    resource: str
+    slot: int
+    token: int
+    value: bytes
+    watermark_us: int = 0
+
+    @property
+    def key(self) -> AssignmentKey:
+        return (self.resource, self.slot)
+
+    def parts(self) -> tuple[object, ...]:
+        parts = (self.resource, self.slot, self.token, self.value)
+        return (*parts, self.watermark_us) if self.watermark_us else parts
+
+
+class Watermark(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """
+    The time up to which an incarnation may have acted on due work, for each resource that it saved a checkpoint for.
+
+    So one record is enough for all resources. It is kept until the node joins anew, and for as long as that incarnation
+    may have handles, because the next holder of each of those resources has to know the watermark.
+
+    Attributes:
+        until_us: Microseconds since the epoch, by the clock that the due times come from. No decision depends on it.
+    """
+
+    node: str
+    incarnation: int
+    until_us: int
+
+    @property
+    def by(self) -> Incarnation:
+        return (self.node, self.incarnation)
+
+    def parts(self) -> tuple[object, ...]:
+        return (self.node, self.incarnation, self.until_us)

@@ -1,0 +1,1 @@
+"""Takes snapshots and transfers them between nodes."""

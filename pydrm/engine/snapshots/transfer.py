@@ -1,0 +1,198 @@
+"""
+`SnapshotSender` and `SnapshotReceiver`: bring a snapshot from the leader to a node that is too far behind for the log.
+
+    leader      Offer(index, size)            again whenever the link is new
+    follower    Want(offset)                  or at once Done, if its log reaches that far already (defect S6)
+    leader      Piece(offset, data)           one at a time: the follower writes it, then wants the next
+    follower    Done(index)                   once the snapshot is on disk, read, and in force
+
+If the leader cannot read on, or the follower reports a problem, the leader begins again with another Offer.
+
+Every frame carries its sender's term, and frames of another term are not answered. The follower checks the whole
+snapshot before it gives up anything of its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import Executor
+
+import msgspec
+
+from pydrm.engine.disk.disk import NewFile
+from pydrm.engine.disk.snapshots import Snapshot, Snapshots
+from pydrm.engine.links.frames import (
+    Frame,
+    SnapshotDone,
+    SnapshotOffer,
+    SnapshotPiece,
+    SnapshotWant,
+)
+from pydrm.system.log import event, get_logger
+
+__all__ = ["SnapshotReceiver", "SnapshotSender"]
+
+_log = get_logger("pydrm.engine.transfer")
+
+PIECE_BYTES = 256 * 1024
+
+Send = Callable[[str, Frame], None]
+
+
+class SnapshotSender:
+    """The leader's side. Belongs to the engine's loop; files are read on *disk*."""
+
+    def __init__(self, snapshots: Snapshots, disk: Executor, send: Send, *, failed: Callable[[str], None]) -> None:
+        """*failed* is called with each peer that cannot get the rest of a snapshot, because it is unreadable here."""
+        self._snapshots = snapshots
+        self._disk = disk
+        self._send = send
+        self._failed = failed
+        self._under_way: dict[str, Snapshot] = {}
+
+    @property
+    def in_use(self) -> set[int]:
+        """The indexes of the snapshots that are being sent."""
+        return {snapshot.index for snapshot in self._under_way.values()}
+
+    def offer(self, peer: str, snapshot: Snapshot, *, term: int) -> None:
+        _log.info(
+            "sending a snapshot to %s: as of entry %d, %d bytes",
+            peer,
+            snapshot.index,
+            snapshot.size,
+            extra=event("snapshot.sent"),
+        )
+        self._under_way[peer] = snapshot
+        self._send(peer, SnapshotOffer(term, snapshot.index, snapshot.term, snapshot.size))
+
+    def wanted(self, peer: str, frame: SnapshotWant) -> None:
+        snapshot = self._under_way.get(peer)
+        if snapshot is None or snapshot.index != frame.index:
+            return
+        loop = asyncio.get_running_loop()
+        part = loop.run_in_executor(self._disk, self._snapshots.read, snapshot, frame.offset, PIECE_BYTES)
+        part.add_done_callback(lambda read: self._read(peer, snapshot, frame, read))
+
+    def ended(self, peer: str, index: int) -> bool:
+        """Stop sending the snapshot of entry *index* to *peer*. Returns whether it was being sent."""
+        snapshot = self._under_way.get(peer)
+        if snapshot is None or snapshot.index != index:
+            return False
+        del self._under_way[peer]
+        return True
+
+    def forget(self, peer: str) -> None:
+        """Stop sending to *peer*: its link is gone."""
+        self._under_way.pop(peer, None)
+
+    def forget_all(self) -> None:
+        """Stop sending: this node does not lead any more."""
+        self._under_way.clear()
+
+    def _read(self, peer: str, snapshot: Snapshot, frame: SnapshotWant, read: asyncio.Future[bytes]) -> None:
+        if self._under_way.get(peer) is not snapshot:
+            return
+        try:
+            data = read.result()
+        except OSError as error:
+            _log.error("cannot read %s: %s", snapshot.path, error, extra=event("snapshot.failed"))
+            data = b""
+        if data:
+            self._send(peer, SnapshotPiece(frame.term, snapshot.index, frame.offset, data))
+        else:
+            del self._under_way[peer]
+            self._failed(peer)
+
+
+class _Incoming(msgspec.Struct):
+    leader: str
+    offer: SnapshotOffer
+    file: NewFile
+    received: int = 0
+    writing: bool = False
+
+
+class SnapshotReceiver:
+    """The follower's side. Belongs to the engine's loop; files are written on *disk*."""
+
+    def __init__(
+        self,
+        snapshots: Snapshots,
+        disk: Executor,
+        send: Send,
+        *,
+        complete: Callable[[str, SnapshotOffer], None],
+    ) -> None:
+        """*complete* is called with the leader and its offer when the file is on disk. It is not read yet."""
+        self._snapshots = snapshots
+        self._disk = disk
+        self._send = send
+        self._complete = complete
+        self._incoming: _Incoming | None = None
+
+    def offered(self, leader: str, offer: SnapshotOffer) -> None:
+        """Begin to fetch this snapshot, and abandon any other."""
+        self.abandon()
+        try:
+            file = self._snapshots.create(offer.index, offer.index_term)
+        except OSError as error:
+            self._refuse(leader, offer, error)
+            return
+        _log.info(
+            "receiving a snapshot from %s: as of entry %d, %d bytes",
+            leader,
+            offer.index,
+            offer.size,
+            extra=event("snapshot.received"),
+        )
+        self._incoming = _Incoming(leader, offer, file)
+        self._send(leader, SnapshotWant(offer.term, offer.index, 0))
+
+    def arrived(self, leader: str, piece: SnapshotPiece) -> None:
+        incoming = self._incoming
+        if incoming is None or incoming.writing or incoming.leader != leader:
+            return
+        if (piece.index, piece.offset) != (incoming.offer.index, incoming.received):
+            return
+        incoming.writing = True
+        last = incoming.received + len(piece.data) >= incoming.offer.size
+        written = asyncio.get_running_loop().run_in_executor(self._disk, _write, incoming.file, piece.data, last)
+        written.add_done_callback(lambda done: self._written(incoming, len(piece.data), done))
+
+    def abandon(self) -> None:
+        """Give up the snapshot that is being fetched."""
+        incoming, self._incoming = self._incoming, None
+        if incoming is not None and not incoming.writing:
+            incoming.file.discard()
+
+    def _written(self, incoming: _Incoming, size: int, done: asyncio.Future[None]) -> None:
+        incoming.writing = False
+        incoming.received += size
+        if self._incoming is not incoming:
+            done.exception()
+            incoming.file.discard()
+            return
+        offer = incoming.offer
+        try:
+            done.result()
+        except OSError as error:
+            self.abandon()
+            self._refuse(incoming.leader, offer, error)
+            return
+        if incoming.received < offer.size:
+            self._send(incoming.leader, SnapshotWant(offer.term, offer.index, incoming.received))
+            return
+        self._incoming = None
+        self._complete(incoming.leader, offer)
+
+    def _refuse(self, leader: str, offer: SnapshotOffer, error: OSError) -> None:
+        _log.error("cannot store the snapshot from %s: %s", leader, error, extra=event("snapshot.failed"))
+        self._send(leader, SnapshotDone(offer.term, offer.index, f"it cannot be written: {error}"))
+
+
+def _write(file: NewFile, data: bytes, last: bool) -> None:
+    file.write(data)
+    if last:
+        file.commit()

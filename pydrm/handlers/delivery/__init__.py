@@ -1,0 +1,1 @@
+"""Decodes messages and calls the application's callbacks."""

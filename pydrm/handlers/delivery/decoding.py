@@ -1,0 +1,102 @@
+"""
+`decoded`: converts received bytes as the field `decode` of a definition says. Pure.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from pydrm.text.parsing import as_utf8
+
+__all__ = ["DECODES", "decoded", "json_message", "json_of"]
+
+DECODES = ("bytes", "text", "json")
+
+_CHARSET = re.compile(r'charset\s*=\s*"?([^\s;"]+)', re.IGNORECASE)
+
+
+# Each escape in JSON: a character in two halves, a half without the other one, and any other.
+_ESCAPES = re.compile(
+    rb"\\u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}|(\\u[dD][89a-fA-F][0-9a-fA-F]{2})|\\.", re.DOTALL
+)
+
+_decode_json = msgspec.json.Decoder().decode
+
+
+def decoded(body: bytes, decode: str, content_type: str = "") -> Any:
+    """
+    Return *body* as bytes, as text, or decoded from JSON.
+
+    Args:
+        decode: One of `DECODES`.
+        content_type: The header of this name. Text is decoded with its charset, or else as UTF-8; see also `json_of`.
+
+    Raises:
+        ValueError: *body* is not valid text or JSON.
+    """
+    match decode:
+        case "json":
+            try:
+                return json_of(body, content_type)
+            except RecursionError as error:
+                raise ValueError(str(error)) from None
+        case "text":
+            charset = _CHARSET.search(content_type)
+            try:
+                return body.decode(charset[1] if charset else "utf-8").removeprefix("\ufeff")
+            except LookupError:
+                return body.decode().removeprefix("\ufeff")
+    return body
+
+
+def json_of(body: bytes, content_type: str, decode: Callable[[bytes], Any] = msgspec.json.decode) -> Any:
+    """
+    Return what *decode* makes of *body*.
+
+    JSON is UTF-8 (RFC 8259, section 8.1), whatever charset a server names. The charset of *content_type* counts only if
+    the body cannot be read as UTF-8.
+
+    Raises:
+        ValueError: *body* is not valid JSON. *decode* may raise RecursionError, too.
+    """
+    try:
+        return decode(as_utf8(body))
+    except ValueError:
+        whole = _without_halves(body)
+        if whole != body:
+            return decode(as_utf8(whole))
+        charset = _CHARSET.search(content_type)
+        if charset is None:
+            raise
+        try:
+            text = body.decode(charset[1])
+        except (LookupError, ValueError):
+            text = ""
+        if not text or text.encode() == body:
+            raise
+    return decode(text.encode())
+
+
+def json_message(data: str | bytes) -> Any:
+    """Return the value of a message in JSON. Raises ValueError or RecursionError if it is none."""
+    try:
+        return _decode_json(data)
+    except msgspec.DecodeError:
+        body = data.encode() if isinstance(data, str) else data
+        whole = _without_halves(body)
+        if whole == body:
+            raise
+    return _decode_json(whole)
+
+
+def _without_halves(body: bytes) -> bytes:
+    """
+    Return JSON with U+FFFD for each half of a character that stands alone.
+
+    Some programs cut texts in the middle of an emoji. The rest of the message is in order then (RFC 8259, section 8.2).
+    """
+    return _ESCAPES.sub(lambda escape: b"\\ufffd" if escape[1] else escape[0], body)

@@ -1,0 +1,66 @@
+"""
+`held_back_as`: the name under which all nodes note that a third party wants to be left alone.
+
+It is the host, and the port if that is not the usual one of the web. So everything that talks to one third party waits
+together: websockets, polled urls, webhooks and sources. Services on other ports of the same machine do not wait.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from urllib.parse import urlsplit
+
+from pydrm.agent.handles.secret_policy import SECRET_SOURCES
+from pydrm.core.decide.budgets import GROUP_CHARACTERS_MAX
+from pydrm.core.state.records.resource import Resource
+from pydrm.handlers.fields.template import TemplateValues, names_in, render
+from pydrm.handlers.net.urls import ascii_host
+
+__all__ = ["held_back_as"]
+
+_USUAL_PORTS = {"ws": 80, "http": 80, "wss": 443, "https": 443}
+_REDIS_PORT = 6379
+
+_SECRETS = tuple(f"{source}:" for source in SECRET_SOURCES)
+
+# A reference such as `{file:/run/secrets/feed}` counts as one letter.
+_REFERENCE = r"\{[^{}]*\}"
+_BEFORE_PATH = re.compile(rf"(?:(?:{_REFERENCE}|[^/?#])*://)?(?:{_REFERENCE}|[^/?#])*")
+
+
+def held_back_as(resource: Resource) -> str:
+    """
+    Return the third party in the field `url`, such as "api.example.com" or "127.0.0.1:9001".
+
+    If the host is a secret, return the reference to it, such as "{env:FEED_URL}". So all that have the same one wait
+    together. Return "" if there is no host.
+    """
+    url = resource.get("url")
+    found = _BEFORE_PATH.match(url) if isinstance(url, str) else None
+    if found is None:
+        return ""
+    scheme, separator, server = found[0].rpartition("://")
+    # A user and a password may be secrets too, and do not matter here.
+    text = f"{scheme}{separator}{server.rpartition('@')[2]}"
+    try:
+        if "{" in text:
+            secrets = {name: f"{{{name}}}" for name in names_in(text) if name.startswith(_SECRETS)}
+            text = render(text, TemplateValues(resource, node="", token=0, more=secrets))
+            if secrets:
+                return text.rpartition("://")[2][:GROUP_CHARACTERS_MAX]
+        return _server(text)
+    except (ValueError, KeyError):
+        return ""
+
+
+# Asked before each opening, and thousands of connections go to a few hosts.
+@lru_cache(maxsize=256)
+def _server(url: str) -> str:
+    """Return the host of *url* and, if it is not the usual one, the port. Raises ValueError."""
+    parts = urlsplit(url)
+    port = parts.port or (_REDIS_PORT if parts.scheme in ("redis", "rediss") else None)
+    name = ascii_host(parts.hostname or "")
+    if not name or port in (None, _USUAL_PORTS.get(parts.scheme)):
+        return name
+    return f"[{name}]:{port}" if ":" in name else f"{name}:{port}"

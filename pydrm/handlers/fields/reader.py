@@ -1,0 +1,396 @@
+"""
+`FieldReader`: reads the fields of a definition one by one, for kinds and for sources; an error names its field.
+
+The check of each field is a value, a `Read`: `read.field("timeout", seconds(10))`. Error messages show fields as they
+are in the definition, never filled in, because a filled-in template may hold a secret. Values of headers are not shown.
+"""
+
+from __future__ import annotations
+
+import difflib
+import json
+import re
+from collections.abc import Callable, Iterable, Mapping
+from types import MappingProxyType
+from typing import Any, TypeVar
+from urllib.parse import SplitResult, urlsplit
+
+from pydrm.agent.handles.hold import Hold
+from pydrm.core.state.records.resource import Json, Resource
+from pydrm.errors import InvalidResource, Temporary
+from pydrm.handlers.delivery.callbacks import Callbacks
+from pydrm.handlers.fields.secrets import Secrets, begun_url
+from pydrm.handlers.fields.template import TemplateError, TemplateValues, blame, in_url, render
+
+__all__ = [
+    "COMMON_FIELDS",
+    "TOKEN",
+    "FieldReader",
+    "InvalidField",
+    "Read",
+    "Values",
+    "anything",
+    "callback_name",
+    "checked_url",
+    "choice",
+    "flag",
+    "headers",
+    "names_read",
+    "number",
+    "plain_headers",
+    "read_held",
+    "seconds",
+    "seconds_or_off",
+    "table",
+    "template",
+    "text",
+    "texts",
+    "url",
+    "whole_number",
+]
+
+T = TypeVar("T")
+
+Values = Mapping[str, str]
+
+# Converts a field, which is None if it is left out. Raises InvalidField or TemplateError.
+Read = Callable[[Json, Values], T]
+
+# Fields that resources of any kind may have; their kinds do not read them.
+COMMON_FIELDS = ("apart", "budget", "give_up_after", "priority", "requires")
+
+# RFC 9110, section 5.6.2.
+TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
+
+_NO_VALUES: Values = MappingProxyType({})
+
+
+class InvalidField(ValueError):
+    """A field cannot be used. The message continues a sentence that begins with the field's name."""
+
+
+class FieldReader:
+    """
+    Args:
+        values: The values that templates may use, by name.
+
+    Attributes:
+        resource: The definition.
+        names: The fields that have been read.
+    """
+
+    __slots__ = ("names", "resource", "values")
+
+    def __init__(self, resource: Resource, values: Values = _NO_VALUES) -> None:
+        self.resource = resource
+        self.values = values
+        self.names: dict[str, None] = {}
+
+    @classmethod
+    def of(
+        cls,
+        resource: Resource,
+        *,
+        node: str = "node",
+        token: int = 1,
+        may_hold_secrets: Iterable[str] = (),
+        secrets: Secrets | None = None,
+        more: Values = _NO_VALUES,
+    ) -> FieldReader:
+        """
+        A reader whose templates may use the assignment, the fields of *resource*, secrets and *more*.
+
+        Args:
+            may_hold_secrets: The fields in which references to secrets may stand.
+            secrets: The values of these references. None: they are not known yet, and the rest is checked.
+
+        Raises:
+            InvalidResource: A reference to a secret is malformed.
+        """
+        found = secrets.values if secrets is not None else _placeholders(resource, may_hold_secrets)
+        return cls(
+            resource, TemplateValues(resource, node=node, token=token, more={**more, **found} if more else found)
+        )
+
+    def field(self, name: str, read: Read[T]) -> T:
+        """Return the field *name*, converted by *read*. Raises InvalidResource if *read* refuses it."""
+        self.names[name] = None
+        try:
+            return read(self.resource.get(name), self.values)
+        except (TemplateError, InvalidField) as error:
+            raise self.wrong(name, str(error)) from None
+
+    def wrong(self, name: str, message: str) -> InvalidResource:
+        """Return the error to raise if the field *name* cannot be used."""
+        return InvalidResource(message, resource=self.resource.id, field=name)
+
+    def refuse_others(self) -> None:
+        """Raise InvalidResource if the definition has a field that was not read."""
+        known = [*COMMON_FIELDS, *self.names]
+        for name in self.resource.fields:
+            if name not in known:
+                close = difflib.get_close_matches(name, known, n=1)
+                hint = f"did you mean {close[0]!r}?" if close else f"known are {', '.join(sorted(known))}"
+                raise self.wrong(name, f"is unknown; {hint}")
+
+
+def read_held(hold: Hold, secrets: Secrets, read: Callable[[FieldReader], T]) -> T:
+    """
+    Call *read* with the definition of *hold*, its templates filled in with *secrets*.
+
+    Raises:
+        Temporary: A field cannot be used. The definition was checked when it was added, so a secret in it must be
+            wrong, and that may change.
+        InvalidResource: A field cannot be used, and the definition has no secrets.
+    """
+    try:
+        return read(FieldReader.of(hold.resource, node=hold.node, token=hold.token, secrets=secrets))
+    except InvalidResource as error:
+        if not secrets.values:
+            raise
+        raise Temporary(f"a template cannot be used with its current values: {error}") from None
+
+
+def names_read(read: Callable[[FieldReader], object], **example: Any) -> frozenset[str]:
+    """Return the names of all fields that *read* reads. It is called with a resource that has the fields *example*."""
+    fields = FieldReader(Resource("example", kind="example", **example))
+    read(fields)
+    return frozenset(fields.names)
+
+
+def _placeholders(resource: Resource, names: Iterable[str]) -> Values:
+    """Return a placeholder for each secret in the fields *names*. Raises InvalidResource for a malformed reference."""
+    try:
+        return Secrets.unread(map(resource.get, names)).values
+    except TemplateError:
+        reader = FieldReader(resource)
+        for name in names:
+            reader.field(name, lambda template, _: Secrets.unread([template]))
+        raise
+
+
+# --- numbers, words and switches -------------------------------------------------------------------------------------
+
+
+def number(default: float | None, least: float, most: float, *, unit: str = "") -> Read[float]:
+    """Accept a number from *least* to *most*. Without a default the field is required."""
+    noun = f"a number of {unit}" if unit else "a number"
+
+    def read(value: Json, values: Values) -> float:
+        if value is None and default is not None:
+            return default
+        if value is None:
+            raise InvalidField(f"is missing; it is {noun}")
+        if isinstance(value, bool) or not isinstance(value, (int, float)) or not least <= value <= most:
+            raise InvalidField(f"must be {noun} from {least:g} to {most:g}, not {value!r}")
+        return float(value)
+
+    return read
+
+
+def seconds(default: float, most: float = 300.0) -> Read[float]:
+    """Accept a number above 0, at most *most*."""
+
+    def read(value: Json, values: Values) -> float:
+        if value is None:
+            return default
+        if isinstance(value, bool) or not isinstance(value, (int, float)) or not 0 < value <= most:
+            raise InvalidField(f"must be a number of seconds above 0, at most {most:g}, not {value!r}")
+        return float(value)
+
+    return read
+
+
+def seconds_or_off(default: float | None, most: float = 86_400.0) -> Read[float | None]:
+    """Accept a number above 0, at most *most*, or "off", which becomes None."""
+    read_seconds = seconds(0.0, most)
+
+    def read(value: Json, values: Values) -> float | None:
+        if value is None or value == "off":
+            return default if value is None else None
+        try:
+            return read_seconds(value, values)
+        except InvalidField as error:
+            raise InvalidField(f'{error}; or "off"') from None
+
+    return read
+
+
+def whole_number(default: int, least: int, most: int) -> Read[int]:
+    """Accept a whole number from *least* to *most*."""
+
+    def read(value: Json, values: Values) -> int:
+        if value is None:
+            return default
+        if isinstance(value, bool) or not isinstance(value, int) or not least <= value <= most:
+            raise InvalidField(f"must be a whole number from {least} to {most}, not {value!r}")
+        return value
+
+    return read
+
+
+def choice(*allowed: str) -> Read[str]:
+    """Accept one of *allowed*; the first is the default."""
+
+    def read(value: Json, values: Values) -> str:
+        if value is None:
+            return allowed[0]
+        if not isinstance(value, str) or value not in allowed:
+            raise InvalidField(f"must be {' or '.join(map(json.dumps, allowed))}, not {value!r}")
+        return value
+
+    return read
+
+
+def flag(value: Json, values: Values) -> bool:
+    """Accept true or false; the default is false."""
+    if value is not None and not isinstance(value, bool):
+        raise InvalidField(f"must be true or false, not {value!r}")
+    return bool(value)
+
+
+# --- strings and objects ---------------------------------------------------------------------------------------------
+
+
+def anything(value: Json, values: Values) -> Json:
+    """Accept any value and return it as it is; None if the field is left out."""
+    return value
+
+
+def text(default: str | None = None, *, noun: str = "a string that is not empty") -> Read[str]:
+    """Accept a string, which may be empty only if *default* is. Without a default the field is required."""
+
+    def read(value: Json, values: Values) -> str:
+        if value is None:
+            if default is None:
+                raise InvalidField("is missing")
+            return default
+        if not isinstance(value, str) or (not value and value != default):
+            raise InvalidField(f"must be {noun}, not {value!r}")
+        return value
+
+    return read
+
+
+def template(default: str) -> Read[str]:
+    """Accept any string, and fill in its templates."""
+
+    def read(value: Json, values: Values) -> str:
+        if value is None:
+            return default
+        if not isinstance(value, str):
+            raise InvalidField(f"must be a string, not {value!r}")
+        return render(value, values)
+
+    return read
+
+
+def texts(value: Json, values: Values) -> tuple[str, ...]:
+    """Accept a string or a list of different strings, and fill in their templates; () if the field is left out."""
+    if value is None:
+        return ()
+    filled = []
+    for item in value if isinstance(value, list) else [value]:
+        if not isinstance(item, str) or not item:
+            raise InvalidField(f"must be a string that is not empty, or a list of them, not {item!r}")
+        filled.append(render(item, values))
+    if len(set(filled)) != len(filled):
+        raise InvalidField("names something twice")
+    return tuple(filled)
+
+
+def table(value: Json, values: Values) -> Mapping[str, Json]:
+    """Accept an object; the default is an empty one."""
+    if value is None:
+        return {}
+    if not isinstance(value, dict):
+        raise InvalidField(f"must be an object, not {value!r}")
+    return value
+
+
+def callback_name(callbacks: Callbacks | None = None) -> Read[str]:
+    """Accept the name of a callback, which must be one of *callbacks* if these are given; the default is ""."""
+
+    def read(value: Json, values: Values) -> str:
+        if value is None:
+            return ""
+        if not isinstance(value, str) or not value:
+            raise InvalidField(f"must be the name of a callback, not {value!r}")
+        if callbacks is not None and callbacks.get(value) is None:
+            known = ", ".join(callbacks) or "none"
+            raise InvalidField(f"no callback {value!r} is registered on this node (registered: {known})")
+        return value
+
+    return read
+
+
+# --- what HTTP needs -------------------------------------------------------------------------------------------------
+
+
+def headers(value: Json, values: Values) -> dict[str, str]:
+    """Accept an object of names and strings, and fill in the templates of the strings."""
+    return _headers(value, lambda line: render(line, values))
+
+
+def plain_headers(value: Json, values: Values) -> dict[str, str]:
+    """Accept an object of names and strings. References to secrets stay in it, for the holder to read."""
+    return _headers(value, str)
+
+
+def _headers(value: Json, fill: Callable[[str], str]) -> dict[str, str]:
+    if value is None:
+        return {}
+    if not isinstance(value, dict):
+        raise InvalidField("must be an object of names and strings")
+    filled = {}
+    for name, line in value.items():
+        if not TOKEN.fullmatch(name):
+            raise InvalidField(f"{name!r} cannot be the name of a header")
+        line = fill(line) if isinstance(line, str) else None
+        # A line break would begin another header.
+        if line is None or not line.isprintable() or not line.isascii():
+            raise InvalidField(f"{name} must be printable ASCII")
+        filled[name] = line
+    return filled
+
+
+def url(*schemes: str) -> Read[tuple[str, SplitResult]]:
+    """
+    Accept a url with a host and one of *schemes*; return it filled in, and its parts.
+
+    `{id}`, `{node}` and secrets are percent-encoded when they are filled in; `in_url` has the exceptions.
+    """
+
+    def read(value: Json, values: Values) -> tuple[str, SplitResult]:
+        if value is None:
+            raise InvalidField("is missing")
+        if not isinstance(value, str):
+            raise InvalidField(f"must be a string, not {value!r}")
+        filled = begun_url(render(value, values, in_url), value, schemes[0])
+        try:
+            return filled, checked_url(filled, schemes, shown=value)
+        except InvalidField as error:
+            raise InvalidField(f"{error}{blame(value, values)}") from None
+
+    return read
+
+
+def checked_url(filled: str, schemes: Iterable[str], *, shown: str) -> SplitResult:
+    """
+    Return the parts of the url *filled*. Errors show the template *shown* instead, because *filled* may hold a secret.
+
+    Raises:
+        InvalidField: The url is malformed, or has no host or another scheme.
+    """
+    if not filled.isprintable() or " " in filled:
+        raise InvalidField(f"must not contain spaces or control characters: {shown!r}")
+    try:
+        parts = urlsplit(filled)
+        # The port is parsed only when it is read.
+        _ = parts.port
+    except ValueError as error:
+        raise InvalidField(f"{shown!r} cannot be read: {error}") from None
+    if parts.scheme not in schemes or not parts.hostname:
+        wanted = " or ".join(f"{scheme}://" for scheme in schemes)
+        raise InvalidField(f"must begin with {wanted} and a host: {shown!r}")
+    return parts

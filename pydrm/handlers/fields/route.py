@@ -1,0 +1,130 @@
+"""
+`Route`: the fields `proxy` and `tls_ca`, which say how a third party is reached.
+
+In version 0.1.0 only websockets had these fields. In polled urls and webhooks they were values for templates, and could
+be anything. There a field that cannot be used, or that a template of the resource contains, still is such a value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import Any, Literal
+from urllib.parse import urlsplit
+
+import attrs
+
+from pydrm.agent.handles.hold import Hold
+from pydrm.core.state.records.resource import Json, Resource
+from pydrm.handlers.fields.reader import FieldReader, InvalidField, Read, Values, read_held
+from pydrm.handlers.fields.secrets import Secrets, is_reference
+from pydrm.handlers.fields.template import TemplateError, is_in_template, quoted, render
+
+__all__ = ["ROUTE_FIELDS", "ProxySetting", "Route", "proxy_setting", "route_fields", "route_problems", "tls_ca_path"]
+
+# The url of a proxy; True: the proxy that the environment names; None: no proxy.
+ProxySetting = str | Literal[True] | None
+
+# For a proxy by SOCKS the name of a third party is looked up by the proxy ("socks5h", "socks4a") or by this node.
+PROXY_SCHEMES = ("http", "https", "socks5h", "socks5", "socks4a", "socks4")
+
+
+def proxy_setting(value: Json, values: Values) -> ProxySetting:
+    """Accept "env" or the url of a proxy, a template. All of the url may be one secret."""
+    if value is None:
+        return None
+    if not isinstance(value, str):
+        raise InvalidField(f'must be "env" or the url of a proxy, not {value!r}')
+    if value == "env":
+        return True
+    if is_reference(value):
+        # Checked when it is used, because only the holder knows the value.
+        return render(value, values)
+    url = render(value, values, lambda name, text, _: quoted(text) if ":" in name else text)
+    try:
+        parts = urlsplit(url)
+    except ValueError:
+        raise InvalidField(f"{value!r} cannot be read as a url") from None
+    if parts.scheme not in PROXY_SCHEMES or not parts.hostname:
+        raise InvalidField(
+            f'must be "env", or begin with one of {", ".join(PROXY_SCHEMES)} and :// and a host: {value!r}'
+        )
+    return url
+
+
+def tls_ca_path(value: Json, values: Values) -> str:
+    """Accept the absolute path of a PEM file; the default is ""."""
+    if value is None:
+        return ""
+    if not isinstance(value, str) or not value.startswith("/") or not value.isprintable():
+        raise InvalidField(f"must be the absolute path of a PEM file, not {value!r}")
+    return value
+
+
+ROUTE_FIELDS: dict[str, Read[Any]] = {"proxy": proxy_setting, "tls_ca": tls_ca_path}
+
+
+@attrs.frozen
+class Route:
+    """
+    Attributes:
+        tls_ca: A PEM file with the CAs to trust; "": those of the system.
+    """
+
+    proxy: ProxySetting = attrs.field(default=None, repr=False)
+    tls_ca: str = ""
+
+    @classmethod
+    def read(cls, read: FieldReader, names: Collection[str] = ROUTE_FIELDS) -> Route:
+        """Read the fields *names*. Raises InvalidResource if one cannot be used."""
+        if "tls_ca" in names and read.resource.get("tls_ca") is not None and _is_plain(read.resource):
+            raise read.wrong("tls_ca", "is for https:// only")
+        return cls(**{name: read.field(name, of) for name, of in ROUTE_FIELDS.items() if name in names})
+
+    @classmethod
+    async def held(cls, hold: Hold, names: Collection[str] = ROUTE_FIELDS) -> Route:
+        """
+        Read the fields *names* of *hold*'s resource, with their secrets.
+
+        Raises:
+            Temporary: A secret is missing, or cannot be used.
+        """
+        if not any(name in hold.resource.fields for name in names):
+            return DIRECT
+        secrets = await Secrets.held(hold, [name for name in names if name == "proxy"])
+        return read_held(hold, secrets, lambda read: cls.read(read, names))
+
+
+DIRECT = Route()
+
+
+def route_fields(resource: Resource) -> tuple[str, ...]:
+    """Return which of the two fields *resource* has, without those that are values of the app's own."""
+    return tuple(name for name in _of_route(resource) if not _problem(resource, name))
+
+
+def route_problems(resource: Resource) -> Iterator[str]:
+    """Yield a sentence for each of the two fields that *resource* has and that cannot be used."""
+    for name in _of_route(resource):
+        problem = _problem(resource, name)
+        if problem:
+            yield f"{name!r} is not used: it {problem}"
+
+
+def _of_route(resource: Resource) -> list[str]:
+    return [name for name in ROUTE_FIELDS if name in resource.fields and not is_in_template(resource, name)]
+
+
+def _problem(resource: Resource, name: str) -> str:
+    """Return why the field *name* cannot be used; "" if it can."""
+    if name == "tls_ca" and _is_plain(resource):
+        return "is for https:// only"
+    value = resource[name]
+    try:
+        ROUTE_FIELDS[name](value, FieldReader.of(resource, secrets=Secrets.unread([value])).values)
+    except (InvalidField, TemplateError) as error:
+        return str(error)
+    return ""
+
+
+def _is_plain(resource: Resource) -> bool:
+    return str(resource.get("url")).startswith("http://")

@@ -1,0 +1,257 @@
+"""
+`Secrets`: the values of the references `{env:NAME}` and `{file:PATH}` in a definition, read on the holder.
+
+A definition is replicated, written to every node's disk and shown by the status. So it does not contain a credential,
+only a reference to it. References are read each time the resource is opened, so a rotated secret is used after the next
+reconnect. Logs and errors never show a value: pydrm's own texts show the template, and texts from elsewhere go through
+`redact`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import re
+import stat
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from functools import lru_cache, partial
+from typing import ParamSpec, TypeVar
+from urllib.parse import quote, quote_plus
+
+import attrs
+
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.secret_policy import REFERENCE, SECRET_SOURCES
+from pydrm.core.state.records.resource import Json
+from pydrm.errors import HandlerError, Temporary
+from pydrm.handlers.fields.template import TemplateError, as_parameter, names_in
+from pydrm.text.parsing import as_utf8
+
+__all__ = [
+    "SECRET_BYTES_MAX",
+    "SecretMissing",
+    "Secrets",
+    "begun_url",
+    "fetch_reference",
+    "is_reference",
+    "read_reference",
+    "reading",
+    "references",
+]
+
+SECRET_BYTES_MAX = 64 * 1024
+READ_TIMEOUT_S = 10.0
+
+# IEEE Std 1003.1, section 8.1: names that every shell can set.
+_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_PLACEHOLDER = "unread-secret"
+
+_readers = ThreadPoolExecutor(max_workers=4, thread_name_prefix="pydrm secrets")
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class SecretMissing(Exception):
+    """This node does not have the variable or file of a reference. The message names the reference."""
+
+
+@attrs.frozen(repr=False)
+class Secrets:
+    """
+    Attributes:
+        values: By the reference between the braces, such as "env:FEED_KEY"; for `render`.
+    """
+
+    values: Mapping[str, str] = attrs.field(factory=dict)
+
+    @classmethod
+    async def held(cls, hold: Hold, fields: Iterable[str]) -> Secrets:
+        """
+        Read the secrets that the *fields* of *hold*'s resource refer to.
+
+        Raises:
+            Temporary: One is missing. Another node may have it, or it may be added to this node later.
+        """
+        try:
+            return await cls.read(map(hold.resource.get, fields))
+        except SecretMissing as missing:
+            raise Temporary(f"{missing} on node {hold.node!r}") from None
+
+    @classmethod
+    def unread(cls, templates: Iterable[Json]) -> Secrets:
+        """
+        Return placeholders for the secrets in *templates*, with which the rest of a definition can be checked.
+
+        Raises:
+            TemplateError: A reference is malformed.
+        """
+        found = references(templates)
+        return cls(dict.fromkeys(found, _PLACEHOLDER)) if found else _NONE
+
+    @classmethod
+    async def read(cls, templates: Iterable[Json], environment: Mapping[str, str] = os.environ) -> Secrets:
+        """
+        Read the secrets that *templates* refer to. Files are read in a thread: they may be on a network.
+
+        Raises:
+            TemplateError: A reference is malformed.
+            SecretMissing: The variable or file does not exist, or is empty.
+        """
+        found = references(templates)
+        # Most definitions have no secrets. They share one object, because it is kept as long as a connection is open.
+        if not found:
+            return _NONE
+        return cls({reference: await fetch_reference(reference, environment) for reference in found})
+
+    @contextlib.contextmanager
+    def redacted(self) -> Iterator[None]:
+        """Remove the values from the message of a HandlerError that is raised inside, and drop its cause."""
+        failure: HandlerError | None = None
+        try:
+            yield
+        except HandlerError as error:
+            failure = error
+        if failure is not None:
+            failure.args = (self.redact(str(failure)),)
+            # A traceback shows these too, and they may hold a value.
+            failure.__cause__ = failure.__context__ = None
+            raise failure
+
+    def redact(self, text: str) -> str:
+        """Return *text* with every value replaced by its reference, also if the value is encoded for a url or JSON."""
+        for reference, value in sorted(self.values.items(), key=lambda item: -len(item[1])):
+            for shown in {value, json.dumps(value)[1:-1], repr(value)[1:-1]}:
+                text = text.replace(shown, f"{{{reference}}}")
+            for shown in {quote(value, safe=""), quote(value), quote_plus(value), as_parameter(value)}:
+                # A server that repeats a url may write "%2f" for "%2F" (RFC 3986, section 6.2.2.1).
+                parts = re.split(re.escape(shown), text, flags=re.IGNORECASE)
+                text = f"{{{reference}}}".join(parts)
+        return text
+
+
+def begun_url(url: str, template: str, scheme: str) -> str:
+    """
+    Return *url*, into which *template* was filled. If it begins with a secret that is not read yet, put *scheme* before
+    it, so that the rest can be checked.
+    """
+    if template.startswith("{") and url.startswith(_PLACEHOLDER) and not url.startswith(f"{_PLACEHOLDER}:"):
+        return f"{scheme}://{url}"
+    return url
+
+
+def is_reference(text: str) -> bool:
+    """Whether *text* is one reference, such as "{env:NAME}", and nothing else."""
+    found = REFERENCE.fullmatch(text)
+    return found is not None and not _problem(found[1], found[2])
+
+
+def read_reference(reference: str, environment: Mapping[str, str] = os.environ) -> str:
+    """
+    Return the value of *reference*, such as "env:NAME" or "file:PATH". Blocks while a file is read.
+
+    Raises:
+        SecretMissing: The variable or file does not exist, or is empty.
+    """
+    source, _, where = reference.partition(":")
+    value = environment.get(where, "") if source == "env" else _content(where)
+    if not value:
+        raise SecretMissing(f"{{{reference}}} is not set, or is empty")
+    return value
+
+
+async def fetch_reference(reference: str, environment: Mapping[str, str] = os.environ) -> str:
+    """Do the same as `read_reference` without blocking the event loop."""
+    if reference.startswith("env:"):
+        return read_reference(reference, environment)
+    return await reading(read_reference, reference, environment)
+
+
+async def reading(read: Callable[P, T], *arguments: P.args, **keywords: P.kwargs) -> T:
+    """
+    Run *read* in a thread, because the file of a secret may be on a network, and return its result.
+
+    The threads are used for nothing else, so a file system that hangs blocks only secrets.
+
+    Raises:
+        SecretMissing: *read* took longer than `READ_TIMEOUT_S`.
+    """
+    try:
+        async with asyncio.timeout(READ_TIMEOUT_S):
+            return await asyncio.get_running_loop().run_in_executor(_readers, partial(read, *arguments, **keywords))
+    except TimeoutError:
+        raise SecretMissing(f"secrets were not read within {READ_TIMEOUT_S:g} s") from None
+
+
+_NONE = Secrets()
+
+
+def references(templates: Iterable[Json]) -> list[str]:
+    """
+    Return the references to secrets in *templates*, without braces, each once.
+
+    Raises:
+        TemplateError: A reference has a malformed name or path, or the braces do not match.
+    """
+    found: dict[str, None] = {}
+    for template in templates:
+        if template is None:
+            continue
+        if isinstance(template, str):
+            if "{" in template or "}" in template:
+                found.update(dict.fromkeys(_references_in(template)))
+        elif isinstance(template, (list, dict)):
+            found.update(dict.fromkeys(references(template.values() if isinstance(template, dict) else template)))
+    return list(found)
+
+
+# Asked before each opening, and thousands of resources may have the same template.
+@lru_cache(maxsize=256)
+def _references_in(template: str) -> tuple[str, ...]:
+    return tuple(name for name in names_in(template) if _is_reference(name))
+
+
+def _is_reference(name: str) -> bool:
+    """Whether *name*, which stands in braces, refers to a secret. Raises TemplateError if it does so wrongly."""
+    source, separator, where = name.partition(":")
+    if not separator or source not in SECRET_SOURCES:
+        return False
+    problem = _problem(source, where)
+    if problem:
+        raise TemplateError(f"{{{name}}} {problem}")
+    return True
+
+
+def _problem(source: str, where: str) -> str:
+    """Return why *where* is malformed for *source*, or ""."""
+    if source == "env" and not _NAME.fullmatch(where):
+        return "does not name an environment variable"
+    if source == "file" and not (where.startswith("/") and where.isprintable()):
+        return "must have the absolute path of a file"
+    return ""
+
+
+def _open_at_once(path: str, flags: int) -> int:
+    """Open *path* without blocking if it is a pipe."""
+    return os.open(path, flags | os.O_NONBLOCK)
+
+
+def _content(path: str) -> str:
+    """Return the text of a file without line breaks at its end. Raises SecretMissing."""
+    try:
+        with open(path, "rb", opener=_open_at_once) as file:
+            if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
+                raise SecretMissing(f"{{file:{path}}} is no file")
+            data = file.read(SECRET_BYTES_MAX + 1)
+    except OSError as error:
+        raise SecretMissing(f"{{file:{path}}} cannot be read: {error.strerror}") from None
+    if len(data) > SECRET_BYTES_MAX:
+        raise SecretMissing(f"{{file:{path}}} is longer than {SECRET_BYTES_MAX} bytes")
+    try:
+        # Editors and `echo` add a line break that does not belong to the secret.
+        return as_utf8(data).decode().rstrip("\r\n")
+    except UnicodeDecodeError:
+        raise SecretMissing(f"{{file:{path}}} is not UTF-8") from None

@@ -1,0 +1,244 @@
+"""
+Templates in definitions: `{name}` is replaced by a value of the assignment or of the resource.
+
+    {id} {node} {token}       the assignment
+    {kind} {weight}           the resource
+    {any_field}               a field of the resource that is a string, a number or a boolean
+    {env:NAME} {file:PATH}    a secret, in fields in which the kind allows it; see `secrets`
+    {{ and }}                 a brace
+
+Attributes, indexes and format specifications of `str.format` are refused, because a definition may come from anywhere.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
+from string import Formatter, ascii_letters, digits
+from types import MappingProxyType
+from urllib.parse import quote
+
+from pydrm.agent.handles.secret_policy import SECRET_SOURCES
+from pydrm.core.state.records.resource import Json, Resource
+
+__all__ = [
+    "FIELD_PREFIX",
+    "TemplateError",
+    "TemplateValues",
+    "as_parameter",
+    "blame",
+    "in_url",
+    "is_in_template",
+    "names_in",
+    "quoted",
+    "render",
+    "render_json",
+]
+
+_formatter = Formatter()
+
+# `{field:sym}` is the field sym, percent-encoded in a url. `{sym}` stands there as it is, because its value may be a
+# part of the url such as "a=1&b=2".
+FIELD_PREFIX = "field:"
+
+
+class TemplateError(ValueError):
+    """A template cannot be filled in."""
+
+
+class TemplateValues(Mapping[str, str]):
+    """
+    The values that the templates of a resource may use, by name.
+
+    A field called `node` or `token` would be ambiguous, so neither name can be used then. Each value is looked up when
+    it is needed, because a template uses few of them.
+    """
+
+    __slots__ = ("_more", "_node", "_resource", "_token")
+
+    def __init__(
+        self, resource: Resource, *, node: str, token: int, more: Mapping[str, str] = MappingProxyType({})
+    ) -> None:
+        """*more* has further values, which take precedence over the resource's fields."""
+        self._resource = resource
+        self._node = node
+        self._token = token
+        self._more = more
+
+    def __getitem__(self, name: str) -> str:
+        if name in self._more:
+            return self._more[name]
+        resource = self._resource
+        if name == "id":
+            return resource.id
+        if name.startswith(FIELD_PREFIX):
+            return _text(_scalar(resource.fields[name.removeprefix(FIELD_PREFIX)], name))
+        if name in resource.fields:
+            value = resource.fields[name]
+            if name in ("node", "token") or not isinstance(value, (str, int, float)):
+                raise KeyError(name)
+            return _text(value)
+        match name:
+            case "token":
+                return str(self._token)
+            case "node":
+                return self._node
+            case "kind":
+                return resource.kind
+            case "weight":
+                return str(resource.weight)
+        raise KeyError(name)
+
+    def __iter__(self) -> Iterator[str]:
+        names = dict.fromkeys(["kind", "weight", *self._resource.fields, "id", "node", "token", *self._more])
+        return (name for name in names if name in self)
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
+
+
+def quoted(value: str) -> str:
+    """Percent-encode *value* so that it can stand anywhere in a url (RFC 3986, section 2.3)."""
+    # Most ids need no encoding, and this check costs less than `quote`.
+    return value if _UNRESERVED.issuperset(value) else quote(value, safe="")
+
+
+def as_parameter(secret: str) -> str:
+    """
+    Percent-encode *secret* so that it can be the value of a parameter in a url.
+
+    Each "%XX" in it stays: a third party may give a key that is encoded already.
+    """
+    return _NO_VALUE.sub(lambda some: quote(some[0], safe=""), secret)
+
+
+def in_url(name: str, value: str, before: str) -> str:
+    """
+    Encode a value for a url; for the argument *encode* of `render`.
+
+    Ids, names of nodes and secrets are percent-encoded, because "/" or "?" in them would change the parts of the url.
+    Fields are inserted as they are. So is a secret that is the url or its beginning, such as "https://api.example.com",
+    or its query, such as "sv=2024&sig=a%2Bb" after "?".
+    """
+    if name.startswith(_SECRETS):
+        if before.endswith("="):
+            return as_parameter(value)
+        if (not before and _BEGINNING.match(value)) or (before.endswith("?") and _QUERY.fullmatch(value)):
+            return value
+    return quoted(value) if name in ("id", "node") or ":" in name else value
+
+
+_SECRETS = tuple(f"{source}:" for source in SECRET_SOURCES)
+
+# At least one parameter has a value: "=" at the end may be of a key in base64.
+_QUERY = re.compile(r"[^=&#\s]+=[^=&#\s][^#\s]*")
+
+# RFC 3986, section 3.1.
+_BEGINNING = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
+
+# What cannot stand in the value of a parameter.
+_NO_VALUE = re.compile(r"%(?![0-9A-Fa-f]{2})|[^%A-Za-z0-9._~-]+")
+
+
+_UNRESERVED = frozenset(ascii_letters + digits + "-._~")
+
+
+def blame(template: str, values: Mapping[str, str]) -> str:
+    """Return a remark on a field because of which the url *template* cannot be used; "" if none is to blame."""
+    for name in names_in(template):
+        value = values.get(name, "") if ":" not in name and name not in ("id", "node") else ""
+        if " " in value or "#" in value or not value.isprintable():
+            return f"; {name!r} has a space, a # or a control character: write {{{FIELD_PREFIX}{name}}} if it is text"
+    return ""
+
+
+def render(template: str, values: Mapping[str, str], encode: Callable[[str, str, str], str] | None = None) -> str:
+    """
+    Fill in *template*.
+
+    Args:
+        encode: Called with each name, its value and all text before it; returns the text to insert.
+
+    Raises:
+        TemplateError: A name is unknown, or the braces do not match.
+    """
+    if "{" not in template and "}" not in template:
+        return template
+    pieces = []
+    for literal, name in _parts(template):
+        pieces.append(literal)
+        if name is not None:
+            try:
+                value = values[name]
+            except KeyError:
+                raise _unknown(name, values) from None
+            pieces.append(value if encode is None else encode(name, value, "".join(pieces)))
+    return "".join(pieces)
+
+
+def render_json(template: Json, values: Mapping[str, str]) -> Json:
+    """Fill in every string inside *template*, but not the names of members. Raises TemplateError."""
+    if isinstance(template, str):
+        return render(template, values)
+    if isinstance(template, list):
+        return [render_json(item, values) for item in template]
+    if isinstance(template, dict):
+        return {name: render_json(item, values) for name, item in template.items()}
+    return template
+
+
+def names_in(template: str) -> list[str]:
+    """
+    Return the names between braces in *template*.
+
+    Raises:
+        TemplateError: The braces do not match.
+    """
+    if "{" not in template and "}" not in template:
+        return []
+    return [name for _, name in _parts(template) if name is not None]
+
+
+def is_in_template(resource: Resource, name: str) -> bool:
+    """Whether a template in *resource* seems to contain the field *name*."""
+    # Text in braces stays as it is in the text of an object.
+    shown = repr(resource.fields)
+    return f"{{{name}}}" in shown or f"{{{FIELD_PREFIX}{name}}}" in shown
+
+
+# A template is searched for secrets and then filled in, and thousands of resources may have the same one.
+@lru_cache(maxsize=256)
+def _parts(template: str) -> tuple[tuple[str, str | None], ...]:
+    """Split *template* into pairs of text and the name that follows it; None if no name follows."""
+    try:
+        parts = tuple(_formatter.parse(template))
+    except ValueError as error:
+        raise TemplateError(f"{error}; write {{{{ or }}}} for a brace") from None
+    return tuple((literal, _name(name, form, conversion)) for literal, name, form, conversion in parts)
+
+
+def _name(name: str | None, form: str | None, conversion: str | None) -> str | None:
+    if name in (*SECRET_SOURCES, FIELD_PREFIX[:-1]) and form and not conversion and "{" not in form:
+        return f"{name}:{form}"
+    if form or conversion:
+        raise TemplateError(f"{{{name}}} must be a plain name, without format or conversion; write {{{{ for a brace")
+    return name
+
+
+def _unknown(name: str, values: Mapping[str, str]) -> TemplateError:
+    known = ", ".join(sorted(known for known in values if ":" not in known))
+    return TemplateError(f"{{{name}}} is not known here (known: {known}); write {{{{ for a brace")
+
+
+def _scalar(value: Json, name: str) -> str | float:
+    """Return *value* if it can stand in a text. Raises KeyError."""
+    if not isinstance(value, (str, int, float)):
+        raise KeyError(name)
+    return value
+
+
+def _text(value: str | float) -> str:
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    return str(value)

@@ -1,0 +1,1 @@
+"""The HTTP client that polls, webhooks and sources share."""

@@ -1,0 +1,1 @@
+"""Connections to third parties over guarded sockets, with proxies and TLS."""

@@ -1,0 +1,32 @@
+"""`abort`: closes a connection at once, so that nothing more is sent on it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+from pydrm.agent.lease.fence import cuttable, shut
+from pydrm.agent.lease.unsent import unsent_bytes
+
+__all__ = ["abort", "stop_sending"]
+
+
+def abort(transport: asyncio.WriteTransport) -> None:
+    """Close *transport* and discard what is unsent. It may be closed already, also more than once."""
+    stop_sending(transport)
+    # Up to Python 3.11.2, which Debian 12 has, a TLS transport that was closed twice has no `abort` any more.
+    with contextlib.suppress(AttributeError):
+        transport.abort()
+
+
+def stop_sending(transport: asyncio.BaseTransport) -> None:
+    """Reset the connection if the kernel has data queued for it. Call it right before *transport* is closed."""
+    # A closed transport may raise either of these.
+    with contextlib.suppress(AttributeError, OSError):
+        sock = transport.get_extra_info("socket")
+        if sock is None or not unsent_bytes(sock.fileno()):
+            return
+        # uvloop may still name the descriptor of a closed transport, which can be another connection's by now.
+        ends = (transport.get_extra_info("sockname"), transport.get_extra_info("peername"))
+        if (sock.getsockname(), sock.getpeername()) == ends:
+            shut(cuttable(sock))

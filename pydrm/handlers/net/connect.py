@@ -1,0 +1,227 @@
+"""
+`connect_to`: connects to a third party, directly or through a proxy, for websockets and HTTP alike.
+
+Either way the socket is that of `dial`: it is guarded before it connects, and its name is looked up on pydrm's threads.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import io
+import os
+import re
+import ssl
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from typing import TypeVar, cast
+
+import attrs
+from websockets.exceptions import InvalidProxy
+from websockets.headers import build_authorization_basic, build_host
+from websockets.proxy import Proxy, parse_proxy
+
+from pydrm.agent.handles.hold import Hold
+from pydrm.handlers.fields.route import ProxySetting
+from pydrm.handlers.http.response import HttpResponse
+from pydrm.handlers.net.abort import abort
+from pydrm.handlers.net.dial import LookUp, dial
+from pydrm.handlers.net.socks import ask_socks
+from pydrm.handlers.net.tls_contexts import TlsContexts
+from pydrm.handlers.net.urls import as_sent
+from pydrm.system.dns import resolve
+
+__all__ = ["ProxyRefused", "Target", "connect_to", "connect_to_proxy", "proxy_authorization", "proxy_for"]
+
+# By the scheme of a url: the variables that name a proxy, such as "https_proxy", in the order in which they count.
+_VARIABLES = {
+    "wss": ("wss", "socks", "https"),
+    "ws": ("ws", "socks", "https", "http"),
+    "https": ("https", "socks"),
+    "http": ("http", "socks"),
+}
+
+_STATUS = re.compile(rb"HTTP/1\.[01] ([1-5][0-9][0-9])\b")
+
+_to_proxies = TlsContexts()
+
+P = TypeVar("P", bound=asyncio.Protocol)
+
+
+class ProxyRefused(OSError):
+    """
+    A proxy answered that it does not connect to the third party.
+
+    Attributes:
+        answer: Its status and headers.
+    """
+
+    def __init__(self, answer: HttpResponse) -> None:
+        super().__init__(f"the proxy refused with HTTP status {answer.status}")
+        self.answer = answer
+
+
+@attrs.frozen
+class Target:
+    """
+    Attributes:
+        tls: The context for TLS with this server; None: none.
+    """
+
+    host: str
+    port: int
+    tls: ssl.SSLContext | None = None
+
+    @property
+    def server_hostname(self) -> str | None:
+        """The name that its certificate must have, which never ends in a dot."""
+        return self.host.rstrip(".") if self.tls is not None else None
+
+
+def proxy_for(setting: ProxySetting, scheme: str, host: str, port: int) -> Proxy | None:
+    """
+    Return the proxy for a url with these parts, or None.
+
+    Raises:
+        OSError: The url of the proxy cannot be used. It is not shown, because it may be a secret.
+    """
+    url = _proxy_of_environment(scheme, host, port) if setting is True else setting
+    if url is None:
+        return None
+    try:
+        # `parse_proxy` has an older rule for names outside ASCII, by which some are another domain.
+        return parse_proxy(url if url.isascii() else as_sent(url))
+    except InvalidProxy as error:
+        raise OSError(f"the url of the proxy cannot be used: {error.msg}") from None
+    except ValueError:
+        raise OSError("the url of the proxy cannot be read") from None
+
+
+def proxy_authorization(proxy: Proxy) -> dict[str, str]:
+    """Return the header with the user and password of *proxy*, if it has some."""
+    return {"Proxy-Authorization": build_authorization_basic(*proxy.user_info)} if proxy.user_info else {}
+
+
+async def connect_to(
+    hold: Hold,
+    make: Callable[[], P],
+    target: Target,
+    proxy: Proxy | None = None,
+    *,
+    timeout_s: float,
+    shared: bool = False,
+    look_up: LookUp | None = None,
+) -> P:
+    """
+    Connect to *target*, and return the protocol that *make* makes for the connection.
+
+    Args:
+        timeout_s, shared, look_up: See `dial`.
+
+    Raises:
+        OSError: There is no connection. It is a `ProxyRefused` if a proxy says so.
+        Fenced: The hold ended.
+    """
+    loop = asyncio.get_running_loop()
+    if proxy is None:
+        sock = await dial(hold, target.host, target.port, timeout_s=timeout_s, shared=shared, look_up=look_up)
+        with _named_loss():
+            _, protocol = await loop.create_connection(
+                make, sock=sock, ssl=target.tls, server_hostname=target.server_hostname
+            )
+        return protocol
+    greeter = await connect_to_proxy(hold, _Greeter, proxy, timeout_s=timeout_s, shared=shared)
+    try:
+        await greeter.ask(proxy, target, look_up or resolve)
+        transport: asyncio.Transport | None = greeter.transport
+        if target.tls is not None:
+            # With the greeter: a failed handshake calls `connection_lost` of a protocol that was never connected.
+            with _named_loss():
+                transport = await loop.start_tls(
+                    greeter.transport, greeter, target.tls, server_hostname=target.server_hostname
+                )
+        if transport is None:
+            raise ConnectionResetError("the connection was lost")
+        protocol = make()
+        transport.set_protocol(protocol)
+        protocol.connection_made(transport)
+    except BaseException:
+        abort(greeter.transport)
+        raise
+    return protocol
+
+
+@contextlib.contextmanager
+def _named_loss() -> Iterator[None]:
+    """Give the error for a connection that is lost during the TLS handshake a text: asyncio's has none."""
+    try:
+        yield
+    except ConnectionError as error:
+        if str(error):
+            raise
+        raise ConnectionResetError("the connection was lost during the TLS handshake") from None
+
+
+async def connect_to_proxy(
+    hold: Hold, make: Callable[[], P], proxy: Proxy, *, timeout_s: float, shared: bool = False
+) -> P:
+    """Connect to *proxy* itself, for which the CAs of the system are trusted. See `connect_to`."""
+    target = Target(proxy.host, proxy.port, _to_proxies.of() if proxy.scheme == "https" else None)
+    try:
+        return await connect_to(hold, make, target, timeout_s=timeout_s, shared=shared)
+    except OSError as error:
+        raise OSError(f"cannot connect to the proxy: {error}") from error
+
+
+class _Greeter(asyncio.StreamReaderProtocol):
+    """The protocol of a connection to a proxy until that has connected to the third party."""
+
+    transport: asyncio.Transport
+
+    def __init__(self) -> None:
+        self._answers = asyncio.StreamReader()
+        super().__init__(self._answers)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self.transport = cast("asyncio.Transport", transport)
+
+    async def ask(self, proxy: Proxy, target: Target, look_up: LookUp) -> None:
+        """Return when *proxy* has connected to *target*. Raises OSError."""
+        try:
+            if proxy.scheme.startswith("socks"):
+                await ask_socks(proxy, target.host, target.port, self._answers, self.transport.write, look_up)
+            else:
+                await self._ask_http(proxy, target)
+        except (EOFError, asyncio.LimitOverrunError):
+            raise OSError("the proxy closed the connection, or gave no answer that can be read") from None
+
+    async def _ask_http(self, proxy: Proxy, target: Target) -> None:
+        """See RFC 9110, section 9.3.6. Raises ProxyRefused."""
+        host = build_host(target.host, target.port, secure=False, always_include_port=True)
+        headers = {"Host": host, **proxy_authorization(proxy)}
+        lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+        self.transport.write(f"CONNECT {host} HTTP/1.1\r\n{lines}\r\n".encode())
+        first, _, rest = (await self._answers.readuntil(b"\r\n\r\n")).partition(b"\r\n")
+        status = _STATUS.match(first)
+        if status is None:
+            raise OSError("the proxy does not speak HTTP")
+        if not 200 <= int(status[1]) < 300:
+            import http.client  # seldom needed, and slow to import
+
+            found = http.client.parse_headers(io.BytesIO(rest))
+            raise ProxyRefused(HttpResponse(int(status[1]), cast("Mapping[str, str]", found), b""))
+
+
+def _proxy_of_environment(scheme: str, host: str, port: int) -> str | None:
+    # urllib needs a tenth of the time that a connection takes. Other systems have settings beside the variables.
+    if sys.platform == "linux" and not any(name[-6:].lower() == "_proxy" for name in os.environ):
+        return None
+    import urllib.request  # seldom needed, and slow to import
+
+    if urllib.request.proxy_bypass(f"{host}:{port}"):
+        return None
+    proxies = urllib.request.getproxies()
+    name = next((name for name in _VARIABLES[scheme] if name in proxies), "")
+    # Settings of an operating system have the scheme "http" for each proxy.
+    return proxies[name].replace("http://", "socks5h://", 1) if name == "socks" else proxies.get(name)

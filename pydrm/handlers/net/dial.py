@@ -1,0 +1,126 @@
+"""
+`dial`: makes a TCP connection whose socket is guarded before it connects.
+
+asyncio's `create_connection` makes and connects a socket in one call. For an instant there would be a connection that
+the fence does not know.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from itertools import chain, zip_longest
+
+from pydrm.agent.handles.hold import Hold
+from pydrm.system.dns import Address, numeric_host, resolve
+
+__all__ = ["LookUp", "dial"]
+
+# Returns the addresses of a host for a port, as `resolve` does.
+LookUp = Callable[[str, int], Awaitable[list[Address]]]
+
+_Guard = Callable[[socket.socket], None]
+
+# RFC 8305, section 8: how long one address has before the next is tried as well.
+HEAD_START_S = 0.25
+
+
+async def dial(
+    hold: Hold, host: str, port: int, *, timeout_s: float, shared: bool = False, look_up: LookUp | None = None
+) -> socket.socket:
+    """
+    Return a connected socket that *hold* guards, or shares with other holds of this node. The caller closes it.
+
+    If *host* has several addresses, the first that answers is used ("Happy Eyeballs", RFC 8305). A single address has
+    no timeout here, so the caller must set one for the whole.
+
+    Raises:
+        OSError: No address could be reached. It is a TimeoutError if there are several, and one did not answer within
+            *timeout_s*.
+        Fenced: The hold ended.
+    """
+    connect = partial(_dial, host, port, timeout_s, look_up or resolve)
+    hold.probe = partial(_probe, connect)
+    sock = await connect(partial(hold.guard, shared=shared))
+    hold.probe = None
+    return sock
+
+
+async def _probe(connect: Callable[[_Guard], Awaitable[socket.socket]]) -> None:
+    # It needs no guard and no hold, because nothing is sent.
+    (await connect(lambda sock: None)).close()
+
+
+async def _dial(host: str, port: int, timeout_s: float, look_up: LookUp, guard: _Guard) -> socket.socket:
+    addresses = await look_up(host, port)
+    if len(addresses) == 1:
+        return await _connect(guard, addresses[0])
+    return await _race(guard, _in_turns(addresses), timeout_s)
+
+
+async def _race(guard: _Guard, left: list[Address], timeout_s: float) -> socket.socket:
+    """Begin to connect to each address in *left*, one after the other. Return the first socket that is connected."""
+    error = OSError("the host has no address")
+    trying: dict[asyncio.Task[socket.socket], Address] = {}
+    winner: asyncio.Task[socket.socket] | None = None
+    try:
+        async with asyncio.timeout(timeout_s):
+            while left or trying:
+                if left:
+                    address = left.pop(0)
+                    trying[asyncio.create_task(_connect(guard, address))] = address
+                done, _ = await asyncio.wait(
+                    trying, timeout=HEAD_START_S if left else None, return_when=asyncio.FIRST_COMPLETED
+                )
+                for task in done:
+                    try:
+                        task.result()
+                    except OSError as refused:
+                        error = refused
+                        del trying[task]
+                    else:
+                        winner = task
+                        return task.result()
+    except TimeoutError:
+        silent = ", ".join(map(numeric_host, trying.values()))
+        raise TimeoutError(f"no answer from {silent} within {timeout_s:g} s") from None
+    finally:
+        try:
+            await _give_up([task for task in trying if task is not winner])
+        except asyncio.CancelledError:
+            if winner is not None:
+                winner.result().close()
+            raise
+    raise error
+
+
+async def _give_up(tasks: Sequence[asyncio.Task[socket.socket]]) -> None:
+    """Cancel *tasks*, and close the socket of each that has connected meanwhile."""
+    for task in tasks:
+        task.cancel()
+    for ended in await asyncio.gather(*tasks, return_exceptions=True):
+        if isinstance(ended, socket.socket):
+            ended.close()
+
+
+def _in_turns(addresses: Sequence[Address]) -> list[Address]:
+    """Return *addresses* with IPv6 and IPv4 in turns (RFC 8305, section 4), and otherwise in their order."""
+    first = [address for address in addresses if address[0] == addresses[0][0]]
+    others = [address for address in addresses if address[0] != addresses[0][0]]
+    return [address for address in chain.from_iterable(zip_longest(first, others)) if address is not None]
+
+
+async def _connect(guard: _Guard, to: Address) -> socket.socket:
+    family, address = to
+    sock = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        sock.setblocking(False)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        guard(sock)
+        await asyncio.get_running_loop().sock_connect(sock, address)
+    except BaseException:
+        sock.close()
+        raise
+    return sock

@@ -1,0 +1,1 @@
+"""Adapters for the two WebSocket libraries, websockets and picows."""

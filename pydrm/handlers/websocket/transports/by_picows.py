@@ -1,0 +1,275 @@
+"""
+`connect`: makes a connection with the package `picows` (extra "fast"), which parses frames in C.
+
+picows has a connection class with the interface of `websockets`. This module passes it the resource's fields, and
+converts its errors into those of `websockets`.
+
+Resources with a proxy or with compression get a connection by `websockets` instead, and so do those at a server whose
+answer picows does not take. With a proxy, picows connects a
+socket before a hold can guard it. With compression, it does not limit the size to which a fragment is unpacked once
+`max_size` is used up.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import re
+import ssl
+from collections.abc import Sequence
+from typing import Any, NoReturn, cast
+
+import picows
+from picows.version import __version__ as PICOWS
+from picows.websockets.asyncio.client import ClientConnection
+from picows.websockets.compat import State
+from picows.websockets.exceptions import ConnectionClosed as Closed
+from websockets.datastructures import Headers
+from websockets.exceptions import ConnectionClosedError, InvalidHandshake, InvalidMessage, InvalidStatus
+from websockets.frames import Close, CloseCode
+from websockets.headers import build_authorization_basic, build_host
+from websockets.http11 import Response
+
+from pydrm.agent.handles.hold import Hold
+from pydrm.handlers.net.abort import stop_sending
+from pydrm.handlers.net.dial import dial
+from pydrm.handlers.websocket.endpoint import Endpoint
+from pydrm.handlers.websocket.transports import by_websockets
+from pydrm.handlers.websocket.transports.connection import LEAVE_TIMEOUT_S, WebsocketConnection, write_limit
+from pydrm.handlers.websocket.transports.pings import PING, Pings, pings_for
+from pydrm.handlers.websocket.transports.receive_buffer import AHEAD_BYTES_MAX, FRAME_BYTES
+from pydrm.handlers.websocket.transports.subprotocols import offer_of
+from pydrm.system.log import get_logger
+
+__all__ = ["connect"]
+
+# picows makes a child of each logger that it is given, which would log again; it does not do so with an adapter.
+_logger = get_logger("pydrm.handlers.websocket.by_picows.connection")
+_logger.disabled = True
+_silent = logging.LoggerAdapter(_logger, {})
+
+# Any status but 101.
+_REFUSAL = re.compile(r"HTTP/1\.[01] (?!101)([1-5][0-9][0-9])(?: |$)")
+
+# The server has granted the connection, or will, but picows does not take the answer. It wants "Connection: Upgrade"
+# with nothing more in that line, no preliminary answers such as 103, and 16 KiB of headers at most.
+_GRANT = re.compile(rb"HTTP/1\.1 1[0-9][0-9]")
+
+# The servers of such answers, by host and port. The next connections to them are made by `websockets`.
+_unreadable: set[tuple[str, int]] = set()
+_UNREADABLE_MAX = 1000
+
+# The first size of a connection's buffer, which grows when needed. picows' default, 16 KiB, is much for an idle one.
+_BUFFER_BYTES = 2048
+
+_PING_BYTES = len(PING)
+
+
+async def connect(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) -> WebsocketConnection:
+    server = (endpoint.uri.host, endpoint.uri.port)
+    if endpoint.proxy is not None or endpoint.options.compresses or server in _unreadable:
+        return await by_websockets.connect(hold, endpoint, tls)
+    # If this is cancelled below, the socket is closed by the hold, which shuts what it guards when the run ends.
+    sock = await dial(hold, endpoint.uri.host, endpoint.uri.port, timeout_s=endpoint.options.open_timeout_s)
+    subprotocols, headers = offer_of(endpoint)
+    _complete(headers, endpoint, subprotocols)
+    uri = endpoint.uri
+    try:
+        transport, connection = await picows.ws_connect(
+            lambda request, response: _listener(response, endpoint, subprotocols),
+            # In ASCII, and without user and password.
+            f"{'wss' if uri.secure else 'ws'}://{build_host(uri.host, uri.port, uri.secure)}{uri.resource_name}",
+            ssl_context=tls,
+            websocket_handshake_timeout=None,
+            max_frame_size=endpoint.options.max_size,
+            extra_headers=list(headers.items()),
+            max_redirects=0,
+            read_buffer_init_size=_BUFFER_BYTES,
+            socket_factory=lambda _: sock,
+            logger_name=_silent,
+            # aiofastnet is no faster here, takes 5 KiB more for each connection, and has its own TLS.
+            use_aiofastnet=False,
+        )
+    except picows.WSHandshakeError as error:
+        if _GRANT.match(error.raw_header or b""):
+            if len(_unreadable) >= _UNREADABLE_MAX:
+                _unreadable.clear()
+            _unreadable.add(server)
+        raise _refused(error) from None
+    except picows.WSError as error:
+        raise InvalidHandshake(str(error)) from None
+    if not isinstance(connection, _ClientConnection):
+        raise InvalidMessage("the connection was lost before there was an answer")
+    return _PicowsConnection(transport, connection, endpoint)
+
+
+def _complete(headers: dict[str, str], endpoint: Endpoint, subprotocols: Sequence[str]) -> None:
+    """Add to *headers* those that picows does not send by itself."""
+    names = {name.lower() for name in headers}
+    if "user-agent" not in names:
+        headers["User-Agent"] = f"picows/{PICOWS}"
+    if endpoint.uri.user_info is not None and "authorization" not in names:
+        headers["Authorization"] = build_authorization_basic(*endpoint.uri.user_info)
+    if subprotocols:
+        headers["Sec-WebSocket-Protocol"] = ", ".join(subprotocols)
+
+
+def _listener(response: picows.WSUpgradeResponse, endpoint: Endpoint, subprotocols: Sequence[str]) -> _ClientConnection:
+    """Return the connection. Raises WSHandshakeError if the server chose a subprotocol or extension not offered."""
+    protocol = response.headers.get("Sec-WebSocket-Protocol")
+    if protocol is not None and protocol not in subprotocols:
+        raise picows.WSHandshakeError(f"unsupported subprotocol: {protocol}")
+    if "Sec-WebSocket-Extensions" in response.headers:
+        raise picows.WSHandshakeError("no extensions supported")
+    connection = _ClientConnection(
+        # The request and response of the handshake are not used.
+        request=cast("Any", None),
+        response=cast("Any", None),
+        subprotocol=None,
+        permessage_deflate=None,
+        # `Pings` sends them: those of picows time out while a callback is slow.
+        ping_interval=None,
+        ping_timeout=None,
+        # Its own timeout would leave queued data to the kernel; `leave` and `fail` abort instead.
+        close_timeout=None,
+        # `_ClientConnection` limits it.
+        max_queue=None,
+        write_limit=write_limit(endpoint),
+        max_message_size=endpoint.options.max_size,
+        max_frame_size=endpoint.options.max_size,
+        logger=_silent,
+    )
+    connection.ahead_bytes_max = max(AHEAD_BYTES_MAX, endpoint.options.queue * FRAME_BYTES)
+    return connection
+
+
+_process_frame = ClientConnection.on_ws_frame
+
+
+class _ClientConnection(ClientConnection):
+    """
+    Attributes:
+        ahead_bytes_max: How much may wait before reading stops; see `reading_ahead`.
+        has_none: Whether a message is waited for, so no frame waits.
+        paused: The transport that is not read; None if it is.
+    """
+
+    ahead_bytes_max = AHEAD_BYTES_MAX
+    has_none = True
+    paused: asyncio.Transport | None = None
+    pings: Pings | None = None
+    _ahead_bytes = 0
+
+    def on_ws_frame(self, transport: picows.WSTransport, frame: picows.WSFrame) -> None:
+        # This is called for each frame. `msg_type` takes long, and most frames have a larger size.
+        size = frame.payload_size
+        if size < 2 and frame.msg_type == picows.WSMsgType.CLOSE:
+            # picows would answer a close frame without a code by the code 0, which is none.
+            transport.send(picows.WSMsgType.CLOSE, b"")
+            transport.disconnect()
+            return
+        if size == _PING_BYTES and frame.msg_type == picows.WSMsgType.PONG:
+            if self.pings is not None and frame.get_payload_as_bytes() == PING:
+                self.pings.note_pong()
+            return
+        _process_frame(self, transport, frame)
+        if self.has_none:
+            self.has_none = False
+            self._ahead_bytes = 0
+            return
+        self._ahead_bytes = ahead_bytes = self._ahead_bytes + size + FRAME_BYTES
+        if ahead_bytes > self.ahead_bytes_max and self.paused is None:
+            self.paused = transport.underlying_transport
+            self.paused.pause_reading()
+
+    def read_on(self) -> None:
+        if self.paused is not None:
+            self.paused.resume_reading()
+            self.paused = None
+
+
+class _PicowsConnection:
+    __slots__ = ("_closing", "_connection", "_transport", "reads")
+
+    def __init__(self, transport: picows.WSTransport, connection: _ClientConnection, endpoint: Endpoint) -> None:
+        self._transport = transport
+        self._connection = connection
+        self.reads = False
+        self._closing: asyncio.Task[None] | None = None
+        connection.pings = pings_for(self, endpoint.options)
+
+    @property
+    def is_open(self) -> bool:
+        return self._connection.state is State.OPEN
+
+    async def recv(self) -> str | bytes:
+        connection = self._connection
+        self.reads = connection.has_none = True
+        # The event loop calls it only if there is no message yet.
+        reading_on = asyncio.get_running_loop().call_soon(connection.read_on) if connection.paused else None
+        try:
+            return await connection.recv()
+        except Closed as closed:
+            _raise_lost(closed)
+        finally:
+            self.reads = connection.has_none = False
+            if reading_on is not None:
+                reading_on.cancel()
+
+    async def send(self, data: str | bytes) -> None:
+        try:
+            await self._connection.send(data)
+        except Closed as closed:
+            _raise_lost(closed)
+
+    async def close(self) -> None:
+        await self._connection.close()
+
+    def abort(self) -> None:
+        if self._connection.pings is not None:
+            self._connection.pings.stop()
+        if self._closing is not None:
+            self._closing.cancel()
+        stop_sending(self._transport.underlying_transport)
+        self._transport.disconnect(graceful=False)
+
+    def ping(self) -> None:
+        if self.is_open:
+            self._transport.send_ping(PING)
+
+    def fail(self, code: int, reason: str) -> None:
+        self._closing = asyncio.create_task(self._close_or_abort(code, reason))
+
+    async def _close_or_abort(self, code: int, reason: str) -> None:
+        try:
+            async with asyncio.timeout(LEAVE_TIMEOUT_S):
+                await self._connection.close(code=code, reason=reason)
+        except TimeoutError:
+            self.abort()
+
+
+def _refused(error: picows.WSHandshakeError) -> InvalidHandshake:
+    """Convert *error* into that of `websockets`."""
+    response = error.response
+    if isinstance(error, picows.WSInvalidStatusError) and response is not None:
+        return InvalidStatus(Response(int(response.status), response.status.phrase, Headers(response.headers.items())))
+    # picows reads neither HTTP/1.0 nor a status that is not registered, such as 520.
+    first, *lines = (error.raw_header or b"").decode("latin-1").split("\r\n")
+    status = _REFUSAL.match(first)
+    if status is None:
+        return InvalidHandshake(str(error))
+    headers = [(name, value.strip()) for name, colon, value in (line.partition(":") for line in lines) if colon]
+    return InvalidStatus(Response(int(status[1]), "", Headers(headers)))
+
+
+def _raise_lost(closed: Closed) -> NoReturn:
+    """Raise *closed* as an error of `websockets`."""
+    received, sent = (
+        Close(int(frame.code) or CloseCode.NO_STATUS_RCVD, frame.reason or "") if frame is not None else None
+        for frame in (closed.rcvd, closed.sent)
+    )
+    if received is not None and received.code == CloseCode.NO_STATUS_RCVD:
+        # `_ClientConnection` has answered in the same way, which picows does not note.
+        sent = sent or received
+    order = bool(closed.rcvd_then_sent) if received is not None and sent is not None else None
+    raise ConnectionClosedError(received, sent, order) from None

@@ -1,0 +1,243 @@
+"""
+`connect`: makes a connection with the package `websockets`, which supports every field of a resource.
+
+The Sans-I/O layer of `websockets` checks the handshake, and does frames, compression, pongs and close codes. This
+module joins it to a transport of asyncio, as its guide "Integrate the Sans-I/O layer" describes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from typing import Any, cast
+
+from websockets.client import ClientProtocol
+from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidMessage
+from websockets.extensions.permessage_deflate import enable_client_permessage_deflate
+from websockets.frames import CloseCode, Frame, Opcode
+from websockets.protocol import State
+
+from pydrm.agent.handles.hold import Hold
+from pydrm.handlers.net.abort import abort
+from pydrm.handlers.net.connect import Target, connect_to, proxy_for
+from pydrm.handlers.websocket.endpoint import Endpoint
+from pydrm.handlers.websocket.transports.connection import LEAVE_TIMEOUT_S, WebsocketConnection, write_limit
+from pydrm.handlers.websocket.transports.handshake import NO_ANSWER, AnswerReader, request_of
+from pydrm.handlers.websocket.transports.pings import PING, Pings, pings_for
+from pydrm.handlers.websocket.transports.receive_buffer import ReadingAhead
+from pydrm.handlers.websocket.transports.subprotocols import offer_of
+from pydrm.system.log import get_logger
+
+__all__ = ["connect"]
+
+# At level DEBUG, websockets logs each frame, which may contain secrets.
+_silent = get_logger("pydrm.handlers.websocket.by_websockets.connection")
+_silent.disabled = True
+
+# Looked up once, because they are compared for each message.
+_OPEN, _TEXT = State.OPEN, Opcode.TEXT
+_DATA = (Opcode.TEXT, Opcode.BINARY, Opcode.CONT)
+
+
+async def connect(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) -> WebsocketConnection:
+    """Connect. Redirects are not followed: they would take the headers, and the secrets in them, to another server."""
+    uri = endpoint.uri
+    subprotocols, headers = offer_of(endpoint)
+    protocol = ClientProtocol(
+        uri,
+        subprotocols=cast("Any", subprotocols or None),
+        extensions=enable_client_permessage_deflate(None) if endpoint.options.compresses else None,
+        # It gets only the bytes after the answer to the handshake.
+        state=_OPEN,
+        max_size=endpoint.options.max_size,
+        logger=_silent,
+    )
+    connection = await connect_to(
+        hold,
+        lambda: _WebsocketsConnection(protocol, endpoint),
+        Target(uri.host, uri.port, tls),
+        proxy_for(endpoint.proxy, "wss" if uri.secure else "ws", uri.host, uri.port),
+        timeout_s=endpoint.options.open_timeout_s,
+    )
+    try:
+        await connection.handshake(request_of(protocol, headers))
+    except BaseException:
+        connection.abort()
+        raise
+    return connection
+
+
+class _WebsocketsConnection(asyncio.Protocol):
+    """A `WebsocketConnection`. A task that waits is woken by each event of the transport, and looks again."""
+
+    def __init__(self, protocol: ClientProtocol, endpoint: Endpoint) -> None:
+        self.reads = False
+        self._protocol = protocol
+        self._endpoint = endpoint
+        self._loop = asyncio.get_running_loop()
+        self._answer: AnswerReader | None = AnswerReader(protocol)  # until the handshake has succeeded
+        self._refusal: InvalidHandshake | None = None
+        self._pings: Pings | None = None
+        self._cut_off: asyncio.TimerHandle | None = None
+        self._waiters: list[asyncio.Future[None]] = []
+        self._has_unsent = False
+        self._is_lost = False
+
+    # --- for the session ---------------------------------------------------------------------------------------------
+
+    @property
+    def is_open(self) -> bool:
+        return self._protocol.state is _OPEN
+
+    async def handshake(self, request: bytes) -> None:
+        """Send *request*, and return when the server has granted it. Raises InvalidHandshake."""
+        if not self._transport.is_closing():
+            self._transport.write(request)
+        while self._answer is not None:
+            if self._is_lost:
+                raise self._refusal or InvalidMessage(NO_ANSWER)
+            await self._next_event()
+
+    async def recv(self) -> str | bytes:
+        while not self._queue.messages:
+            if self._is_lost:
+                raise self._protocol.close_exc
+            self.reads = True
+            try:
+                await self._next_event()
+            finally:
+                self.reads = False
+        message = self._queue.take()
+        try:
+            return str(message.data, "utf-8") if message.opcode is _TEXT else bytes(message.data)
+        except UnicodeDecodeError as error:
+            self.fail(CloseCode.INVALID_DATA, f"{error.reason} at position {error.start}")
+        raise await self._loss()
+
+    async def send(self, data: str | bytes) -> None:
+        if not self.is_open:
+            raise await self._loss()
+        if isinstance(data, str):
+            self._protocol.send_text(data.encode())
+        elif isinstance(data, (bytes, bytearray, memoryview)):
+            self._protocol.send_binary(data)
+        else:
+            raise TypeError(f"a message must be str or bytes, not {type(data).__name__}")
+        self._flush()
+        if self._transport.is_closing():
+            self.abort()
+            raise await self._loss()
+        while self._has_unsent:
+            if self._is_lost:
+                raise self._protocol.close_exc
+            await self._next_event()
+
+    async def close(self) -> None:
+        if self.is_open:
+            self._protocol.send_close(CloseCode.NORMAL_CLOSURE)
+            self._flush()
+        while not self._is_lost:
+            await self._next_event()
+
+    def abort(self) -> None:
+        if not self._is_lost:
+            abort(self._transport)
+
+    # --- for the pings -----------------------------------------------------------------------------------------------
+
+    def ping(self) -> None:
+        if self.is_open:
+            self._protocol.send_ping(PING)
+            self._flush()
+
+    def fail(self, code: int, reason: str) -> None:
+        if self.is_open:
+            self._protocol.fail(code, reason)
+            self._flush()
+
+    # --- called by the transport -------------------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        self._transport.set_write_buffer_limits(write_limit(self._endpoint))
+        self._queue = ReadingAhead(self._transport, self._endpoint.options.queue)
+
+    def data_received(self, data: bytes) -> None:
+        if self._answer is not None:
+            data = self._read_answer(self._answer, data)
+            if not data:
+                return
+        self._protocol.receive_data(data)
+        for frame in cast("list[Frame]", self._protocol.events_received()):
+            if frame.opcode in _DATA:
+                self._queue.put(frame)
+            elif frame.opcode is Opcode.PONG and frame.data == PING and self._pings is not None:
+                self._pings.note_pong()
+        self._flush()
+        if self._queue.messages:
+            self._wake()
+
+    def eof_received(self) -> None:
+        # The transport closes itself now, but not before the third party has read all that is unsent.
+        self._protocol.receive_eof()
+        self._flush()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._is_lost = True
+        self._protocol.receive_eof()
+        if self._pings is not None:
+            self._pings.stop()
+            self._pings = None
+        if self._cut_off is not None:
+            self._cut_off.cancel()
+        self._wake()
+
+    def pause_writing(self) -> None:
+        self._has_unsent = True
+
+    def resume_writing(self) -> None:
+        self._has_unsent = False
+        self._wake()
+
+    # --- helpers -----------------------------------------------------------------------------------------------------
+
+    def _read_answer(self, reader: AnswerReader, data: bytes) -> bytes:
+        """Go on with the handshake; return the bytes after an answer that grants it."""
+        try:
+            rest = reader.read(data) if self._refusal is None else None
+        except InvalidHandshake as refusal:
+            self._refusal = refusal
+            self.abort()
+            return b""
+        if rest is None:
+            return b""
+        self._answer = None
+        self._pings = pings_for(self, self._endpoint.options)
+        self._wake()
+        return rest
+
+    def _flush(self) -> None:
+        """Write the frames that are due. Once the connection is closing, give it `LEAVE_TIMEOUT_S` to end."""
+        for data in self._protocol.data_to_send():
+            # Empty data means the end of the stream. A client sends that only after the server's.
+            if data and not self._transport.is_closing():
+                self._transport.write(data)
+        if self._protocol.state is not _OPEN and self._cut_off is None:
+            self._cut_off = self._loop.call_later(LEAVE_TIMEOUT_S, self.abort)
+
+    async def _loss(self) -> ConnectionClosed:
+        """Wait until the connection, which is closing, has ended; return the error that names the reason."""
+        while not self._is_lost:
+            await self._next_event()
+        return self._protocol.close_exc
+
+    def _next_event(self) -> asyncio.Future[None]:
+        waiter = self._loop.create_future()
+        self._waiters.append(waiter)
+        return waiter
+
+    def _wake(self) -> None:
+        for waiter in self._waiters:
+            if not waiter.done():
+                waiter.set_result(None)
+        self._waiters.clear()

@@ -1,0 +1,32 @@
+"""
+`connect_by`: chooses the library that makes a node's websocket connections.
+"""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from pydrm.errors import ConfigurationError
+from pydrm.handlers.websocket.transports import by_websockets
+from pydrm.handlers.websocket.transports.connection import Connect
+
+__all__ = ["Transport", "connect_by"]
+
+Transport = Literal["websockets", "picows"]
+
+
+def connect_by(transport: Transport) -> Connect:
+    """
+    Return the function that connects with the package *transport*.
+
+    Raises:
+        ConfigurationError: The package is not installed.
+    """
+    if transport == "websockets":
+        return by_websockets.connect
+    try:
+        from pydrm.handlers.websocket.transports import by_picows
+    except ImportError as error:
+        message = f"\"picows\" needs the package picows: pip install 'pydrm[fast]' ({error})"
+        raise ConfigurationError(message, field="websocket_transport") from None
+    return by_picows.connect

@@ -1,0 +1,71 @@
+"""
+`Webhooks`: lists the deliveries that have failed for good, and has them tried again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from pydrm.core.commands.ledger import ReplayDeliveries
+from pydrm.core.state.records.events import DeliveryKey
+from pydrm.core.state.state import State
+from pydrm.manager.dispatch import Timeout, on_its_loop, seconds_of
+from pydrm.manager.lifecycle.node import RunningNode
+from pydrm.manager.proposer import CallersProposer
+from pydrm.results import FailedDelivery
+from pydrm.system.clock import Clock
+
+__all__ = ["FailedDelivery", "Webhooks"]
+
+REPLAY_PART_MAX = 500
+
+
+class Webhooks:
+    """The type of `ResourceManager.webhooks`."""
+
+    _part = "webhooks"
+
+    def __init__(self, running: Callable[[], RunningNode], proposer: CallersProposer, clock: Clock) -> None:
+        self._running = running
+        self._proposer = proposer
+        self._clock = clock
+
+    @on_its_loop
+    async def failed(self, resource: str | None = None) -> list[FailedDelivery]:
+        """Return the failed deliveries of the webhook *resource*, or of all; the newest is the last."""
+        return await self._running().engine.read(lambda state: _failed(state, resource))
+
+    @on_its_loop
+    async def replay(
+        self, resource: str | None = None, *, event_ids: Sequence[str] | None = None, timeout: Timeout = 10
+    ) -> int:
+        """
+        Try the failed deliveries of the webhook *resource* again, or of all; return their number.
+
+        Returns before they are delivered. A receiver may get an event twice, even from a webhook with `at_most_once`.
+
+        Args:
+            event_ids: Try only the deliveries of these events.
+
+        Raises:
+            Unavailable: No majority answered within *timeout* seconds. Some deliveries may be tried; repeat the call.
+        """
+        wanted = None if event_ids is None else set(event_ids)
+        failed = [row for row in await self.failed(resource) if wanted is None or row.event_id in wanted]
+        keys: list[DeliveryKey] = [(row.resource, row.event) for row in failed]
+        deadline = self._clock.now() + seconds_of(timeout)
+        replayed = 0
+        for start in range(0, len(keys), REPLAY_PART_MAX):
+            command = ReplayDeliveries(tuple(keys[start : start + REPLAY_PART_MAX]))
+            replayed += (await self._proposer.propose(command, deadline - self._clock.now())).updated
+        return replayed
+
+
+def _failed(state: State, resource: str | None) -> list[FailedDelivery]:
+    rows = []
+    for name, number in state.ledger.dead.values():
+        if resource is None or name == resource:
+            delivery, event = state.ledger.delivery(name, number), state.ledger.events[number]
+            assert delivery is not None
+            rows.append(FailedDelivery(name, number, event.id, event.topic, delivery.attempt, delivery.reason))
+    return rows

@@ -1,0 +1,1 @@
+"""One run of a node, from start to stop."""

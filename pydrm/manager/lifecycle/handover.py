@@ -1,0 +1,106 @@
+"""`Handover`: has the other nodes take the resources of a node that stops."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Iterator
+
+from pydrm.agent.agent import Agent
+from pydrm.config.config import Config
+from pydrm.core.commands.nodes import Drain
+from pydrm.core.state.answers import Done
+from pydrm.core.state.records.nodes import NodeState
+from pydrm.engine import Engine
+from pydrm.errors import DrmError
+from pydrm.system.clock import Clock
+from pydrm.system.log import event, get_logger
+
+__all__ = ["Handover"]
+
+logger = get_logger("pydrm.node")
+
+POLL_S = 0.01
+
+# How many resources a line of the log names.
+_NAMED = 20
+
+# The part of `drain_timeout` after which all is to be handed over: the rest is a reserve.
+_DRAIN_AIM = 0.7
+
+# A change of leader looks like a lost majority for as long as the election takes.
+MAJORITY_LOST_S = 1.0
+
+
+class Handover:
+    """
+    Args:
+        has_failed: Whether the node has failed, which ends the handover.
+    """
+
+    def __init__(
+        self, config: Config, engine: Engine, agent: Agent, clock: Clock, has_failed: Callable[[], bool]
+    ) -> None:
+        self._config = config
+        self._engine = engine
+        self._agent = agent
+        self._clock = clock
+        self._has_failed = has_failed
+
+    async def run(self) -> None:
+        """Hand over this node's resources; stop trying early when no other node can take them."""
+        if not self._has_takers():
+            return
+        me = (self._config.node, self._agent.incarnation)
+        began = self._clock.now()
+        at_first = self._engine.state.held_count(*me)
+        deadline = began + self._config.drain_timeout
+        self._agent.hand_over_by(began + _DRAIN_AIM * self._config.drain_timeout)
+        drain = asyncio.create_task(self._propose_drain(*me))
+        takeover_possible = self._takeover_possible()
+        while self._clock.now() < deadline and not self._has_failed() and next(takeover_possible):
+            if drain.done() and (not drain.result() or not self._engine.state.held_count(*me)):
+                break
+            await self._clock.sleep(POLL_S)
+        else:
+            left = [resource for resource, _ in self._engine.state.held_by(*me)]
+            if left:
+                why = "no other node could take them"
+                if self._clock.now() >= deadline:
+                    why = _too_slow(self._clock.now() - began, at_first - len(left), len(left))
+                logger.warning(
+                    "%d resources are not handed over, because %s: %s",
+                    len(left),
+                    why,
+                    ", ".join(left[:_NAMED]) + (f" and {len(left) - _NAMED} more" if len(left) > _NAMED else ""),
+                    extra=event("node.not_handed_over", node=me[0]),
+                )
+        drain.cancel()
+
+    async def _propose_drain(self, node: str, incarnation: int) -> bool:
+        try:
+            answer = await self._engine.propose(Drain(node, incarnation), timeout=self._config.drain_timeout)
+        except DrmError as error:
+            logger.warning("cannot hand over: %s", error, extra=event("node.not_handed_over", node=node))
+            return False
+        return isinstance(answer, Done)
+
+    def _takeover_possible(self) -> Iterator[bool]:
+        """Yield at each step whether another node can still take over resources."""
+        majority_at = self._clock.now()
+        while True:
+            if self._engine.status().has_majority:
+                majority_at = self._clock.now()
+            yield self._has_takers() and self._clock.now() - majority_at < MAJORITY_LOST_S
+
+    def _has_takers(self) -> bool:
+        return any(
+            node.state is NodeState.ALIVE and node.name != self._config.node
+            for node in list(self._engine.state.nodes.values())
+        )
+
+
+def _too_slow(seconds: float, moved: int, left: int) -> str:
+    """Why a node could not hand over in time, and how much more time that would have taken."""
+    rest = f", and the rest would take {math.ceil(left * seconds / moved)} s more" if moved > 0 else ""
+    return f"drain_timeout is over{rest}"

@@ -1,0 +1,406 @@
+"""
+`RunningNode`: one run of a node, with the engine, the warden and the agent that it connects.
+
+    joining   the engine runs; the node waits until the cluster is formed and its own Join is applied
+    working   the agent holds the resources that the state assigns to this node
+    leaving   the node hands over its resources (drain), closes those that no other node takes, and resigns its lease
+    over      nothing of the node runs any more
+
+After a failure the node hands over nothing: the other nodes wait until its lease is over.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+from collections.abc import Sequence
+from functools import partial
+
+from pydrm.agent.agent import Agent
+from pydrm.agent.budgets.shares import Shares
+from pydrm.agent.events.deliveries import Deliveries
+from pydrm.agent.events.due import DueDeliveries
+from pydrm.agent.events.publishing import Publishing
+from pydrm.agent.handles.hooks import HoldHooks
+from pydrm.agent.handles.kind import Kinds
+from pydrm.agent.handles.secret_policy import Readable
+from pydrm.agent.handles.services import LedgerAccess
+from pydrm.agent.lease.fence import Fence
+from pydrm.agent.lease.lease import Lease
+from pydrm.agent.lease.watchdog import LeaseEnd
+from pydrm.agent.move_log.move_log import Story
+from pydrm.agent.relay.relay import Relay
+from pydrm.agent.reports.backoff import Backoff
+from pydrm.agent.reports.node_traits import Abilities, Describing
+from pydrm.agent.supervisor import Warden
+from pydrm.config.config import Config
+from pydrm.core.commands.nodes import Resign
+from pydrm.core.state.records.assignments import AssignmentKey
+from pydrm.core.state.records.events import Delivery
+from pydrm.core.state.records.nodes import Role
+from pydrm.engine import Engine, EngineConfig, Host, Mailbox, Security, TlsFiles
+from pydrm.errors import DrmError, Unavailable
+from pydrm.manager.lifecycle.handover import Handover
+from pydrm.manager.lifecycle.upgrade_file import UpgradeFile
+from pydrm.manager.views.quorum import Quorum, missing_votes
+from pydrm.system.log import event, get_logger
+
+__all__ = ["RunningNode"]
+
+logger = get_logger("pydrm.node")
+
+PROGRESS_S = 5.0
+RESIGN_TIMEOUT_S = 1.0
+AGENT_END_TIMEOUT_S = 1.0
+
+
+class RunningNode:
+    """
+    Make it on the app's loop and call `start` once.
+
+    Attributes:
+        failure: Why the node stopped by itself; None if it did not.
+    """
+
+    def __init__(self, config: Config, kinds: Kinds, host: Host, hooks: HoldHooks, abilities: Abilities) -> None:
+        self.name = config.node
+        self.failure: BaseException | None = None
+        self.lease = Lease()
+        self._config = config
+        self._host = host
+        self._clock = host.clock
+        self._stopping = asyncio.Event()
+        self._begun = asyncio.Event()
+        self._joined: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        # Reading the exception keeps asyncio from warning that nobody waited for it.
+        self._joined.add_done_callback(lambda joined: joined.cancelled() or joined.exception())
+        self._run: asyncio.Task[None] | None = None
+        self._process = os.getpid()
+        self._wire(kinds, host, hooks, abilities)
+
+    def _wire(self, kinds: Kinds, host: Host, hooks: HoldHooks, abilities: Abilities) -> None:
+        """Make the warden and the engine, which share a thread, and the agent, which runs on the app's loop."""
+        config = self._config
+        app = Mailbox(asyncio.get_running_loop())
+        fence = Fence()
+        watch = DueDeliveries()
+        shares = Shares(config.node)
+        story = Story(config.node)
+        self.warden = Warden(
+            config.node,
+            self.lease,
+            fence,
+            lease_ttl_s=config.lease_ttl,
+            even_after_s=config.even_after,
+            stall_timeout_s=config.stall_timeout,
+            address=config.advertise,
+            role=Role(config.role),
+            app=app,
+            listener=self,
+            kinds=kinds,
+            on_failure=self.fail,
+            clock=self._clock,
+            new_nonce=host.new_id,
+            deliveries=watch,
+            shares=shares,
+            story=story,
+            drain_timeout_s=config.drain_timeout,
+        )
+        self._upgrade_file = UpgradeFile(config.data_dir, host, self.warden.upgrade_wait)
+        self._new_lease_end = partial(
+            LeaseEnd,
+            self.lease,
+            fence,
+            clock=self._clock,
+            exits=config.on_unfenced == "exit",
+            exit=host.exit,
+            wake_app=partial(self._cut_what_is_over, asyncio.get_running_loop()),
+        )
+        self.engine = Engine(
+            _engine_config(config, host.new_id()),
+            self.warden,
+            host=host,
+            on_failure=lambda error: app.post(self.fail, error),
+        )
+        self.publishing = Publishing(self.engine, host.new_id)
+        self.deliveries = Deliveries(
+            config.node,
+            lambda: self.agent.incarnation,
+            self.engine,
+            watch,
+            clock=self._clock,
+            backoff=lambda: Backoff(host.random, base_s=0.05, cap_s=1.0),
+        )
+        self.agent = Agent(
+            config.node,
+            self.engine,
+            self.lease,
+            fence,
+            kinds,
+            clock=self._clock,
+            random=host.random,
+            close_timeout_s=config.close_timeout,
+            ledger=LedgerAccess(self.deliveries, self.publishing),
+            readable=Readable(config.readable_variables, config.readable_directories),
+            hooks=hooks,
+            staggering=self.warden.staggering,
+            shares=shares,
+            give_up_after=config.give_up_after,
+            quarantine_s=config.quarantine,
+            checkpoint_interval_s=config.checkpoint_interval,
+            story=story,
+        )
+        self.describing = Describing(
+            config.node, lambda: self.agent.incarnation, self.engine, abilities, clock=self._clock
+        )
+        self.relay = Relay(config.node, self.engine, self.agent)
+        self.engine.serve(self.relay.receive)
+
+    # --- starting and stopping ---------------------------------------------------------------------------------------
+
+    def start(self) -> None:
+        """Start the node in a task of its own."""
+        self._run = asyncio.create_task(self._run_to_the_end(), name=f"pydrm {self.name}")
+        # `wait_closed` raises the exception. Without a caller there, the log has it.
+        self._run.add_done_callback(lambda run: run.cancelled() or run.exception())
+
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop:
+        """The app's event loop, on which this node was made."""
+        return self._joined.get_loop()
+
+    @property
+    def is_running(self) -> bool:
+        return self._run is not None and not self._run.done() and not self.is_in_parent
+
+    @property
+    def is_in_parent(self) -> bool:
+        """Whether this process was forked from the one in which the node runs. Nothing of the node runs here."""
+        return self._process != os.getpid()
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether the node was asked to stop, or has failed. It may have ended since."""
+        return self._stopping.is_set()
+
+    @property
+    def quorum(self) -> Quorum:
+        return Quorum.seen_by(self.name, self.engine.state, self.engine.status())
+
+    async def until_begun(self, timeout: float) -> None:
+        """Return when the engine takes requests, when the node has failed, or after *timeout* seconds."""
+        if not self._begun.is_set():
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(timeout):
+                    await self._begun.wait()
+
+    @property
+    def has_joined(self) -> bool:
+        return self._joined.done() and self._joined.exception() is None
+
+    async def stop(self) -> None:
+        """Make the node leave; return when nothing of it runs any more. Raises nothing; `wait_closed` does."""
+        self._stopping.set()
+        if self._run is not None and not self.is_in_parent:
+            await asyncio.wait({self._run})
+
+    def fail(self, error: BaseException) -> None:
+        """Stop the node because of *error*, without handing over. Only the first error counts."""
+        if self.failure is None:
+            self.failure = error
+            logger.error(
+                "node %s stops: %s", self._config.node, error, extra=event("node.failed", node=self._config.node)
+            )
+        self._stopping.set()
+
+    async def until_joined(self) -> None:
+        """
+        Return once the node has joined, which gives it a lease.
+
+        Raises:
+            Unavailable: The node was stopped before.
+            DrmError: The node failed before.
+        """
+        await asyncio.shield(self._joined)
+
+    async def wait_closed(self) -> None:
+        """
+        Return when nothing of the node runs any more. Cancelling this does not cancel the node.
+
+        Raises:
+            ConfigurationError: The address, the TLS files or the data directory cannot be used.
+            DrmError: The node stopped by itself for this reason; usually Superseded or DiskFailed.
+        """
+        if self._run is not None and not self.is_in_parent:
+            await asyncio.shield(self._run)
+
+    async def _run_to_the_end(self) -> None:
+        try:
+            await self._join_work_and_leave()
+        except BaseException as error:
+            self.failure = self.failure or error
+            raise
+        finally:
+            self._begun.set()
+            if not self._joined.done():
+                self._joined.set_exception(self.failure or Unavailable("this node was stopped before it had joined"))
+        if self.failure is not None:
+            raise self.failure
+
+    async def _join_work_and_leave(self) -> None:
+        progress = asyncio.create_task(self._log_progress(), name="pydrm progress")
+        # Not in a TaskGroup, which would wait for its tasks without a limit: a handler that refuses to end must not
+        # keep the engine from stopping, because the engine renews the lease.
+        agent = asyncio.create_task(self.agent.run(), name="pydrm agent")
+        agent.add_done_callback(self._agent_ended)
+        lease_end = self._host.call_repeatedly(lambda: self._new_lease_end().look, f"pydrm-{self.name}-lease")
+        upgrade = asyncio.create_task(self._upgrade_file.keep(), name="pydrm upgrade")
+        describing = asyncio.create_task(self.describing.run(), name="pydrm describing")
+        try:
+            await self._upgrade_file.read()
+            await self.engine.start()
+            self._begun.set()
+            await self._stopping.wait()
+            await self._leave()
+        finally:
+            progress.cancel()
+            upgrade.cancel()
+            describing.cancel()
+            await self.engine.stop()
+            agent.cancel()
+            _, refusing = await asyncio.wait({agent, progress, upgrade, describing}, timeout=AGENT_END_TIMEOUT_S)
+            if refusing:
+                logger.error(
+                    "handlers that do not end are left running", extra=event("node.not_closed", node=self._config.node)
+                )
+            lease_end.stop()
+
+    def _agent_ended(self, agent: asyncio.Task[None]) -> None:
+        if not agent.cancelled() and (error := agent.exception()) is not None:
+            self.fail(error)
+
+    # --- joining -----------------------------------------------------------------------------------------------------
+
+    async def _log_progress(self) -> None:
+        # Once as a warning, because an app that has not set up logging seems to hang otherwise.
+        level = logging.WARNING
+        while not self._joined.done():
+            await self._clock.sleep(PROGRESS_S)
+            if not self._joined.done():
+                node = self._config.node
+                logger.log(level, "waiting to join: %s", self.waits_for, extra=event("node.joining", node=node))
+                level = logging.INFO
+        if self._config.role == "voter" and self._config.peers:
+            await self._warn_of_missing_vote()
+
+    async def _warn_of_missing_vote(self) -> None:
+        """Warn once each time that this node turns out to run without a vote."""
+        warned = ""
+        while True:
+            if self.lease.valid(self._clock.now()):
+                warning = missing_votes(self.engine.state).get(self.name, "")
+                if warning and not warned:
+                    logger.warning("%s", warning, extra=event("node.no_vote", node=self.name))
+                warned = warning
+            await self._clock.sleep(PROGRESS_S)
+
+    @property
+    def waits_for(self) -> str:
+        """Why the node has not joined yet, or no majority answers it, in words and as far as it knows."""
+        status = self.engine.status()
+        if status.problem:
+            return status.problem
+        missing = sorted({*(status.voters or self._config.peers)} - {self._config.node, *status.linked})
+        if missing and not (status.formed and status.has_majority):
+            return f"{', '.join(missing)} cannot be reached"
+        if not status.formed:
+            return "the cluster is not formed yet"
+        if not status.has_majority:
+            return "no leader is elected"
+        return self.warden.waits_for or "its request to join is not applied yet"
+
+    # --- leaving -----------------------------------------------------------------------------------------------------
+
+    async def _leave(self) -> None:
+        is_member = self.failure is None and self.agent.incarnation != 0
+        if is_member:
+            handover = Handover(self._config, self.engine, self.agent, self._clock, lambda: self.failure is not None)
+            await handover.run()
+        left = await self.agent.close()
+        if left:
+            logger.error("%d resources do not close", left, extra=event("node.not_closed", node=self._config.node))
+        self.warden.resign()
+        # While a resource may still be open here, the lease must run out: no other node may open it earlier.
+        if is_member and not left and self.failure is None:
+            with contextlib.suppress(DrmError):
+                resign = Resign(self._config.node, self.agent.incarnation)
+                await self.engine.propose(resign, timeout=RESIGN_TIMEOUT_S)
+
+    def _cut_what_is_over(self, loop: asyncio.AbstractEventLoop) -> None:
+        # Not through the mailbox, which takes a lock. A loop that is closed runs no handlers, so its error means
+        # nothing.
+        with contextlib.suppress(RuntimeError):
+            loop.call_soon_threadsafe(self.agent.cut_what_is_over)
+
+    # --- the warden's listener, called on the app's loop -------------------------------------------------------------
+
+    def changed(self, keys: Sequence[AssignmentKey]) -> None:
+        self.agent.changed(keys)
+
+    def deliveries_changed(self, news: Sequence[Delivery]) -> None:
+        self.deliveries.notify(news)
+
+    def joined(self, incarnation: int) -> None:
+        self.agent.joined(incarnation)
+        self.describing.look()
+        self._compare_settings()
+        if not self._joined.done():
+            self._joined.set_result(None)
+
+    def _compare_settings(self) -> None:
+        settings = self.engine.state.settings
+        mine = self._config.lease_ttl
+        if settings is not None and self._config.is_given("lease_ttl") and settings.lease_ttl_ms != round(mine * 1000):
+            logger.warning(
+                "lease_ttl is %g s in this cluster; the %g s in the configuration of %s do not count. To change it: "
+                "pydrm settings set lease_ttl %g",
+                settings.lease_ttl_ms / 1000,
+                mine,
+                self.name,
+                mine,
+                extra=event("config.differs", node=self.name),
+            )
+
+    def fenced(self, reason: str) -> None:
+        self.agent.fenced()
+
+    def unfenced(self) -> None:
+        self.agent.unfenced()
+
+    def budgets_changed(self, groups: Sequence[str]) -> None:
+        self.agent.budgets_changed(groups)
+
+    def settings_changed(self) -> None:
+        self.describing.look()
+
+
+def _engine_config(config: Config, nonce: str) -> EngineConfig:
+    return EngineConfig(
+        cluster=config.cluster,
+        node=config.node,
+        bind=config.bind,
+        advertise=config.advertise,
+        voters=config.peers,
+        data_dir=config.data_dir,
+        nonce=nonce,
+        role=config.role,
+        security=_security(config),
+    )
+
+
+def _security(config: Config) -> Security:
+    if config.tls_cert is None or config.tls_key is None or config.tls_ca is None:
+        return Security(insecure=config.insecure)
+    return Security(TlsFiles(config.tls_cert, config.tls_key, config.tls_ca))

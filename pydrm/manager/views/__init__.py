@@ -1,0 +1,1 @@
+"""Turns the replicated state into results for people and programs."""

@@ -1,0 +1,135 @@
+"""`history_of` and `watch`: the history of the resources, as plain values and in words."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+
+from pydrm.core.state.changes import Cause
+from pydrm.core.state.history import Happened, HistoryRow
+from pydrm.core.state.state import State
+from pydrm.results import HistoryEntry
+from pydrm.system.clock import Clock
+
+__all__ = ["history_of", "watch"]
+
+_LOOK_AGAIN_S = 0.1
+
+
+def history_of(
+    state: State, resource: str | None = None, *, after: int | None = None, since: float | None = None
+) -> list[HistoryEntry]:
+    """
+    Return the history of *resource*, or of all; the newest entry is the last.
+
+    Args:
+        after: Only entries with a higher number. Of the entries of all resources, those that are not kept any more are
+            one entry then, with `happened` "missing".
+        since: Only entries from this time on, in seconds since the epoch.
+    """
+    last = after or 0
+    found = []
+    for row in state.history.since(last + 1) if resource is None else state.history.of(resource):
+        if row.number <= last or (since is not None and row.at_ms < since * 1000):
+            continue
+        if resource is None and after is not None and since is None and row.number > last + 1:
+            found.append(_missing(last + 1, row.number - 1))
+        last = row.number
+        found.append(_entry(row))
+    return found
+
+
+async def watch(
+    state: Callable[[], State], resource: str | None, *, after: int | None, clock: Clock
+) -> AsyncIterator[HistoryEntry]:
+    """Yield the entries that `history_of` returns, then new ones as they come. *after* None: new ones only."""
+    last = after if after is not None else state().history.next_number - 1
+    while True:
+        for entry in history_of(state(), resource, after=last):
+            last = entry["number"]
+            yield entry
+        await clock.sleep(_LOOK_AGAIN_S)
+
+
+def _entry(row: HistoryRow) -> HistoryEntry:
+    return {
+        "number": row.number,
+        "at": row.at_ms / 1000 if row.at_ms else None,
+        "id": row.resource,
+        "happened": row.happened.value,
+        "cause": row.cause.value,
+        "by": row.by or None,
+        "node": row.node or None,
+        "token": row.token or None,
+        "detail": row.detail,
+        "text": _in_words(row),
+    }
+
+
+def _missing(first: int, last: int) -> HistoryEntry:
+    return {
+        "number": last,
+        "at": None,
+        "id": "",
+        "happened": "missing",
+        "cause": "",
+        "by": None,
+        "node": None,
+        "token": None,
+        "detail": "",
+        "text": f"entries {first} to {last} are not kept any more",
+    }
+
+
+def _in_words(row: HistoryRow) -> str:
+    at = f" at {row.by}" if row.by else ""
+    match row.happened:
+        case Happened.ADDED:
+            return f"added{at}, and given to {row.node}" if row.node else f"added{at}"
+        case Happened.CHANGED:
+            return f"changed{at}: {row.node} opens it anew"
+        case Happened.MOVES:
+            return f"leaves {row.node}{_reason(row)}"
+        case Happened.ASSIGNED:
+            return f"given to {row.node}{_reason(row)}"
+        case Happened.WAITS:
+            return f"held by no node{_reason(row)}"
+        case Happened.OPEN:
+            return f"open at {row.node}"
+        case Happened.FAILS:
+            return f"fails at {row.node}: {row.detail}"
+        case Happened.PARKED:
+            parked = f"paused{at}" if row.by else "in quarantine"
+            return f"{parked}: {row.detail}" if row.detail else parked
+        case Happened.REMOVED:
+            return f"removed{at}"
+
+
+def _reason(row: HistoryRow) -> str:
+    """Why a resource has another holder, as the end of a sentence."""
+    match row.cause:
+        case Cause.EXPIRED:
+            if row.detail:
+                return f", because {row.by} had not renewed its lease for {row.detail}"
+            return f", because the lease of {row.by} was over" if row.by else ", because a lease was over"
+        case Cause.STOPPED:
+            return f", because {row.by or row.node} stops"
+        case Cause.MOVED:
+            return f", because it was moved by hand{f' at {row.by}' if row.by else ''}"
+        case Cause.DRAINED:
+            return f", because {row.by or row.node} is drained"
+        case Cause.BALANCED:
+            return f", because {row.by} has joined" if row.by else ", so that the load is even"
+        case Cause.TRIAL:
+            return ", to test whether a node that could not open resources has recovered"
+        case Cause.UNFIT:
+            return f", because {row.node} lacks what it needs" if row.happened is Happened.MOVES else ""
+        case Cause.FULL:
+            return f", because {row.node} may have no more connections" if row.happened is Happened.MOVES else ""
+        case Cause.GIVEN_UP:
+            return f", which could not open it{f': {row.detail}' if row.detail else ''}"
+        case Cause.FORCED:
+            return f", because it was released by force{f' at {row.by}' if row.by else ''}"
+        case Cause.RESUMED:
+            return f", because it was resumed{f' at {row.by}' if row.by else ''}"
+        case _:
+            return ""

@@ -1,0 +1,87 @@
+"""`reading_of`: the numbers of a node at one moment, for its metrics."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from pydrm.config.config import Config
+from pydrm.core.state.state import State
+from pydrm.handlers.delivery.counters import Counts
+from pydrm.manager.lifecycle.node import RunningNode
+from pydrm.manager.views.rows import node_rows, resource_counts
+from pydrm.monitoring.instruments import Histogram
+from pydrm.monitoring.sample import ClusterReading, Reading
+
+__all__ = ["reading_of"]
+
+
+def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now: float) -> Reading:
+    """
+    Read the numbers, on any thread. With 100,000 resources it takes some tenths of a second.
+
+    Args:
+        node: The run of the node that goes on, or the last one; None before the first.
+        now: The time on the node's clock, in seconds.
+    """
+    status = node.engine.status() if node is not None else None
+    has_majority = status is not None and status.has_majority
+    has_lease = node is not None and node.lease.valid(now)
+    # A lease bridges an election. Without both, the state is out of date.
+    knows_cluster = (has_majority or has_lease) and node is not None and node.engine.state.settings is not None
+    lost = {
+        "late": counts.dropped_messages,
+        "overflow": counts.overflowed_messages,
+        "undecodable": counts.undecodable_messages,
+        "cut off": counts.cut_off_entries,
+    }
+    return Reading(
+        cluster=config.cluster,
+        node=config.node,
+        is_leader=status is not None and status.leader == config.node,
+        has_majority=has_majority,
+        has_lease=has_lease,
+        tolerated_voter_failures=node.quorum.tolerated_failures if node is not None else 0,
+        held=_held(node) if node is not None and has_lease else {},
+        moves=node.warden.moves.taken.by_label() if node is not None else {},
+        reconnects=node.agent.limiter.reconnects.by_label() if node is not None else {},
+        refusals=node.agent.limiter.refusals.by_label() if node is not None else {},
+        callback_failures=counts.callback_failures,
+        lost_messages=lost,
+        elections_won=status.elections_won if status is not None else 0,
+        callbacks=counts.callback_seconds,
+        lease_left=node.warden.lease_left if node is not None else Histogram(),
+        loop_lag=node.warden.loop_lag if node is not None else Histogram(),
+        syncs=node.engine.syncs if node is not None else Histogram(),
+        whole=_whole(config, node, now) if node is not None and knows_cluster else None,
+    )
+
+
+def _held(node: RunningNode) -> dict[str, int]:
+    me = (node.name, node.agent.incarnation)
+    return Counter(
+        assignment.holder.condition.value
+        for assignment in list(node.engine.state.assignments.values())
+        if assignment.holder is not None and (assignment.holder.node, assignment.holder.incarnation) == me
+    )
+
+
+def _whole(config: Config, node: RunningNode, now: float) -> ClusterReading:
+    state, engine = node.engine.state, node.engine.status()
+    counts = resource_counts(state)
+    nodes = node_rows(state, engine.voters or config.peers or [config.node])
+    return ClusterReading(
+        resources={
+            "open": counts["open"],
+            "opening": counts["held"] - counts["open"] - counts["failing"],
+            **{name: counts[name] for name in ("failing", "moving", "unheld", "parked")},
+        },
+        nodes={"alive": 0, "absent": 0} | Counter(row["state"] for row in nodes),
+        unheld_s=node.warden.moves.unheld_s(now),
+        held_back_s=_held_back(state, node),
+        failed_deliveries=len(state.ledger.dead),
+    )
+
+
+def _held_back(state: State, node: RunningNode) -> dict[str, float]:
+    held_back = [name for name, budget in dict(state.budgets).items() if budget.holdbacks]
+    return {name: node.agent.limiter.holdbacks.left_s(name) for name in held_back[:100]}

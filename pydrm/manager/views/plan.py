@@ -1,0 +1,89 @@
+"""`plan_of`: which resources a node would hand over if it stopped now, how long that takes, and whether it is safe."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+from pydrm.core.decide.placement.stop_plan import Departure, Objections, departure
+from pydrm.core.state.records.assignments import Assignment
+from pydrm.core.state.records.budgets import Budget
+from pydrm.core.state.state import State
+from pydrm.errors import ClusterRefused
+from pydrm.manager.views.quorum import Quorum
+from pydrm.results import Plan
+
+__all__ = ["plan_of"]
+
+# How many resources a node hands over in a second where neither a third party nor a machine is slow.
+_PACE = 500
+
+
+def plan_of(state: State, node: str, quorum: Quorum) -> Plan:
+    """
+    Return the plan for a stop of *node*.
+
+    Raises:
+        ClusterRefused: There is no such node (reason "not-found").
+    """
+    nodes = dict(state.nodes)
+    if node not in nodes:
+        raise ClusterRefused(f"no node is called {node}; there are {', '.join(sorted(nodes))}", reason="not-found")
+    leaving = departure(state, node) if nodes[node].lives else []
+    to = Counter(one.taker for one in leaving if one.taker is not None)
+    unheld = sorted(one.assignment.resource for one in leaving if one.taker is None)
+    groups = Counter(one.assignment.group for one in leaving if one.assignment.group)
+    budgets = {group: budget for group in groups if (budget := state.budgets.get(group)) is not None}
+    problems = [
+        *filter(None, [quorum.problem_of_stopping(node)]),
+        *_without_takers(state, node, [one.assignment for one in leaving if one.taker is None]),
+        *(f"{name} is cordoned, and would get {to[name]} of them" for name in sorted(to) if name in state.cordons),
+        *_sessions_missing(budgets, groups),
+        *_room_missing(state, leaving),
+    ]
+    if state.settings is not None and state.settings.recovering:
+        problems.append("the cluster was recovered, and nothing gets a holder yet")
+    return {
+        "without": node,
+        "is_safe": not problems,
+        "problems": problems,
+        "ids": sorted(one.assignment.resource for one in leaving),
+        "to": dict(sorted(to.items())),
+        "unheld": unheld,
+        "seconds": _seconds(state, len(leaving), budgets, groups),
+    }
+
+
+def _without_takers(state: State, node: str, unheld: Sequence[Assignment]) -> Iterator[str]:
+    """Yield which resources would have no holder, and why the first one would not."""
+    if unheld:
+        first = min(unheld, key=lambda assignment: assignment.resource)
+        more = f" (and {len(unheld) - 1} more)" if len(unheld) > 1 else ""
+        yield f"{first.resource}{more} would have no holder: {Objections(state, node).to(first)}"
+
+
+def _sessions_missing(budgets: dict[str, Budget], groups: Counter[str]) -> Iterator[str]:
+    for group, budget in sorted(budgets.items()):
+        left = budget.sessions_per_day - sum(budget.sessions)
+        if budget.sessions_per_day and left < groups[group]:
+            yield f"{group} allows {max(left, 0)} more connections in these 24 hours, and {groups[group]} are needed"
+
+
+def _room_missing(state: State, leaving: Sequence[Departure]) -> Iterator[str]:
+    crowded = [one for one in leaving if one.taker is not None and one.taker not in state.cordons and not one.is_good]
+    without = Counter(one.assignment.group for one in crowded)
+    for group, count in sorted(without.items()):
+        yield f"{group} allows {state.per_node.get(group)} connections at each node, which leaves no room for {count}"
+
+
+def _seconds(state: State, moves: int, budgets: dict[str, Budget], groups: Counter[str]) -> float:
+    """Return how long *moves* take at least. Groups wait for their third parties at the same time."""
+    waits = [moves / _PACE]
+    for group, budget in budgets.items():
+        held_back_s = max([holdback.duration_ms / 1000 for holdback in budget.holdbacks], default=0.0)
+        # Each node connects in proportion to its part of the group. That of the node which hands over is not used.
+        part = groups[group] / max(sum(list(state.index.groups.get(group, {}).values())), 1)
+        connects_s = groups[group] / budget.connects_per_s * (1 + part / 2) if budget.connects_per_s else 0.0
+        waits.append(held_back_s + connects_s)
+    return math.ceil(max(waits) * 10) / 10

@@ -1,0 +1,80 @@
+"""`Quorum`: the voters that a node can count on right now. May be used on any thread."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+import attrs
+
+from pydrm.core.state.records.nodes import NodeState, Role
+from pydrm.core.state.state import State
+from pydrm.engine import EngineStatus
+
+__all__ = ["Quorum", "missing_votes"]
+
+
+@attrs.frozen
+class Quorum:
+    """
+    Attributes:
+        voters: All nodes with a vote.
+        unavailable: Why a voter cannot be counted on, by name: it is "down", "stopping" or "unreachable".
+        exists: Whether this node has quorum. If not, its state may be out of date.
+    """
+
+    voters: Sequence[str]
+    unavailable: Mapping[str, str]
+    exists: bool
+
+    @classmethod
+    def seen_by(cls, me: str, state: State, status: EngineStatus) -> Quorum:
+        """Return the view of the node *me*. A lease outlasts its node, so the links count too."""
+        unavailable = {}
+        for name in status.voters:
+            node = state.nodes.get(name)
+            if node is None or not node.lives:
+                unavailable[name] = "down"
+            elif node.state is NodeState.DRAINING:
+                unavailable[name] = "stopping"
+            elif name != me and name not in status.linked:
+                unavailable[name] = "unreachable"
+        return cls(status.voters, unavailable, status.has_majority)
+
+    @property
+    def tolerated_failures(self) -> int:
+        """How many more voters may fail before the quorum is lost; 0 without quorum."""
+        return max(self._available() - _needed(len(self.voters)), 0) if self.exists else 0
+
+    def problem_of_stopping(self, name: str) -> str:
+        """Return why there would be no quorum after the node *name* has stopped; "" if there would be one."""
+        if not self.exists:
+            return "this node has no quorum, so its view of the cluster may be out of date"
+        return self._shortfall(name, len(self.voters))
+
+    def problem_of_removing(self, name: str) -> str:
+        """Return why the other voters would have no quorum after *name* has lost its vote; "" if they would."""
+        # The state machine rejects an unknown voter and the last one.
+        return self._shortfall(name, len(self.voters) - 1) if name in self.voters and len(self.voters) > 1 else ""
+
+    def _available(self, without: str = "") -> int:
+        return sum(name != without and name not in self.unavailable for name in self.voters)
+
+    def _shortfall(self, without: str, voters: int) -> str:
+        if self._available(without) >= _needed(voters):
+            return ""
+        others = "".join(f", and {name} is {why}" for name, why in sorted(self.unavailable.items()) if name != without)
+        return f"no majority would be left: of {voters} voters, {_needed(voters)} have to run{others}"
+
+
+def missing_votes(state: State) -> dict[str, str]:
+    """Return a warning for each running node that is configured as a voter and has no vote, by name."""
+    voters = {voter.name for voter in state.settings.voters} if state.settings is not None else set()
+    return {
+        name: f"{name} is configured as a voter but has no vote. Run on another node: pydrm nodes add {name}"
+        for name, node in sorted(dict(state.nodes).items())
+        if node.role is Role.VOTER and node.state is NodeState.ALIVE and name not in voters
+    }
+
+
+def _needed(voters: int) -> int:
+    return voters // 2 + 1

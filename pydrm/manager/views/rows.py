@@ -1,0 +1,250 @@
+"""
+The state as plain values, for `ResourceManager`, the admin API and the commands.
+
+The functions may run on any thread: each copies a table as a whole. Two tables may be from slightly different moments.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator
+from datetime import UTC, datetime
+from heapq import merge
+from itertools import chain
+from operator import itemgetter
+
+from pydrm.core.decide.placement.rebalance_delay import passed_over
+from pydrm.core.decide.recovery import longest_lease_s
+from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Condition, Holder, Phase
+from pydrm.core.state.records.cordons import Cordon
+from pydrm.core.state.records.definitions import Record
+from pydrm.core.state.records.nodes import Node
+from pydrm.core.state.records.resource import Resource
+from pydrm.core.state.state import State
+from pydrm.engine import resource_of
+from pydrm.manager.views.unassigned import Unheld
+from pydrm.results import AssignmentView, NodeRow, ReleaseRow, ResourceCounts, ResourceRow
+
+__all__ = [
+    "CLOSED",
+    "UNKNOWN",
+    "AssignmentView",
+    "assignment_views",
+    "audit_rows",
+    "defined_resource",
+    "node_rows",
+    "recovery_problem",
+    "resource_counts",
+    "resource_rows",
+]
+
+
+CLOSED = "closed"
+UNKNOWN = "unknown"
+
+# What the end of a lease does not change.
+_LASTING = (Condition.FAILED, Condition.STUCK)
+
+SORTED_MAX = 5000
+
+_NEEDS_LOOKED_AT = 10_000
+
+
+def assignment_views(
+    state: State, keys: Iterable[AssignmentKey] | None = None, *, fenced: str = ""
+) -> list[AssignmentView]:
+    """
+    Return all assignments, or those of *keys* in that order; keys without an assignment are left out.
+
+    Args:
+        fenced: The name of this node, if its lease is over. It has closed all that the state still has as held there,
+            and cannot know what is open elsewhere.
+    """
+    found = state.assignments.values() if keys is None else [state.assignments.get(key) for key in keys]
+    unheld = Unheld(state)
+    return [_view(assignment, state, fenced, unheld) for assignment in found if assignment is not None]
+
+
+def defined_resource(state: State, id: str) -> Resource | None:
+    """Return the definition of the resource *id*; None if there is none, or the resource is being removed."""
+    record, assignment = state.records.get(id), state.assignments.get((id, 0))
+    if record is None:
+        return None
+    if record.following is not None:
+        # It was added again while its removal was under way.
+        return resource_of(record.following)
+    removed = assignment is not None and assignment.phase is Phase.REMOVING
+    return None if removed else resource_of(record.definition)
+
+
+def audit_rows(state: State) -> list[ReleaseRow]:
+    """Return the values of `ResourceManager.audit`."""
+    return [
+        {"number": number, "id": entry.resource, "node": entry.node, "token": entry.token, "reason": entry.reason}
+        for number, entry in sorted(dict(state.audit).items())
+    ]
+
+
+def resource_rows(state: State, *, fenced: str = "") -> list[ResourceRow]:
+    """Return the values of `ResourceManager.resources`. *fenced* is as for `assignment_views`."""
+    views = {view.resource: view for view in assignment_views(state, fenced=fenced)}
+    rows: list[ResourceRow] = []
+    for id, record in _by_id(state.records.items()):
+        view = views.get(id) or AssignmentView(id, 0, Phase.WAITING.value, None, None)
+        rows.append(
+            {
+                "id": id,
+                "kind": record.definition.kind,
+                "state": view.state,
+                "holder": view.holder,
+                "token": view.token,
+                "detail": view.detail,
+                "next_try": view.next_try,
+                "source": record.owner or None,
+            }
+        )
+    return rows
+
+
+def _by_id(records: list[tuple[str, Record]]) -> Iterator[tuple[str, Record]]:
+    """Yield *records* in order. Sorting them at once would keep all other threads waiting, with 100,000 for 80 ms."""
+    id = itemgetter(0)
+    parts = [sorted(records[start : start + SORTED_MAX], key=id) for start in range(0, len(records), SORTED_MAX)]
+    return merge(*parts, key=id)
+
+
+def resource_counts(state: State, *, fenced: str = "") -> ResourceCounts:
+    """Count the resources by state. *fenced* is as for `assignment_views`."""
+    assignments = list(state.assignments.values())
+    phases = Counter(assignment.phase for assignment in assignments)
+    conditions = Counter(
+        assignment.holder.condition
+        for assignment in assignments
+        if assignment.phase is Phase.HELD
+        and assignment.holder is not None
+        and not _is_closed(assignment.holder, fenced)
+    )
+    held, unheld, parked = phases[Phase.HELD], phases[Phase.WAITING], phases[Phase.PARKED]
+    total = phases.total()
+    moving = total - held - unheld - parked
+    failing = conditions[Condition.RETRYING] + conditions[Condition.FAILED] + conditions[Condition.STUCK]
+    return {
+        "total": total,
+        "held": held,
+        "open": 0 if fenced else conditions[Condition.OPEN],
+        "failing": failing,
+        "unheld": unheld,
+        "moving": moving,
+        "parked": parked,
+    }
+
+
+def _is_closed(holder: Holder, fenced: str) -> bool:
+    return holder.node == fenced and holder.condition not in _LASTING
+
+
+def node_rows(state: State, voters: Iterable[str]) -> list[NodeRow]:
+    """Return the nodes and *voters*, sorted by name."""
+    voters = set(voters)
+    held = Counter(
+        (assignment.holder.node, assignment.holder.incarnation)
+        for assignment in state.assignments.values()
+        if assignment.holder is not None
+    )
+    nodes = dict(state.nodes)
+    unsteady = passed_over(state)
+    rows: list[NodeRow] = []
+    for name in sorted({*nodes, *voters}):
+        node = nodes.get(name)
+        rows.append(
+            {
+                "node": name,
+                "state": node.state.value if node else "absent",
+                "votes": name in voters,
+                "incarnation": node.incarnation if node else 0,
+                "held": held[name, node.incarnation] if node else 0,
+                "cordon": _cordon(state.cordons.get(name)),
+                "detail": _lacks_share(node, state, unsteady) if node else "",
+            }
+        )
+    return rows
+
+
+def _cordon(cordon: Cordon | None) -> str:
+    return "" if cordon is None else "drained" if cordon.drains else "cordoned"
+
+
+def _lacks_share(node: Node, state: State, passed_over: Collection[str]) -> str:
+    """Return why *node* does not have its share of the resources; or ""."""
+    evenness, cordon = state.evenness, state.cordons.get(node.name)
+    if cordon is not None:
+        since = f" since {datetime.fromtimestamp(cordon.since_ms / 1000, UTC):%Y-%m-%d %H:%M} UTC"
+        return f"{_cordon(cordon)}{since if cordon.since_ms else ''}; to end that: pydrm uncordon {node.name}"
+    impairment = state.impairments.get(node.name)
+    if node.lives and impairment is not None and impairment.reason:
+        return (
+            f"cannot open resources that work on other nodes ({impairment.resource}: {impairment.reason}), and gets "
+            "no new ones until it can; check its outbound network"
+        )
+    times = next((len(one.losses_ms) for one in evenness.unstable if one.node == node.name and one.passed_over), 0)
+    if node.name in passed_over and not times:
+        return "holds a resource that may end it, and gets no other one meanwhile"
+    if node.name in passed_over:
+        return f"ended {times} times in ten minutes without handing over, and is passed over for a while"
+    if node.lives and (0 < evenness.counted < node.incarnation or node.name in evenness.uncordoned):
+        return "gets its share when no node has joined for a while, or by: pydrm balance"
+    return _fits_nothing(node, state) if node.lives and not state.traits.are_alike else ""
+
+
+def _fits_nothing(node: Node, state: State) -> str:
+    """Return what *node* lacks to hold any resource that other nodes hold; "" if it can hold one, or there is none."""
+    lacks = ""
+    held = chain.from_iterable(list(lots) for lots in list(state.index.settled.values()))
+    # In most clusters the first one settles it. Each name in `apart` makes another one.
+    for number, (_, needs) in enumerate(held):
+        lacks = state.traits.lacks(node.name, needs)
+        if not lacks or number == _NEEDS_LOOKED_AT:
+            return ""
+    return f"can hold none of the resources: it has {lacks}" if lacks else ""
+
+
+def recovery_problem(state: State, leader: str | None) -> str:
+    """
+    Return "" or, after `pydrm recover`, a text that no resource gets a holder yet, and when that ends.
+
+    Args:
+        leader: The name of the leader; None if there is none.
+    """
+    settings = state.settings
+    if settings is None or not settings.recovering:
+        return ""
+    # The leader counts from the moment when it began to lead, which other nodes do not know.
+    until = f"{leader or 'a leader'} has led for {longest_lease_s(state):g} s"
+    return f"recovered as a new cluster: no resource gets a holder or is moved until {until}; that ends by itself"
+
+
+def _view(assignment: Assignment, state: State, fenced: str, unheld: Unheld) -> AssignmentView:
+    holder = assignment.holder
+    if holder is None:
+        shown, reason = Phase.WAITING.value, ""
+        # The engine's thread writes meanwhile, so the record may be newer than the assignment, or gone.
+        record = state.records.get(assignment.resource)
+        if assignment.phase is Phase.PARKED and record is not None and record.parked is not None:
+            shown, reason = record.parked.cause.value, record.parked.reason
+        elif assignment.phase is Phase.WAITING:
+            reason = unheld.why(assignment.resource)
+        return AssignmentView(assignment.resource, assignment.slot, shown, None, None, reason)
+    shown = assignment.phase.value
+    if assignment.phase in (Phase.HELD, Phase.OPENING) or holder.condition is Condition.STUCK:
+        if _is_closed(holder, fenced):
+            lost = f"{fenced} has lost its lease, and closed it; ask another node who holds it now"
+            return AssignmentView(assignment.resource, assignment.slot, CLOSED, holder.node, holder.token, lost)
+        if fenced and holder.condition is Condition.OPEN:
+            stale = f"{fenced} has no lease, and may not know whether it is still open; ask another node"
+            return AssignmentView(assignment.resource, assignment.slot, UNKNOWN, holder.node, holder.token, stale)
+        opens = holder.condition is Condition.READY
+        shown = Condition.OPENING.value if opens else holder.condition.value
+    next_try = holder.next_try_ms / 1000 if holder.next_try_ms else None
+    return AssignmentView(
+        assignment.resource, assignment.slot, shown, holder.node, holder.token, holder.detail, next_try
+    )

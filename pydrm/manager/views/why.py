@@ -1,0 +1,135 @@
+"""`why_of`: why a resource is where it is, why it is not open, and what would change that."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from shlex import quote
+
+from pydrm.core.decide.placement.candidates import Candidates
+from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
+from pydrm.core.state.records.definitions import ParkedCause, Record
+from pydrm.core.state.state import State
+from pydrm.errors import ClusterRefused
+from pydrm.manager.views.history import history_of
+from pydrm.manager.views.rows import CLOSED, UNKNOWN, assignment_views
+from pydrm.manager.views.unassigned import Unheld
+from pydrm.results import Explanation, HistoryEntry
+
+__all__ = ["why_of"]
+
+_GIVEN = ("added", "assigned")
+
+
+def why_of(state: State, resource: str, *, fenced: str = "") -> Explanation:
+    """
+    Explain the state of *resource* as this node knows it.
+
+    Args:
+        fenced: The name of this node, if its lease is over; see `assignment_views`.
+
+    Raises:
+        ClusterRefused: There is no such resource (reason "not-found").
+    """
+    record, assignment = state.records.get(resource), state.assignments.get((resource, 0))
+    if record is None or assignment is None:
+        raise ClusterRefused(f"there is no resource {resource!r}", reason="not-found")
+    [view] = assignment_views(state, [assignment.key], fenced=fenced)
+    since, here = _given(history_of(state, resource)) if view.holder else (None, "")
+    because, remedy = (view.detail, "") if view.state in (CLOSED, UNKNOWN) else _state_of(state, record, assignment)
+    return {
+        "id": resource,
+        "state": view.state,
+        "holder": view.holder,
+        "since": since,
+        "here": here,
+        "because": because,
+        "remedy": remedy,
+    }
+
+
+def _given(history: Sequence[HistoryEntry]) -> tuple[float | None, str]:
+    """Since when the present holder has the resource, and why, in words."""
+    number = max([number for number, entry in enumerate(history) if entry["happened"] in _GIVEN], default=None)
+    if number is None:
+        return None, "it has been there for longer than the history reaches back"
+    # Why the resource left its former holder stands one entry before.
+    before = [entry["text"] for entry in history[max(number - 1, 0) : number] if entry["happened"] == "moves"]
+    return history[number]["at"], "; ".join([*before, history[number]["text"]])
+
+
+def _state_of(state: State, record: Record, assignment: Assignment) -> tuple[str, str]:
+    """Why the resource is not open, and what would change that; both may be empty."""
+    holder = assignment.holder
+    if record.parked is not None:
+        return _parked(record)
+    if assignment.phase is Phase.REMOVING:
+        return "it is being removed, and its holder has to close it first", ""
+    if holder is None:
+        return _without_holder(state, assignment)
+    if assignment.phase in (Phase.RELEASING, Phase.OPENING) and assignment.target is None:
+        return f"{holder.node} has to close it, so that another node can open it", ""
+    if assignment.phase in (Phase.RELEASING, Phase.OPENING) and assignment.target is not None:
+        return f"{assignment.target.node} is to open it next, and {holder.node} keeps it until then", ""
+    return _held(state, assignment, holder)
+
+
+def _parked(record: Record) -> tuple[str, str]:
+    parked = record.parked
+    assert parked is not None
+    remedy = f"pydrm resume {quote(record.definition.id)}"
+    if parked.cause is ParkedCause.PAUSED:
+        return f"it is paused{f': {parked.reason}' if parked.reason else ''}", remedy
+    ends = f"; it is tried again after {parked.duration_ms / 1000:g} s"
+    return f"each node gave it up, the last one with: {parked.reason or 'no reason'}{ends}", remedy
+
+
+def _without_holder(state: State, assignment: Assignment) -> tuple[str, str]:
+    candidates = Candidates(state)
+    barred = candidates.barred(assignment)
+    if state.settings is not None and state.settings.recovering:
+        return "the cluster was recovered, and nothing gets a holder for one lease_ttl", ""
+    if not candidates.nodes:
+        return "no node can take it: none has joined, or all are stopping", "start a node"
+    if unfit := Unheld(state).why(assignment.resource):
+        labels = ", ".join(f'{label} = "{value}"' for label, value in state.needs(assignment.resource).labels)
+        remedy = f"start a node with labels = {{{labels}}}" if labels else "register it on a node, before its start"
+        return unfit, remedy
+    if set(barred) == set(candidates.nodes):
+        names = ", ".join(barred)
+        return f"it was taken by force from {names}, which may still have it open", f"stop {names}, or start a node"
+    return "it is about to get a holder", ""
+
+
+def _held(state: State, assignment: Assignment, holder: Holder) -> tuple[str, str]:
+    match holder.condition:
+        case Condition.OPEN:
+            return "", ""
+        case Condition.OPENING | Condition.READY:
+            return holder.detail or f"{holder.node} is opening it", _budget(state, assignment.group, holder)
+        case Condition.RETRYING:
+            because = f"it fails at {holder.node}, which tries again: {holder.detail}"
+            return because, _budget(state, assignment.group, holder)
+        case Condition.FAILED:
+            return f"it has failed for good at {holder.node}: {holder.detail}", "add it with another definition"
+        case Condition.STUCK:
+            return f"{holder.node} cannot close it: {holder.detail}", f"stop {holder.node}"
+
+
+def _budget(state: State, group: str, holder: Holder) -> str:
+    """Say in words what would let *holder* connect, if it waits for the budget of *group*; "" if it does not."""
+    budget = state.budgets.get(group) if group else None
+    if budget is None:
+        return ""
+    if budget.holdbacks:
+        longest_s = max(holdback.duration_ms for holdback in budget.holdbacks) / 1000
+        return f"{group} is held back for up to {longest_s:g} s; to end that: pydrm budgets resume {quote(group)}"
+    if holder.permit:
+        return ""
+    if not budget.sessions_left:
+        return f"the sessions_per_day of {group} are used up: pydrm budgets set {quote(group)}"
+    if budget.connections and state.index.permits.get(group, 0) >= budget.connections:
+        return f"all {budget.connections} connections of {group} are in use: pydrm budgets set {quote(group)}"
+    per_node = state.per_node.get(group)
+    if per_node and state.index.permits_at.get((group, holder.node), 0) >= per_node:
+        return f"all {per_node} connections of {group} for each node are in use: pydrm budgets set {quote(group)}"
+    return ""

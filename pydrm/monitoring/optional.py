@@ -1,0 +1,36 @@
+"""`collector` and `metrics_text`: the metrics, if the extra `metrics` is installed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from pydrm.errors import ConfigurationError
+from pydrm.monitoring.sample import Reading
+
+if TYPE_CHECKING:
+    from pydrm.monitoring.prometheus import Collector
+
+__all__ = ["collector", "metrics_text"]
+
+
+def collector(read: Callable[[], Reading]) -> Collector:
+    """
+    Return a collector for a registry of prometheus-client.
+
+    Raises:
+        ConfigurationError: prometheus-client is missing.
+    """
+    try:
+        from pydrm.monitoring.prometheus import Collector
+    except ImportError as error:
+        raise ConfigurationError("metrics need prometheus-client: pip install 'pydrm[metrics]'") from error
+    return Collector(read)
+
+
+def metrics_text(read: Callable[[], Reading]) -> str:
+    """Return the metrics in Prometheus' text format. Raises as `collector` does."""
+    found = collector(read)
+    from pydrm.monitoring.prometheus import exposed
+
+    return exposed(found)

@@ -1,0 +1,109 @@
+"""`Collector`: makes the metrics that Prometheus gets of a `Reading`. Only this module needs prometheus-client."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from itertools import accumulate
+
+from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.registry import Collector as AnyCollector
+
+from pydrm.monitoring.instruments import Histogram
+from pydrm.monitoring.sample import ClusterReading, Reading
+
+__all__ = ["Collector", "exposed"]
+
+
+def exposed(collector: AnyCollector) -> str:
+    """Return the metrics of *collector* in Prometheus' text format."""
+    registry = CollectorRegistry()
+    registry.register(collector)
+    return generate_latest(registry).decode()
+
+
+class Collector(AnyCollector):
+    """To be registered at any registry of prometheus-client."""
+
+    def __init__(self, read: Callable[[], Reading]) -> None:
+        self._read = read
+
+    def describe(self) -> list[Metric]:
+        """Nothing, so that registering reads no numbers. Names of one node cannot collide with others."""
+        return []
+
+    def collect(self) -> Iterator[Metric]:
+        reading = self._read()
+        yield from _node(reading)
+        if reading.whole is not None:
+            yield from _cluster(reading.whole)
+
+
+def _node(reading: Reading) -> Iterator[Metric]:
+    names = {"cluster": reading.cluster, "node": reading.node}
+    info = GaugeMetricFamily("pydrm_info", "Always 1; the labels name the node.", labels=list(names))
+    info.add_metric(list(names.values()), 1)
+    yield info
+    yield _gauge("pydrm_has_majority", "Whether this node is in touch with a majority.", reading.has_majority)
+    yield _gauge("pydrm_has_lease", "Whether this node may hold resources.", reading.has_lease)
+    yield _gauge(
+        "pydrm_tolerated_voter_failures",
+        "How many more voters may fail before the cluster loses its quorum.",
+        reading.tolerated_voter_failures,
+    )
+    yield _gauge("pydrm_is_leader", "Whether this node leads.", reading.is_leader)
+    yield _gauges("pydrm_held_resources", "Resources that this node holds.", "condition", reading.held)
+    yield _counters("pydrm_moves", "Resources that came to this node from another one.", "reason", reading.moves)
+    yield _counters("pydrm_reconnects", "Further tries to open a resource.", "third_party", reading.reconnects)
+    yield _counters("pydrm_refusals", 'Answers that mean "not now".', "third_party", reading.refusals)
+    yield _counter("pydrm_callback_failures", "Messages whose callback raised an error.", reading.callback_failures)
+    yield _counters("pydrm_lost_messages", "Messages that no callback got.", "reason", reading.lost_messages)
+    yield _counter("pydrm_elections_won", "How often this node became the leader.", reading.elections_won)
+    yield _histogram("pydrm_callback_seconds", "How long callbacks took.", reading.callbacks)
+    yield _histogram("pydrm_lease_left_seconds", "What was left of the lease when it was renewed.", reading.lease_left)
+    yield _histogram("pydrm_loop_lag_seconds", "How late the app's event loop answered.", reading.loop_lag)
+    yield _histogram("pydrm_disk_sync_seconds", "How long it took until the log was on disk.", reading.syncs)
+
+
+def _cluster(whole: ClusterReading) -> Iterator[Metric]:
+    yield _gauges("pydrm_cluster_resources", "Resources of the cluster.", "state", whole.resources)
+    yield _gauges("pydrm_cluster_nodes", "Nodes of the cluster.", "state", whole.nodes)
+    yield _gauge("pydrm_cluster_unheld_seconds", "The longest time without a holder, of any resource.", whole.unheld_s)
+    yield _gauges(
+        "pydrm_cluster_held_back_seconds",
+        "How long no node may connect to a third party, because it has asked for that.",
+        "third_party",
+        whole.held_back_s,
+    )
+    yield _gauge(
+        "pydrm_cluster_failed_deliveries", "Webhook deliveries that are not tried any more.", whole.failed_deliveries
+    )
+
+
+def _gauge(name: str, text: str, value: float) -> Metric:
+    return GaugeMetricFamily(name, text, value=float(value))
+
+
+def _gauges(name: str, text: str, label: str, values: Mapping[str, float]) -> Metric:
+    family = GaugeMetricFamily(name, text, labels=[label])
+    for key, value in values.items():
+        family.add_metric([key], value)
+    return family
+
+
+def _counter(name: str, text: str, value: int) -> Metric:
+    return CounterMetricFamily(name, text, value=value)
+
+
+def _counters(name: str, text: str, label: str, values: Mapping[str, int]) -> Metric:
+    family = CounterMetricFamily(name, text, labels=[label])
+    for key, value in values.items():
+        family.add_metric([key], value)
+    return family
+
+
+def _histogram(name: str, text: str, values: Histogram) -> Metric:
+    below = list(accumulate(values.counts))
+    bounds = [*(f"{bound:g}" for bound in values.bounds), "+Inf"]
+    buckets = list(zip(bounds, below, strict=True))
+    return HistogramMetricFamily(name, text, buckets=buckets, sum_value=values.total)

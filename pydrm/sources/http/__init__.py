@@ -1,0 +1,1 @@
+"""The source that fetches its list over HTTP."""

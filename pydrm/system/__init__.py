@@ -1,0 +1,1 @@
+"""Operating system and interpreter facilities: clocks, DNS, forks, logging and TLS."""

@@ -1,0 +1,32 @@
+"""`tokens_in`: reads the tokens that clients of the admin API need."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from pydrm.errors import ConfigurationError
+from pydrm.text.parsing import as_utf8
+
+__all__ = ["tokens_in"]
+
+
+def tokens_in(path: Path, field: str) -> list[str]:
+    """
+    Return the tokens in the file at *path*, one a line. Errors never show any of its content.
+
+    Raises:
+        ConfigurationError: The file cannot be read, is empty, or has a line that cannot stand in a header.
+    """
+    try:
+        content = as_utf8(path.read_bytes())
+    except OSError as error:
+        raise ConfigurationError(f"{path} cannot be read: {error.strerror}", field=field) from error
+    lines = [line.strip() for line in content.splitlines()]
+    tokens = [line.decode("latin-1") for line in lines if line]
+    if not tokens:
+        raise ConfigurationError(f"{path} is empty; it must have a token, one a line", field=field)
+    for number, token in enumerate(tokens, 1):
+        if not (token.isascii() and token.isprintable()) or " " in token:
+            message = f"{path}: token {number} has other characters than printable ASCII without spaces"
+            raise ConfigurationError(message, field=field)
+    return tokens

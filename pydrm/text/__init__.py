@@ -1,0 +1,1 @@
+"""Parses and escapes text that people write or read."""

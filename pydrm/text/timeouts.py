@@ -1,0 +1,41 @@
+"""`seconds_of`: reads the time limits of calls, in each form that an app may give them."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any, cast
+
+from pydrm.errors import ConfigurationError
+from pydrm.text.parsing import duration_s
+
+__all__ = ["Timeout", "seconds_of"]
+
+# Seconds, a timedelta, a text such as "5s", or None for no limit, as in asyncio.
+Timeout = float | timedelta | str | None
+
+# Deadlines are compared and subtracted, so "no limit" is a number too.
+_NO_LIMIT_S = 365 * 86_400.0
+
+
+def seconds_of(timeout: Timeout) -> float:
+    """
+    Return *timeout* in seconds.
+
+    Raises:
+        ConfigurationError: It is no time limit.
+    """
+    if timeout is None:
+        return _NO_LIMIT_S
+    seconds: object = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
+    if isinstance(seconds, str):
+        seconds = duration_s(seconds)
+    try:
+        # Any type of number will do, such as Decimal.
+        number = float(cast(Any, seconds))
+    except (TypeError, ValueError):
+        number = float("nan")
+    if number != number:
+        raise ConfigurationError(
+            f"must be seconds, a timedelta, or None for no limit, not {timeout!r}", field="timeout"
+        )
+    return min(number, _NO_LIMIT_S)

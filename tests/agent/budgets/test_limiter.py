@@ -1,0 +1,278 @@
+"""`Limiter` by itself: what it remembers of third parties, and what that costs."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from typing import Any
+
+import pytest
+
+from pydrm.agent.budgets.limiter import Limiter
+from pydrm.agent.budgets.shares import Shares
+from pydrm.agent.handles.hold import Hold
+from pydrm.core.state.answers import Done
+from pydrm.errors import Temporary
+from tests.agent.stage import Actor, Company, play, until
+from tests.core.build import Cluster, cluster, numbered
+
+API = "api.example.com"
+
+
+class Clock:
+    def __init__(self) -> None:
+        self.time = 1000.0
+
+    def now(self) -> float:
+        return self.time
+
+    def wall(self) -> float:
+        return self.time
+
+    async def sleep(self, seconds: float) -> None:
+        self.time += seconds
+
+
+def limiter(clock: Clock, house: Cluster | None = None, seed: int = 7) -> Limiter:
+    proposer: Any = house or cluster("a")
+    return Limiter(
+        "a",
+        lambda: 1,
+        proposer,
+        Shares("a"),
+        clock=clock,
+        random=random.Random(seed),
+        on_wait=lambda token: False,
+        on_resume=lambda token: None,
+    )
+
+
+def test_a_503_costs_the_same_however_many_resources_there_are() -> None:
+    """It spares the others if one of them works, which is not looked for among all."""
+
+    def each_s(resources: int) -> float:
+        subject = limiter(Clock())
+        gates = [subject.gate((f"r{number}", 0), number, API, None) for number in range(resources)]
+        assert gates[-1] is not None
+        gates[-1].note(works=True)
+        begun = time.thread_time()
+        for gate in gates[:-1]:
+            assert gate is not None
+            gate.hold_back(None, "503", spares_others=True)
+        assert not subject.held_back(API)
+        return (time.thread_time() - begun) / resources
+
+    assert min(each_s(10_000) for _ in range(3)) < 10 * each_s(100)
+
+
+def test_each_of_thousands_of_third_parties_is_left_alone_for_longer_each_time() -> None:
+    """A large provider is down. Each node would connect to each of its hosts every two seconds otherwise."""
+    clock = Clock()
+    subject = limiter(clock)
+    gates = [subject.gate((f"r{number}", 0), number, f"api-{number}.example.com", None) for number in range(3_000)]
+
+    for least_s in (2, 4, 8):
+        waits_s = [gate.hold_back(None, "429") for gate in gates if gate is not None]
+        assert min(waits_s) > least_s - 0.5
+        clock.time += max(waits_s) + 0.5
+
+    clock.time += 1000
+    for number in range(10_000):
+        subject.holdbacks.heard(f"{number}.example.com", 1.0)
+        clock.time += 0.1
+    assert len(subject.holdbacks._last) <= 3_000
+
+
+@pytest.mark.parametrize("group", [API, "feeds"])
+def test_a_request_that_waits_for_an_hour_looks_about_once_a_second(group: str) -> None:
+    """There may be one for each of thousands of third parties, and the loop has other work."""
+    clock = Clock()
+    subject = limiter(clock)
+    gate = subject.gate(("r1", 0), 1, group, None, API, names_group=True)
+    assert gate is not None
+    looks = 0
+
+    async def sleep(seconds: float) -> None:
+        nonlocal looks
+        looks += 1
+        clock.time += seconds
+
+    clock.sleep = sleep  # type: ignore[method-assign]
+    began = clock.time
+    gate.hold_back(3600.0, "429")
+
+    asyncio.run(subject.may_request(gate))
+
+    assert 3600 <= clock.time - began < 3602
+    assert looks < 4000
+
+
+def test_a_resource_that_is_gone_does_not_count_as_working() -> None:
+    subject = limiter(Clock())
+    refused, gone = subject.gate(("r1", 0), 1, API, None), subject.gate(("r2", 0), 2, API, None)
+    assert refused is not None and gone is not None
+    gone.note(works=True)
+    gone.note(works=True)
+    subject.forget(2)
+    gone.note(works=True)
+
+    refused.hold_back(None, "503", spares_others=True)
+
+    assert subject.held_back(API)
+
+
+def test_forty_losses_among_a_thousand_open_connections_delay_none() -> None:
+    subject = limiter(Clock())
+    gates = [subject.gate((f"r{number}", 0), number, API, None) for number in range(1000)]
+    for gate in gates:
+        assert gate is not None
+        gate.note(works=True)
+
+    for gate in gates[:40]:
+        assert gate is not None
+        gate.lost()
+        gate.note(works=False)
+
+    assert not any(gate is None or gate.pause_s for gate in gates)
+
+
+def test_refusals_without_a_time_hold_back_for_twice_as_long_each_time_and_never_for_the_same() -> None:
+    """From two seconds up to a minute, and for up to a quarter more."""
+    waits = []
+    for seed in range(20):
+        clock = Clock()
+        subject = limiter(clock, seed=seed)
+        gate = subject.gate(("r1", 0), 1, API, None)
+        assert gate is not None
+        waits.append([])
+        for _ in range(7):
+            waits[-1].append(gate.hold_back(None, "429"))
+            clock.time += waits[-1][-1] + 0.5
+
+    for number, several in enumerate(zip(*waits, strict=True)):
+        least = min(2.0 * 2**number, 60.0)
+        assert least - 0.3 <= min(several) < max(several) <= 1.25 * least
+        assert len(set(several)) == 20
+
+
+def test_a_holdback_that_the_cluster_has_ended_does_not_count_for_its_full_time_after_a_restart() -> None:
+    """The next refusal without a time holds the third party back anew, as the last one of several in a row."""
+    clock, house = Clock(), cluster("a")
+    answer = house.hold_back(API, 3_600_000)
+    assert isinstance(answer, Done)
+    restarted = limiter(clock, house)
+    restarted.changed(API)
+    gate = restarted.gate(("r1", 0), 1, API, None)
+    assert gate is not None
+    clock.time += 60
+    house.end_holdback(API, answer.number)
+    restarted.changed(API)
+
+    wait_s = gate.hold_back(None, "429")
+
+    assert restarted.held_back(API)
+    assert 59 < wait_s < 76
+
+
+def test_a_holdback_that_is_followed_by_another_one_is_not_counted_from_there_again() -> None:
+    clock, house = Clock(), cluster("a")
+    subject = limiter(clock, house)
+    gate = subject.gate(("r1", 0), 1, API, None)
+    assert gate is not None
+    house.hold_back(API, 60_000)
+    subject.changed(API)
+    clock.time += 50
+    gate.hold_back(30.0, "429")
+    house.hold_back(API, 30_000)
+    subject.changed(API)
+
+    assert subject.holdbacks.left_s(API) == 30.0
+
+
+@pytest.mark.parametrize("reachable", [True, False])
+def test_nothing_is_kept_of_third_parties_that_were_held_back(reachable: bool) -> None:
+    """Apart from the count of refusals, which is bounded. Also if the cluster never heard of the holdbacks."""
+
+    async def scene() -> None:
+        company, actor = Company(), Actor()
+        leading = company.lead()
+        actor.held_back_as = lambda resource: f"{resource.id}.example.com"  # type: ignore[attr-defined]
+        node = company.add_node("a", actor)
+        agent_limiter = node.agent._limiter
+
+        async def refuse_once(hold: Hold) -> None:
+            if actor.runs[hold.resource.id] == 1:
+                hold.hold_back(2.0)
+                raise Temporary("not now", delay=0.5)
+            await actor.keep(hold)
+
+        actor.script = refuse_once
+        node.reachable = reachable
+        company.add(*numbered(20))
+        await asyncio.sleep(1)
+        assert len(agent_limiter._held_back_queues) == 20
+        await asyncio.sleep(60)
+        node.reachable = True
+        await until(lambda: company.is_open(*numbered(20)))
+
+        assert agent_limiter._held_back_queues == agent_limiter._queues == {}
+        assert agent_limiter.holdbacks._own == {}
+        leading.cancel()
+
+    play(scene)
+
+
+def test_requests_leave_nothing_behind_once_nothing_limits_them() -> None:
+    async def scene() -> None:
+        house = cluster("a")
+        subject = limiter(Clock(), house)
+        gates = [subject.gate((f"r{number}", 0), number, f"{number}.example.com", None) for number in range(3)]
+        house.limit("0.example.com", requests_per_s=1)
+        for gate in gates:
+            assert gate is not None
+            await gate.may_request()
+        assert list(subject._requests) == ["0.example.com"]
+
+        house.limit("0.example.com")
+        await gates[0].may_request()  # type: ignore[union-attr]
+        subject.changed("0.example.com")
+
+        assert subject._requests == {}
+
+    asyncio.run(scene())
+
+
+def test_a_503_spares_what_is_open_at_the_same_third_party_on_another_node() -> None:
+    """One of several services behind a host is sick, and each is held by another node."""
+
+    async def scene() -> None:
+        company, sick, well = Company(), Actor(), Actor()
+        leading = company.lead()
+        requests = 0
+
+        async def refuse(hold: Hold) -> None:
+            raise Temporary("503", delay=hold.refused("503", spares_others=True))
+
+        async def poll(hold: Hold) -> None:
+            nonlocal requests
+            hold.ready()
+            while True:
+                await hold.may_request()
+                requests += 1
+                await asyncio.sleep(1)
+
+        sick.script, well.script = refuse, poll
+        for name, actor in (("well", well), ("sick", sick)):
+            actor.held_back_as = lambda resource: resource["host"]  # type: ignore[attr-defined]
+            company.add_node(name, actor)
+            company.add(name, host=API)
+            await until(lambda name=name: company.claim(name).condition.settled)  # type: ignore[misc]
+        await asyncio.sleep(100)
+
+        assert sick.runs["sick"] <= 10
+        assert requests >= 100
+        assert dict(company.state.budgets) == {}
+        leading.cancel()
+
+    play(scene)

@@ -1,0 +1,208 @@
+"""
+Claims and results of deliveries: proposed together, and again until they are answered.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable
+
+import pytest
+from msgspec.structs import replace
+
+from pydrm.agent.events.deliveries import Deliveries
+from pydrm.agent.events.due import DueDeliveries
+from pydrm.agent.reports.backoff import Backoff
+from pydrm.core.commands.ledger import ClaimDeliveries, Publish, SettleDeliveries, Verdict
+from pydrm.core.commands.request import Command, Request
+from pydrm.core.commands.resources import AddResources
+from pydrm.core.machine import apply
+from pydrm.core.state.answers import Answer
+from pydrm.core.state.ledger_changes import DeliveryChanged
+from pydrm.core.state.records.events import Delivery
+from pydrm.core.state.state import State
+from pydrm.errors import DiskFailed, Fenced, Unavailable
+from pydrm.system.clock import SystemClock
+from tests.core.build import Cluster, cluster, define
+
+
+class House:
+    """
+    A state machine that answers at once, unless the test wants otherwise. Node a holds "hook", which has events to
+    deliver.
+
+    Attributes:
+        said: Every command that was proposed, answered or not.
+        fails: The errors of the next commands, each raised before or after the command takes effect.
+    """
+
+    def __init__(self, events: int = 1) -> None:
+        self.core: Cluster = cluster("a", checked=False)
+        self.core.apply(AddResources((replace(define("hook"), topics=("a",)),)))
+        for number in range(events):
+            self.core.do(Publish(f"e{number}", "a", b"{}", "", known=True))
+        self.said: list[Command] = []
+        self.fails: list[tuple[bool, Exception]] = []
+        self.incarnation = 1
+        self.watch = DueDeliveries()
+        self.deliveries = Deliveries(
+            "a",
+            lambda: self.incarnation,
+            self,
+            self.watch,
+            clock=SystemClock(),
+            backoff=lambda: Backoff(random.Random(1), base_s=0.001, cap_s=0.002),
+        )
+
+    @property
+    def state(self) -> State:
+        return self.core.state
+
+    async def propose(self, command: Command, *, timeout: float) -> Answer:
+        self.said.append(command)
+        await asyncio.sleep(0.001)
+        applied, error = self.fails.pop(0) if self.fails else (True, None)
+        outcome = apply(self.state, Request(command)) if applied else None
+        if error is not None:
+            raise error
+        assert outcome is not None
+        return outcome.answer
+
+
+def play(house: House, scene: Callable[[], Awaitable[None]]) -> None:
+    async def run() -> None:
+        task = asyncio.create_task(house.deliveries.run())
+        try:
+            async with asyncio.timeout(5):
+                await scene()
+        finally:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+
+    asyncio.run(run())
+
+
+def test_a_desk_gets_the_existing_deliveries_and_then_the_new_ones():
+    """No delivery is missed in between."""
+    house = House(events=2)
+
+    async def scene() -> None:
+        access = house.deliveries.access("hook", house.core.token("hook"))
+        first = access.take()
+        assert first == sorted(house.state.ledger.events)
+        house.watch.note(DeliveryChanged(Delivery("hook", 99)), now=0.0)
+        house.deliveries.notify(house.watch.news())
+        assert access.news.is_set()
+        assert (access.take(), access.take()) == ([99], [])
+
+        access.close()
+        access.close()
+        assert house.watch.watched == {}
+
+    play(house, scene)
+
+
+def test_claims_go_into_the_log_together():
+    """However many subscriptions claim at once."""
+    house = House(events=50)
+
+    async def scene() -> None:
+        access = house.deliveries.access("hook", house.core.token("hook"))
+        granted = await asyncio.gather(*(access.claim(event, 1, once=False) for event in access.take()))
+        assert granted == [True] * 50
+
+    play(house, scene)
+    assert len(house.said) <= 2
+
+
+@pytest.mark.parametrize("applied", [False, True], ids=["it came to nothing", "it took effect"])
+def test_a_claim_without_an_answer_is_proposed_again(applied: bool):
+    """A claim that took effect without an answer still belongs to this holder: nothing was sent for it."""
+    house = House()
+    house.fails = [(applied, Unavailable("who knows"))] * 2
+
+    async def scene() -> None:
+        access = house.deliveries.access("hook", house.core.token("hook"))
+        [event] = access.take()
+        assert await access.claim(event, 1, once=True)
+        house.fails = [(applied, Unavailable("who knows"))]
+        await access.settle(event, 1, Verdict.DELIVERED)
+        assert house.state.ledger.deliveries() == []
+
+    play(house, scene)
+    assert [type(command) for command in house.said] == [ClaimDeliveries] * 3 + [SettleDeliveries] * 2
+
+
+def test_a_claim_under_a_token_that_is_over_is_not_granted():
+    """Even if the command was accepted."""
+    house = House()
+
+    async def scene() -> None:
+        access = house.deliveries.access("hook", house.core.token("hook") - 1)
+        assert not await access.claim(access.take()[0], 1, once=False)
+
+    play(house, scene)
+
+
+def test_a_new_incarnation_drops_the_claims_of_the_old_one():
+    """Callers that wait get `Fenced`."""
+    house = House()
+    house.fails = [(False, Unavailable("who knows"))] * 1000
+
+    async def scene() -> None:
+        access = house.deliveries.access("hook", house.core.token("hook"))
+        claim = asyncio.create_task(access.claim(access.take()[0], 1, once=False))
+        await asyncio.sleep(0.01)
+        house.deliveries.clear()
+        with pytest.raises(Fenced):
+            await claim
+
+    play(house, scene)
+
+
+def test_a_claim_on_a_node_that_stops_raises_its_error():
+    """The callers get the error with which the node stops."""
+    house = House()
+    house.fails = [(False, DiskFailed("it is broken"))]
+
+    async def scene() -> None:
+        access = house.deliveries.access("hook", house.core.token("hook"))
+        with pytest.raises(DiskFailed):
+            await access.claim(access.take()[0], 1, once=False)
+
+    play(house, scene)
+
+
+def test_an_incarnation_that_was_ended_is_refused():
+    """Its successor makes its own claims."""
+    house = House()
+    house.core.expire("a")
+
+    async def scene() -> None:
+        access = house.deliveries.access("hook", 1)
+        with pytest.raises(Fenced, match="was refused"):
+            await access.settle(access.take()[0], 1, Verdict.DELIVERED)
+
+    play(house, scene)
+
+
+def test_a_cancelled_claim_is_not_proposed():
+    """A claim that no handler acts on would stay open, and with `at_most_once` its outcome would stay unknown."""
+
+    house = House()
+
+    async def scene() -> None:
+        access = house.deliveries.access("hook", house.core.token("hook"))
+        claim = asyncio.create_task(access.claim(access.take()[0], 1, once=True))
+        await asyncio.sleep(0)
+        claim.cancel()
+        await asyncio.wait({claim})
+        # What goes into the log only now is what somebody waits for.
+        run = asyncio.create_task(house.deliveries.run())
+        await asyncio.sleep(0.02)
+        run.cancel()
+        await asyncio.wait({run})
+
+    asyncio.run(scene())
+    assert house.said == []

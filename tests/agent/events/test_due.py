@@ -1,0 +1,61 @@
+"""`DueDeliveries`: when a delivery is due by this node's own clock, and which ones are news."""
+
+from __future__ import annotations
+
+from pydrm.agent.events.due import DueDeliveries
+from pydrm.core.state.ledger_changes import DeliveryChanged, DeliveryDropped, SubscriptionEnded
+from pydrm.core.state.records.events import Delivery
+from pydrm.core.state.state import State
+
+
+def waiting(attempt: int = 1, event: int = 7, delay_ms: int = 5000) -> Delivery:
+    return Delivery("hook", event, attempt=attempt, delay_ms=delay_ms)
+
+
+def test_a_wait_is_counted_from_when_this_node_applied_it() -> None:
+    """Whether or not this node holds the subscription."""
+    watch = DueDeliveries()
+    watch.note(DeliveryChanged(waiting()), now=100.0)
+
+    assert watch.due_at(waiting()) == 105.0
+    assert watch.due_at(Delivery("hook", 8)) == watch.due_at(waiting(attempt=2)) == float("-inf")
+
+
+def test_delays_that_are_over_are_not_kept() -> None:
+    """The delivery was made or replayed, or its subscription has ended."""
+    watch = DueDeliveries()
+    for number in (1, 2, 3):
+        watch.note(DeliveryChanged(waiting(event=number)), now=0.0)
+    watch.note(DeliveryDropped("hook", 1), now=1.0)
+    watch.note(DeliveryChanged(waiting(event=2, delay_ms=0)), now=1.0)
+    assert list(watch._due_at["hook"]) == [3]
+
+    watch.note(SubscriptionEnded("hook", 9), now=1.0)
+    assert watch._due_at == {}
+
+
+def test_known_delays_go_on_when_the_state_comes_from_a_snapshot() -> None:
+    """Delays that are new count from then."""
+    state = State()
+    for change in (DeliveryChanged(waiting(event=1)), DeliveryChanged(waiting(event=2, attempt=3))):
+        state.ledger.put(change.delivery)
+    watch = DueDeliveries()
+    watch.note(DeliveryChanged(waiting(event=1)), now=100.0)
+    watch.note(DeliveryChanged(waiting(event=2, attempt=2)), now=100.0)
+
+    watch.restored(state, now=103.0)
+
+    assert watch.due_at(waiting(event=1)) == 105.0
+    assert watch.due_at(waiting(event=2, attempt=3)) == 108.0
+
+
+def test_only_deliveries_of_watched_subscriptions_are_news() -> None:
+    """Deliveries of other subscriptions are left out."""
+    watch = DueDeliveries()
+    watch.watched["hook"] = 1
+    mine, other = Delivery("hook", 1), Delivery("elsewhere", 1)
+    watch.note(DeliveryChanged(mine), now=0.0)
+    watch.note(DeliveryChanged(other), now=0.0)
+
+    assert watch.news() == [mine]
+    assert watch.news() == []

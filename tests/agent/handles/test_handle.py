@@ -1,0 +1,103 @@
+"""
+The delay that a handler asks for, and kinds that a node does not have.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+
+import pytest
+
+from pydrm.agent.handles.handle import DELAY_MAX_S
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.kind import Kind, Kinds
+from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.resource import Resource
+from pydrm.errors import Temporary
+from pydrm.testing.held import Held
+from tests.waiting import until
+
+
+class Asks:
+    """A kind that asks for another try after *delay*."""
+
+    def __init__(self, delay: object) -> None:
+        self.delay = delay
+        self.runs = 0
+
+    def validate(self, resource: Resource) -> None:
+        """Accept everything."""
+
+    async def run(self, hold: Hold) -> None:
+        self.runs += 1
+        raise Temporary("later", delay=self.delay)  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize("delay", [math.inf, 1e17, 10**400])
+def test_a_delay_without_end_is_a_day(delay: float) -> None:
+    """The delay may come from a third party."""
+
+    async def scene() -> None:
+        kind = Asks(delay)
+        held = Held(kind, Resource("r1", kind="asks"))
+        await until(lambda: held.handle.condition is Condition.RETRYING)
+        left_s = held.handle.next_try_ms / 1000 - time.time()
+        await held.release()
+
+        assert DELAY_MAX_S - 60 < left_s < DELAY_MAX_S + 1
+        assert kind.runs == 1
+
+    asyncio.run(scene())
+
+
+@pytest.mark.parametrize("delay", [math.nan, "5", True, [1]])
+def test_a_delay_that_is_no_number_is_replaced_by_the_backoff(delay: object) -> None:
+    """The handler neither runs without a pause nor ends the agent."""
+
+    async def scene() -> None:
+        kind = Asks(delay)
+        held = Held(kind, Resource("r1", kind="asks"))
+        await until(lambda: kind.runs == 3)
+        await held.release()
+
+        assert held.handle.detail == "later"
+
+    asyncio.run(scene())
+
+
+def test_a_kind_that_cannot_be_loaded_shows_the_error() -> None:
+    """Installed packages may raise any error."""
+
+    def find(name: str) -> Kind | None:
+        raise KeyError("a \ud800")
+
+    async def scene() -> None:
+        held = Held(Kinds(find=find).here("brought", "a"), Resource("r1", kind="brought"))
+        await until(lambda: held.handle.condition is Condition.RETRYING)
+        await held.release()
+
+        assert held.handle.detail == r"'a \ud800'"
+
+    asyncio.run(scene())
+
+
+def test_a_hold_that_the_app_has_kept_is_not_valid_once_the_resource_is_released() -> None:
+    """Although the node still has its lease: another one may hold the resource by then."""
+
+    class Holds(Asks):
+        async def run(self, hold: Hold) -> None:
+            hold.ready()
+            await asyncio.Event().wait()
+
+    async def scene() -> None:
+        held = Held(Holds(None), Resource("r1", kind="holds"))
+        await held.until_open()
+        assert held.hold.valid
+
+        await held.release()
+
+        assert not held.hold.valid
+
+    asyncio.run(scene())

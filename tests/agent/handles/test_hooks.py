@@ -1,0 +1,169 @@
+"""The app's functions at the beginning and the end of a hold, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.hooks import HoldHooks
+from pydrm.core.state.records.assignments import Condition
+from tests.agent.stage import Company, play, until
+
+
+def test_when_the_lease_is_over_the_function_is_told_so_and_the_node_loads_anew() -> None:
+    """Another node may hold the resource by then."""
+
+    async def scene() -> None:
+        told: list[tuple[str, bool]] = []
+        hooks = HoldHooks()
+
+        async def load(hold: Hold) -> None:
+            told.append(("assigned", hold.valid))
+
+        async def flush(hold: Hold) -> None:
+            await asyncio.sleep(0.1)
+            told.append(("released", hold.valid))
+
+        hooks.on_assigned(load)
+        hooks.on_released(flush)
+        company = Company()
+        node = company.add_node("a", hooks=hooks)
+        company.add("r")
+        await until(lambda: company.is_open("r", by="a"))
+
+        node.lose_lease()
+        node.regain_lease()
+        await until(lambda: len(told) == 3)
+
+        assert told == [("assigned", True), ("released", False), ("assigned", True)]
+
+    play(scene)
+
+
+@pytest.mark.parametrize("others", [0, 1])
+def test_when_a_function_blocks_the_loop_until_the_lease_is_over_no_other_code_of_the_app_is_called(
+    others: int,
+) -> None:
+    """Nothing could cancel the handler meanwhile, and another node may hold the resource when the loop goes on."""
+
+    async def scene() -> None:
+        called: list[str] = []
+        hooks = HoldHooks()
+
+        async def block(hold: Hold) -> None:
+            called.append("first")
+            if len(called) == 1:
+                node.lease.deadline = float("-inf")
+
+        async def load(hold: Hold) -> None:
+            called.append("second")
+
+        async def run(hold: Hold) -> None:
+            called.append("handler")
+            await node.actor.keep(hold)
+
+        for hook in (block, *[load] * others):
+            hooks.on_assigned(hook)
+        company = Company()
+        node = company.add_node("a", hooks=hooks)
+        node.actor.script = run
+        company.add("r")
+        await asyncio.sleep(1)
+        assert called == ["first"]
+
+        node.lose_lease()
+        node.regain_lease()
+        await until(lambda: company.is_open("r", by="a"))
+
+        assert called == ["first", "first", *["second"] * others, "handler"]
+
+    play(scene)
+
+
+def test_a_function_that_raises_when_a_hold_begins_is_a_failed_try() -> None:
+    async def scene() -> None:
+        tries: list[int] = []
+        hooks = HoldHooks()
+
+        async def load(hold: Hold) -> None:
+            tries.append(hold.token)
+            if len(tries) < 3:
+                raise ConnectionError("no database")
+
+        hooks.on_assigned(load)
+        company = Company()
+        node = company.add_node("a", hooks=hooks)
+        company.add("r")
+        await until(lambda: company.assignment("r").holder.condition is Condition.RETRYING)
+        assert company.assignment("r").holder.detail == "ConnectionError: no database"
+        assert node.actor.runs["r"] == 0
+
+        await until(lambda: company.is_open("r", by="a"))
+
+        assert len(tries) == 3
+
+    play(scene)
+
+
+def test_a_function_that_does_not_end_keeps_the_next_holder_waiting_for_the_close_timeout_at_most() -> None:
+    async def scene() -> None:
+        loop, ended = asyncio.get_running_loop(), []
+        hooks = HoldHooks()
+
+        async def flush(hold: Hold) -> None:
+            try:
+                await asyncio.Event().wait()
+            finally:
+                ended.append(loop.time())
+
+        hooks.on_released(flush)
+        company = Company()
+        company.add_node("a", hooks=hooks, close_timeout_s=2.0)
+        company.add("r")
+        await until(lambda: company.is_open("r", by="a"))
+        company.add_node("b")
+        began = loop.time()
+
+        company.drain("a")
+        await until(lambda: company.is_open("r", by="b"))
+
+        assert len(ended) == 1
+        assert 1.9 < loop.time() - began < 2.5
+
+    play(scene)
+
+
+def test_after_a_handler_that_does_not_close_in_time_the_function_has_only_a_moment_left() -> None:
+    async def scene() -> None:
+        loop, valid = asyncio.get_running_loop(), []
+        hooks = HoldHooks()
+
+        async def flush(hold: Hold) -> None:
+            valid.append(hold.valid)
+            await asyncio.Event().wait()
+
+        async def closes_late(hold: Hold) -> None:
+            hold.ready()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.sleep(60)
+
+        hooks.on_released(flush)
+        company = Company()
+        node = company.add_node("a", hooks=hooks, close_timeout_s=2.0)
+        node.actor.script = closes_late
+        company.add("r")
+        await until(lambda: company.is_open("r", by="a"))
+        company.add_node("b")
+        began = loop.time()
+
+        company.drain("a")
+        await until(lambda: company.is_open("r", by="b"))
+
+        assert valid == [False]
+        assert loop.time() - began < 2.5
+
+    play(scene)

@@ -1,0 +1,59 @@
+"""`PublishedWatch`: when an id is older than the window, by this node's own clock."""
+
+from __future__ import annotations
+
+from pydrm.agent.leader.published import PUBLISHED_WINDOW_S, PublishedWatch
+from pydrm.core.commands.ledger import ForgetPublished
+from pydrm.core.state.ledger_changes import IdRemembered
+from pydrm.core.state.records.events import Published
+from pydrm.core.state.state import State, evolve
+
+
+def remember(watch: PublishedWatch, number: int, now: float) -> None:
+    watch.note(IdRemembered(Published(f"e{number}", number, 1)), now)
+
+
+def test_the_leader_has_ids_forgotten_when_the_window_is_over() -> None:
+    """The ids of one minute together, and never too early."""
+    watch = PublishedWatch()
+    for number in range(1, 200):
+        remember(watch, number, now=float(number))
+    over = PUBLISHED_WINDOW_S + 199
+
+    assert watch.due(PUBLISHED_WINDOW_S, leads_since=0.0) == []
+    assert watch.due(over, leads_since=None) == []
+    assert watch.due(over, leads_since=0.0) == [ForgetPublished(199)]
+    assert watch.due(over + 0.1, leads_since=0.0) == []
+    watch.forgot(199)
+    assert watch.due(over + 10, leads_since=0.0) == []
+
+
+def test_no_id_is_forgotten_before_its_own_time() -> None:
+    """Whichever minute it is counted with."""
+    for now in range(0, 400, 7):
+        watch = PublishedWatch()
+        known = {number: float(number) for number in range(1, 200)}
+        for number, at in known.items():
+            remember(watch, number, at)
+        for forget in watch.due(PUBLISHED_WINDOW_S + now, leads_since=0.0):
+            assert all(now >= known[number] for number in known if number <= forget.through)
+
+
+def test_the_memory_for_a_day_of_ids_is_bounded() -> None:
+    """However many ids there are."""
+    watch = PublishedWatch()
+    for number in range(20_000):
+        remember(watch, number, now=number / 10)
+
+    assert len(watch._published) < 40
+
+
+def test_a_snapshot_s_ids_are_counted_from_when_it_was_read() -> None:
+    """Longer than needed, never shorter."""
+    state = State()
+    evolve(state, IdRemembered(Published("e5", 5, 1)))
+    watch = PublishedWatch()
+    watch.restored(state, now=50.0)
+
+    assert watch.due(PUBLISHED_WINDOW_S + 49, leads_since=0.0) == []
+    assert watch.due(PUBLISHED_WINDOW_S + 50, leads_since=0.0) == [ForgetPublished(5)]

@@ -1,0 +1,112 @@
+"""`EvennessWatch`: when the leader has nodes get their share."""
+
+from __future__ import annotations
+
+from pydrm.agent.leader.rebalancing import EvennessWatch
+from pydrm.core.commands.nodes import Cordon, Even, Trust, Uncordon
+from pydrm.core.commands.request import Command
+from tests.core.house import House, house
+
+AFTER_S = 60.0
+
+
+class Leader:
+    """A leader that sees a cluster change, and whose commands are applied at once."""
+
+    def __init__(self, built: House, even_after_s: float = AFTER_S) -> None:
+        self.house = built
+        self.now = 1000.0
+        self.watch = EvennessWatch(even_after_s)
+        self.watch.restored(built.state, self.now)
+        apply = built.apply
+
+        def noted(command: Command, *rest: object) -> object:
+            outcome = apply(command, *rest)
+            for change in outcome.changes:
+                self.watch.note(change, self.now)
+            return outcome
+
+        built.apply = noted  # type: ignore[method-assign,assignment]
+
+    def pass_time(self, seconds: float) -> list[tuple[float, type[Command]]]:
+        """Let time pass; return what was proposed, and after how many seconds."""
+        begun, proposed = self.now, []
+        while self.now < begun + seconds:
+            self.now += 1.0
+            for command in self.watch.due(self.now, 0.0, self.house.state):
+                proposed.append((self.now - begun, type(command)))
+                self.house.apply(command)
+        return proposed
+
+
+def test_nodes_get_their_share_when_none_has_joined_for_a_while():
+    leader = Leader(house(resources=9))
+    leader.house.restart("a")
+    early = leader.pass_time(50.0)
+    leader.house.restart("b")
+
+    proposed = leader.pass_time(200.0)
+
+    assert early == []
+    assert proposed == [(AFTER_S, Even)]
+    leader.house.settle()
+    assert leader.house.counts() == [3, 3, 3]
+
+
+def test_a_node_whose_cordon_has_ended_waits_as_if_it_had_joined():
+    leader = Leader(house(resources=9))
+    leader.house.apply(Cordon("b", drains=True))
+    leader.house.settle()
+    leader.pass_time(200.0)
+
+    leader.house.apply(Uncordon("b"))
+
+    assert leader.pass_time(200.0) == [(AFTER_S, Even)]
+    leader.house.settle()
+    assert leader.house.counts() == [3, 3, 3]
+
+
+def test_a_node_that_joins_again_and_again_does_not_put_it_off_for_ever():
+    leader = Leader(house(resources=9))
+    proposed = []
+
+    for _ in range(25):
+        leader.house.restart("a")
+        proposed += leader.pass_time(30.0)
+
+    assert [command for _, command in proposed] == [Even]
+
+
+def test_a_node_that_crashes_waits_longer_each_time():
+    """Half of the time first; ten times as much at most."""
+    leader = Leader(house(resources=9))
+    waits = []
+
+    for _ in range(9):
+        leader.house.start("c")
+        leader.house.start("c")
+        leader.house.start("c")
+        proposed = leader.pass_time(700.0)
+        leader.house.wall_ms += 1000  # all of it within ten minutes
+        waits.append(next(after_s for after_s, command in proposed if command is Trust))
+
+    assert waits[0] == AFTER_S / 2
+    assert waits == sorted(waits)
+    assert waits[-1] == 10 * AFTER_S
+
+
+def test_with_no_time_to_wait_for_each_gets_its_share_at_once():
+    leader = Leader(house(resources=9), even_after_s=0.0)
+
+    leader.house.start("c")
+    leader.house.start("c")
+    leader.house.start("c")
+
+    assert leader.pass_time(1.0) == [(1.0, Trust), (1.0, Even)]
+
+
+def test_a_follower_proposes_nothing():
+    leader = Leader(house(resources=9))
+    leader.house.restart("a")
+
+    assert leader.watch.due(leader.now + 1000.0, None, leader.house.state) == []

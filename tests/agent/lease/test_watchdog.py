@@ -1,0 +1,355 @@
+"""
+`LeaseEnd`: what is cut when the lease is over, and when the process ends. On a clock that stands still.
+"""
+
+from __future__ import annotations
+
+import gc
+import socket
+import threading
+import time
+from collections.abc import Iterator
+
+import pytest
+
+from pydrm.agent.lease.fence import SHARED, Fence
+from pydrm.agent.lease.lease import Lease
+from pydrm.agent.lease.watchdog import EXIT_UNFENCED, LeaseEnd
+from pydrm.engine import SystemHost
+
+START = 1000.0
+ENDS = START + 1.7
+
+
+class Scene:
+    """
+    A node of incarnation 3 whose lease runs for 1.7 s more, with a margin of 0.3 s behind it.
+
+    Attributes:
+        exits: The code and the reason of each exit.
+        woken: How often the app's loop was called.
+    """
+
+    def __init__(self, *, exits: bool = True) -> None:
+        self.seconds = START
+        self.lease = Lease()
+        self.lease.incarnation, self.lease.deadline = 3, ENDS
+        self.fence = Fence()
+        self.exits: list[tuple[int, str]] = []
+        self.woken = 0
+        self.end = LeaseEnd(
+            self.lease,
+            self.fence,
+            clock=self,
+            exits=exits,
+            exit=lambda code, why: self.exits.append((code, why)),
+            wake_app=self._wake,
+        )
+
+    def now(self) -> float:
+        return self.seconds
+
+    def _wake(self) -> None:
+        self.woken += 1
+
+    def until(self, when: float) -> None:
+        """Look as often as it wants to, until *when*."""
+        while (at := self.seconds + self.end.look()) <= when:
+            self.seconds = max(at, self.seconds + 0.001)
+        self.seconds = when
+
+
+@pytest.fixture
+def pair() -> Iterator[tuple[socket.socket, socket.socket]]:
+    """Our end of a connection, and the third party's."""
+    ours, theirs = socket.socketpair()
+    theirs.settimeout(10)
+    with ours, theirs:
+        yield ours, theirs
+
+
+def test_connections_live_as_long_as_the_lease_and_are_cut_with_it(pair: tuple[socket.socket, socket.socket]):
+    ours, theirs = pair
+    scene = Scene()
+    scene.fence.opened(7, 3, guarded=True)
+    scene.fence.register(7, 3, ours)
+    scene.until(ENDS - 0.001)
+    ours.send(b"still held")
+    held = theirs.recv(100)
+
+    scene.until(ENDS + 0.001)
+
+    assert held == b"still held"
+    assert theirs.recv(100) == b""
+    assert scene.woken == 1
+    assert scene.lease.cut_at == pytest.approx(ENDS, abs=0.002)
+
+
+def test_shared_connections_are_cut_with_the_lease_of_the_node(pair: tuple[socket.socket, socket.socket]):
+    ours, theirs = pair
+    scene = Scene()
+    scene.fence.register(SHARED, 3, ours)
+
+    scene.until(ENDS + 0.1)
+
+    assert theirs.recv(100) == b""
+
+
+def test_handles_of_an_older_incarnation_are_cut_although_the_new_one_has_a_lease(
+    pair: tuple[socket.socket, socket.socket],
+):
+    """The node has joined anew before anything was cut; its resources may have gone to others."""
+    ours, theirs = pair
+    other, others = socket.socketpair()
+    scene = Scene()
+    with other, others:
+        scene.fence.opened(7, 2, guarded=True)
+        scene.fence.register(7, 2, ours)
+        scene.fence.opened(8, 3, guarded=True)
+        scene.fence.register(8, 3, other)
+
+        scene.end.look()
+        other.send(b"still held")
+
+        assert theirs.recv(100) == b""
+        assert others.recv(100) == b"still held"
+    assert scene.lease.cut_at == float("-inf"), "the lease of today is untouched"
+
+
+def test_a_socket_that_connects_after_the_end_is_cut_then():
+    """It was guarded in time and connected too late: the app's thread stood still in between."""
+    scene = Scene()
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as ours:
+        scene.fence.opened(7, 3, guarded=True)
+        scene.fence.register(7, 3, ours)
+        scene.until(ENDS + 1.0)
+        ours.connect(server.getsockname())
+
+        scene.until(ENDS + 1.1)
+
+        theirs, _ = server.accept()
+        with theirs:
+            theirs.settimeout(10)
+            assert theirs.recv(100) == b""
+    assert scene.exits == []
+
+
+def test_a_handler_that_acts_through_guarded_sockets_alone_never_ends_the_process(
+    pair: tuple[socket.socket, socket.socket],
+):
+    """The app's loop may be blocked for as long as it likes, or stand in a debugger."""
+    ours, _ = pair
+    scene = Scene()
+    scene.fence.opened(7, 3, guarded=True)
+    scene.fence.register(7, 3, ours)
+    scene.fence.opened(8, 3, guarded=True)
+
+    scene.until(ENDS + 600)
+
+    assert scene.exits == []
+
+
+def test_any_other_handler_has_half_the_margin_to_go():
+    """Then the process ends, before another node may hold the resource."""
+    scene = Scene()
+    for token in (7, 8, 9):
+        scene.fence.opened(token, 3, guarded=False)
+    scene.until(ENDS + 0.05)
+    scene.fence.closed(8)
+    scene.until(ENDS + 0.149)
+    before = list(scene.exits)
+
+    scene.until(ENDS + 0.299)
+
+    assert before == []
+    ((code, why),) = scene.exits
+    assert code == EXIT_UNFENCED == 70
+    assert "2 handlers" in why
+    assert "tokens 7, 9" in why
+
+
+def test_a_handler_that_is_gone_in_time_costs_nothing():
+    scene = Scene()
+    scene.fence.opened(7, 3, guarded=False)
+    scene.until(ENDS + 0.14)
+    scene.fence.closed(7)
+
+    scene.until(ENDS + 5)
+
+    assert scene.exits == []
+
+
+def test_a_new_incarnation_gives_a_handler_of_an_old_one_no_more_time():
+    scene = Scene()
+    scene.fence.opened(7, 3, guarded=False)
+    scene.until(ENDS + 0.05)
+    scene.lease.deadline, scene.lease.incarnation = ENDS + 100, 4
+    scene.fence.opened(8, 4, guarded=False)
+
+    scene.until(ENDS + 0.3)
+
+    ((_, why),) = scene.exits
+    assert "tokens 7)" in why
+
+
+def test_a_lease_that_goes_on_forgives_a_handler_that_was_not_gone_yet():
+    """The resource is this node's again, under the same token."""
+    scene = Scene()
+    scene.fence.opened(7, 3, guarded=False)
+    scene.until(ENDS + 0.05)
+    scene.lease.deadline = ENDS + 10
+
+    scene.until(ENDS + 9)
+
+    assert scene.exits == []
+
+
+def test_with_tokens_as_the_fence_the_process_goes_on():
+    scene = Scene(exits=False)
+    scene.fence.opened(7, 3, guarded=False)
+
+    scene.until(ENDS + 60)
+
+    assert scene.exits == []
+
+
+def test_it_looks_often_because_a_sleep_does_not_count_the_time_of_a_suspended_machine():
+    scene = Scene()
+
+    assert 0 < scene.end.look() <= 0.3 / 4
+    scene.seconds = ENDS - 0.01
+    assert scene.end.look() == pytest.approx(0.01)
+
+
+# --- the threads -----------------------------------------------------------------------------------------------------
+
+
+class Blocking:
+    """Its finalizer waits, as one does that logs to a terminal that was stopped."""
+
+    def __init__(self, blocked: threading.Event, free: threading.Event) -> None:
+        self.itself = self
+        self._blocked, self._free = blocked, free
+
+    def __del__(self) -> None:
+        self._blocked.set()
+        self._free.wait(30)
+
+
+def test_a_finalizer_of_the_app_that_blocks_one_thread_does_not_block_the_other():
+    """Python's collector runs finalizers on any thread, but never on two at once."""
+    host = SystemHost()
+    blocked, free = threading.Event(), threading.Event()
+    looks: dict[int, int] = {}
+    armed = threading.Event()
+
+    def new_look():
+        garbage: list[object] = []
+
+        def look() -> float:
+            me = threading.get_ident()
+            looks[me] = looks.get(me, 0) + 1
+            if armed.is_set() and not blocked.is_set():
+                garbage.append(Blocking(blocked, free))
+                garbage.clear()
+                gc.collect()
+            elif blocked.is_set():
+                gc.collect()
+            return 0.001
+
+        return look
+
+    looking = host.call_repeatedly(new_look, "test")
+    try:
+        armed.set()
+        assert blocked.wait(30)
+        before = sum(looks.values())
+        deadline = time.monotonic() + 30
+        while sum(looks.values()) < before + 20 and time.monotonic() < deadline:
+            time.sleep(0.001)
+        assert sum(looks.values()) >= before + 20
+    finally:
+        free.set()
+        looking.stop()
+
+
+def test_a_check_that_fails_is_made_again():
+    """Memory may be short for a moment. A thread that ended would leave a lease without an end."""
+    calls: list[int] = []
+    again = threading.Event()
+
+    def new_check():
+        def check() -> float:
+            calls.append(threading.get_ident())
+            if len(calls) > 20:
+                again.set()
+            raise MemoryError
+
+        return check
+
+    checking = SystemHost().call_repeatedly(new_check, "test")
+    try:
+        assert again.wait(30)
+    finally:
+        checking.stop()
+
+    assert len(set(calls)) == 2
+
+
+class Exited(Exception):
+    """In the place of the end of the process."""
+
+
+@pytest.fixture
+def exits(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    codes: list[int] = []
+
+    def exit(code: int) -> None:
+        codes.append(code)
+        raise Exited
+
+    monkeypatch.setattr("os._exit", exit)
+    return codes
+
+
+def test_the_process_ends_although_its_reason_cannot_be_logged(exits: list[int], monkeypatch: pytest.MonkeyPatch):
+    """No thread can be started at the limit of processes, or without memory."""
+
+    def fail(why: str, *, timeout_s: float) -> None:
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr("pydrm.engine.runtime.host.write_last_words", fail)
+
+    with pytest.raises(Exited):
+        SystemHost().exit(70, "why")
+
+    assert exits == [70]
+
+
+def test_the_second_thread_ends_the_process_if_the_first_one_is_blocked(
+    exits: list[int], monkeypatch: pytest.MonkeyPatch
+):
+    """By a finalizer, while it logs the reason."""
+    blocked, free = threading.Event(), threading.Event()
+
+    def block(why: str, *, timeout_s: float) -> None:
+        blocked.set()
+        free.wait(30)
+
+    monkeypatch.setattr("pydrm.engine.runtime.host.write_last_words", block)
+    host = SystemHost()
+
+    def first() -> None:
+        with pytest.raises(Exited):
+            host.exit(70, "why")
+
+    thread = threading.Thread(target=first)
+    thread.start()
+    assert blocked.wait(30)
+    with pytest.raises(Exited):
+        host.exit(70, "why")
+    before = list(exits)
+    free.set()
+    thread.join(30)
+
+    assert before == [70]

@@ -1,0 +1,34 @@
+"""For how long resources have had no holder."""
+
+from __future__ import annotations
+
+from pydrm.agent.move_log.move_log import Story
+from pydrm.agent.move_log.tracker import Moves
+from pydrm.core.state.changes import Cause
+from pydrm.core.state.records.assignments import Assignment, Holder, Phase
+
+
+def test_the_resource_that_has_waited_the_longest_counts():
+    moves = Moves("a", Story("a"))
+    held = Holder("a", 1, token=7, revision=1)
+    assert moves.unheld_s(100.0) == 0
+
+    moves.note(Assignment("r1", 0, Phase.WAITING), Cause.ADDED, 100.0)
+    moves.note(Assignment("r2", 0, Phase.WAITING), Cause.ADDED, 110.0)
+    moves.note(Assignment("r1", 0, Phase.WAITING), Cause.UPDATED, 115.0)
+    assert moves.unheld_s(120.0) == 20
+
+    moves.note(Assignment("r1", 0, Phase.HELD, holder=held), Cause.PLACED, 121.0)
+    assert moves.unheld_s(125.0) == 15
+
+    moves.dropped(("r2", 0))
+    assert moves.unheld_s(130.0) == 0
+
+
+def test_a_snapshot_does_not_begin_the_time_anew():
+    moves = Moves("a", Story("a"))
+    moves.note(Assignment("r1", 0, Phase.WAITING), Cause.ADDED, 100.0)
+
+    moves.restored([("r1", 0), ("r2", 0)], 110.0)
+
+    assert moves.unheld_s(120.0) == 20

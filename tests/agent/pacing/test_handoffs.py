@@ -1,0 +1,109 @@
+"""
+How many resources may be on their way from this node to their next holder.
+"""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from pydrm.agent.pacing.handoffs import Handoffs, is_over, part_of
+from pydrm.core.commands.nodes import Drain
+from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
+from tests.core.build import cluster, join, numbered
+
+OLD, NEW = 7, 9
+
+
+def held_by_receiver(condition: Condition) -> Assignment:
+    return Assignment("r1", 0, Phase.HELD, holder=Holder("b", 2, NEW, 1, condition))
+
+
+@pytest.mark.parametrize(
+    ("assignment", "over"),
+    [
+        (None, True),
+        (Assignment("r1", 0, Phase.RELEASING, holder=Holder("a", 1, OLD, 1)), False),
+        (Assignment("r1", 0, Phase.REMOVING, holder=Holder("a", 1, OLD, 1)), True),
+        (held_by_receiver(Condition.OPENING), False),
+        (held_by_receiver(Condition.OPEN), True),
+        (held_by_receiver(Condition.RETRYING), True),
+        (held_by_receiver(Condition.FAILED), True),
+    ],
+)
+def test_a_handoff_is_over_when_the_receiver_has_tried(assignment: Assignment | None, over: bool) -> None:
+    """Also when it failed: the other resources need not wait for it."""
+    assert is_over(assignment, OLD, takers=True) is over
+
+
+def test_what_waits_is_over_only_if_nobody_could_take_it() -> None:
+    waiting = Assignment("r1", 0, Phase.WAITING, ticket=8)
+
+    assert not is_over(waiting, OLD, takers=True)
+    assert is_over(waiting, OLD, takers=False)
+
+
+def test_the_window_is_full_until_receivers_have_opened() -> None:
+    names = numbered(2)
+    state = cluster("a", "b", resources=names).state
+    handoffs = Handoffs(2)
+    for name in names:
+        handoffs.began((name, 0), token=0, now=100.0)
+    assert handoffs.full
+
+    assignment = state.assignments[names[0], 0]
+    opened = replace(assignment.holder, condition=Condition.OPEN)
+    state.assignments.put(assignment.key, replace(assignment, holder=opened))
+    handoffs.update(state, now=100.1)
+
+    assert not handoffs.full
+
+
+def test_nodes_that_give_to_the_same_node_share_the_window() -> None:
+    """Together they give as many at once as one would. A node that stops is alone."""
+    built = cluster("a", "b", "c", "d", resources=numbered(20))
+    assert part_of(built.state, "a") == 1.0
+
+    built.apply(join("e", nonce="boot-5"))
+    assert part_of(built.state, "a") == 1 / 4
+
+    handoffs = Handoffs(8)
+    handoffs.part = 1 / 4
+    handoffs.began(("r0000", 0), token=0, now=100.0)
+    assert not handoffs.full
+    handoffs.began(("r0001", 0), token=1, now=100.0)
+    assert handoffs.full
+
+    built.apply(Drain("b", built.state.nodes["b"].incarnation))
+    assert part_of(built.state, "b") == 1.0
+
+
+def test_a_receiver_that_takes_too_long_does_not_stop_the_rest() -> None:
+    state = cluster("a", "b", resources=["r1"]).state
+    handoffs = Handoffs(1, patience_s=1.0)
+    handoffs.began(("r1", 0), token=0, now=100.0)
+
+    handoffs.update(state, now=100.9)
+    assert handoffs.full
+
+    handoffs.update(state, now=101.0)
+    assert not handoffs.full
+
+
+def test_the_next_ones_begin_when_half_of_the_window_is_over() -> None:
+    """They go in groups, so that the log needs few entries for them."""
+    names = numbered(8)
+    state = cluster("a", "b", resources=names).state
+    handoffs = Handoffs(8)
+    for name in names:
+        handoffs.began((name, 0), token=0, now=100.0)
+
+    seen = []
+    for name in names[:5]:
+        assignment = state.assignments[name, 0]
+        opened = replace(assignment.holder, condition=Condition.OPEN)
+        state.assignments.put(assignment.key, replace(assignment, holder=opened))
+        handoffs.update(state, now=100.1)
+        seen.append(handoffs.full)
+
+    assert seen == [True, True, True, False, False]

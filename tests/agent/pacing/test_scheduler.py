@@ -1,0 +1,147 @@
+"""
+Which handle is opened or closed next.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from pydrm.agent.pacing.scheduler import FEW, OPEN_SLOT_S, ORDERED_MOST_S, ORDERED_S, TAKEOVER_MOST_S, Turn, Turns
+from pydrm.core.commands.resources import Place
+from pydrm.core.decide.placement.placement import STEP_ASSIGNMENTS_MAX
+from pydrm.core.state.state import State
+from tests.core.build import cluster, numbered
+
+
+def turns() -> Turns:
+    return Turns(open_concurrency=2, close_concurrency=2, handoff_window=1)
+
+
+def opened(these: Turns, now: float) -> list[str]:
+    names = []
+    while (turn := these.next_to_open()) is not None:
+        (name, _), token = turn
+        names.append(name)
+        these.opening(token, now)
+    return names
+
+
+def closed(these: Turns, now: float) -> list[Turn]:
+    found = []
+    while (turn := these.next_to_close(now)) is not None:
+        found.append(turn)
+        these.closing(turn[1])
+    return found
+
+
+def test_a_limited_number_is_opened_at_once_first_come_first_served() -> None:
+    """The next one follows when a try is over or has taken too long."""
+    these = turns()
+    for token in range(6):
+        these.queue_to_open((f"r{token}", 0), token)
+    these.unqueue([1])
+
+    assert opened(these, now=100.0) == ["r0", "r2"]
+    assert these.free_open_slot(0) and not these.free_open_slot(0)
+    assert opened(these, now=100.5) == ["r3"]
+    these.update(State(), "a", 100.0 + OPEN_SLOT_S + 0.1)
+    assert opened(these, now=101.1) == ["r4"]
+
+
+@pytest.mark.parametrize("is_done", [True, False])
+def test_nothing_is_opened_between_the_steps_of_a_takeover_but_not_for_long(is_done: bool) -> None:
+    house = cluster("a", "b", resources=numbered(2 * STEP_ASSIGNMENTS_MAX + 2), checked=False)
+    house.settle()
+    house.expire("b")
+    these = turns()
+    these.queue_to_open(("r1", 0), 1)
+    these.update(house.state, "a", 100.0)
+    between = opened(these, now=100.0)
+
+    if is_done:
+        house.apply(Place())
+    now = 100.1 if is_done else 100.0 + TAKEOVER_MOST_S
+    these.update(house.state, "a", now)
+
+    assert (between, opened(these, now)) == ([], ["r1"])
+
+
+def test_a_takeover_of_one_step_is_opened_at_once() -> None:
+    house = cluster("a", "b", resources=numbered(10))
+    house.expire("b")
+    these = turns()
+    these.queue_to_open(("r1", 0), 1)
+
+    these.update(house.state, "a", 100.0)
+
+    assert opened(these, now=100.0) == ["r1"]
+
+
+def test_a_resource_for_another_node_is_closed_only_while_few_are_on_their_way() -> None:
+    """A resource that no other node opens next does not wait for that, and goes first."""
+    these = turns()
+    these.queue_to_close(("moves", 0), 1, moves=True)
+    these.queue_to_close(("moves-too", 0), 2, moves=True)
+    these.queue_to_close(("goes", 0), 3, moves=False)
+
+    assert closed(these, now=100.0) == [(("goes", 0), 3), (("moves", 0), 1)]
+    these.gone(3)
+    these.gone(1)
+    assert closed(these, now=100.1) == []
+    these.update(State(), "a", 100.1)
+    assert closed(these, now=100.1) == [(("moves-too", 0), 2)]
+
+
+def test_the_first_of_many_are_handed_over_once_all_are_known() -> None:
+    """The cluster decides in steps that keep every node busy, and each would make a gap longer."""
+    these, state = Turns(open_concurrency=64, close_concurrency=64, handoff_window=2), State()
+    found = []
+    for now in (100.0, 100.0 + ORDERED_S / 2, 100.0 + ORDERED_S, 100.0 + 1.5 * ORDERED_S):
+        if now < 100.0 + ORDERED_S:
+            for number in range(3):
+                these.queue_to_close((f"r{now}-{number}", 0), int(now * 1000) + number, moves=True)
+        these.update(state, "a", now)
+        found.append(len(closed(these, now)))
+
+    assert found == [0, 0, 0, 2]
+
+
+def test_orders_that_never_end_do_not_put_handoffs_off_for_ever() -> None:
+    these, began = Turns(open_concurrency=64, close_concurrency=64, handoff_window=2), 0
+    now = 100.0
+    while now < 100.0 + ORDERED_MOST_S + ORDERED_S and not began:
+        for number in range(3):
+            these.queue_to_close((f"r{now}-{number}", 0), int(now * 1000) + number, moves=True)
+        these.update(State(), "a", now)
+        began = len(closed(these, now))
+        now += ORDERED_S / 2
+
+    assert began == 2
+
+
+def test_one_that_is_stuck_does_not_keep_others_from_being_closed() -> None:
+    these = turns()
+    for token in range(4):
+        these.queue_to_close((f"r{token}", 0), token, moves=False)
+
+    assert len(closed(these, now=100.0)) == 2
+    these.stuck(0)
+    assert closed(these, now=100.0) == [(("r2", 0), 2)]
+
+
+def test_few_are_opened_and_handed_over_while_the_lease_runs_short() -> None:
+    """Some are, so that a cluster whose renewals always come late opens everything in the end."""
+    these = Turns(open_concurrency=64, close_concurrency=64, handoff_window=16)
+    for token in range(20):
+        these.queue_to_open((f"r{token}", 0), token)
+        these.queue_to_close((f"s{token}", 0), 100 + token, moves=True)
+
+    found = []
+    for spares in (True, False):
+        while (turn := these.next_to_open(spares=spares)) is not None:
+            these.opening(turn[1], now=100.0)
+        while (turn := these.next_to_close(100.0, spares=spares)) is not None:
+            these.closing(turn[1])
+        found.append((len(these._opening), len(these._closing)))
+
+    assert found == [(FEW, FEW), (20, 16)]

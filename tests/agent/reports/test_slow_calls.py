@@ -1,0 +1,89 @@
+"""Callbacks that are at work for long, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+import pytest
+
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.reports.slow_calls import LOST, SLOW, SLOW_CALL_S
+from pydrm.core.state.records.assignments import Condition
+from tests.agent.stage import Company, play, until
+
+
+class Line:
+    """A connection that is lost when the test says so."""
+
+    is_open = True
+
+    def reconnect(self, why: str) -> None:
+        raise AssertionError("nothing asks for that")
+
+
+def test_a_callback_that_is_at_work_for_long_is_shown_until_it_returns(caplog: pytest.LogCaptureFixture) -> None:
+    async def scene() -> None:
+        returns = asyncio.Event()
+
+        async def script(hold: Hold) -> None:
+            hold.ready("with a remark")
+            for seconds in [SLOW_CALL_S - 1] * 5:
+                hold.call_begins()
+                await asyncio.sleep(seconds)
+                hold.call_ends()
+            hold.call_begins()
+            await returns.wait()
+            hold.call_ends()
+            await asyncio.Event().wait()
+
+        company = Company()
+        company.add_node("a").actor.script = script
+        company.add("r")
+        await asyncio.sleep(5 * SLOW_CALL_S)
+        assert company.assignment("r").holder.detail == "with a remark"
+        assert not caplog.records
+
+        await until(lambda: company.assignment("r").holder.detail == SLOW)
+        assert company.is_open("r")
+        returns.set()
+        await until(lambda: company.assignment("r").holder.detail == "with a remark")
+
+    caplog.set_level(logging.WARNING, logger="pydrm")
+    play(scene)
+    assert [(record.resource, record.getMessage()) for record in caplog.records] == [
+        (
+            "r",
+            "a callback has been at work for more than 10 s, and the resource gets no other message "
+            "resource=r token=3 node=a",
+        )
+    ]
+
+
+def test_a_resource_whose_connection_is_lost_is_not_shown_as_open_because_a_callback_hangs(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async def scene() -> None:
+        line = Line()
+
+        async def script(hold: Hold) -> None:
+            hold.connected(line)
+            hold.ready()
+            hold.call_begins()
+            await asyncio.Event().wait()
+
+        company = Company()
+        company.add_node("a").actor.script = script
+        company.add("r")
+        await until(lambda: company.is_open("r"))
+
+        line.is_open = False
+        await until(lambda: not company.is_open("r"))
+
+        holder = company.assignment("r").holder
+        assert (holder.condition, holder.detail) == (Condition.RETRYING, LOST)
+
+    play(scene)
+    assert [record.getMessage() for record in caplog.records] == [
+        f"{LOST}, and the resource gets no other message resource=r token=3 node=a"
+    ]

@@ -1,0 +1,39 @@
+"""
+Texts of errors and third parties, as they go into the log.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from pydrm.agent.reports.truncation import message_of, shown
+from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
+
+
+class Mute(Exception):
+    def __str__(self) -> str:
+        raise ValueError("no")
+
+
+@pytest.mark.parametrize(
+    ("text", "as_shown"),
+    [
+        ("", ""),
+        ("refused", "refused"),
+        ("café \U0001f600", "café \U0001f600"),
+        ("no file \udcff", "no file ?"),
+        ("\ud83d\ude00", "??"),
+        ("é" * 1000, "é" * REASON_CHARACTERS_MAX),
+        ("gone\r\n2031-05-01 ERROR forged", "gone 2031-05-01 ERROR forged"),
+        ("\x1b[2Jgone", "\\x1b[2Jgone"),
+        ("\x1b" * REASON_CHARACTERS_MAX, ("\\x1b" * REASON_CHARACTERS_MAX)[:REASON_CHARACTERS_MAX]),
+    ],
+)
+def test_what_is_shown_is_short_and_can_be_encoded(text: str, as_shown: str) -> None:
+    assert shown(text) == as_shown
+    assert shown(text).encode().decode() == as_shown
+
+
+def test_an_error_that_fails_to_say_anything_is_told_of_all_the_same() -> None:
+    assert message_of(Mute()) == "(its text cannot be read: ValueError)"
+    assert message_of(OSError("no file \udcff")) == "no file ?"

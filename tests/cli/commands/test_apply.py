@@ -1,0 +1,163 @@
+"""`pydrm check` and `pydrm apply`: what a configuration has, without starting a node."""
+
+from __future__ import annotations
+
+import json
+import sys
+from pathlib import Path
+
+import pytest
+
+from pydrm import Client
+from pydrm.cli.exits import Exit
+from pydrm.cli.main import main
+from pydrm.core.state.records.resource import Resource
+from tests.admin.fake_manager import FakeManager
+from tests.cli.served import served
+
+CONFIG = """
+[pydrm]
+cluster = "orders"
+node = "a"
+
+[[pydrm.resources]]
+id = "r1"
+kind = "websocket"
+url = "ws://127.0.0.1:9000/new"
+
+[[pydrm.resources]]
+id = "r2"
+kind = "websocket"
+url = "ws://127.0.0.1:9000/"
+
+[[pydrm.sources]]
+id = "customers"
+kind = "file"
+path = "/srv/customers.json"
+
+[pydrm.budgets."api.example.com"]
+connections = 7
+"""
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> str:
+    path = tmp_path / "a.toml"
+    path.write_text(CONFIG)
+    return str(path)
+
+
+def cluster() -> FakeManager:
+    """Return a cluster that has r1 with another url, r2 as it is, and another limit."""
+    manager = FakeManager()
+    for id, path in (("r1", "old"), ("r2", ""), ("r3", "")):
+        manager.kept[id] = Resource(id, kind="websocket", url=f"ws://127.0.0.1:9000/{path}")
+    manager.budgets.limits["api.example.com"] = {"connections": 5}
+    return manager
+
+
+def test_a_good_configuration_is_described(config: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["check", config]) == Exit.OK
+    assert capsys.readouterr().out == (
+        f"{config} is good for node a of cluster orders: 2 resources, 1 source, 1 budget\n"
+    )
+
+
+@pytest.mark.parametrize(
+    ("right", "wrong", "words"),
+    [
+        ('cluster = "orders"', 'clutser = "orders"', "did you mean 'cluster'?"),
+        ("ws://127.0.0.1:9000/new", "http://127.0.0.1:9000/", "scheme isn't ws or wss"),
+        ("connections = 7", "connections = 0", "must be a whole number from 1"),
+        ('kind = "websocket"', 'kind = "mqtt"', "name the app that registers it: --app MODULE:ATTR"),
+        ('node = "a"', 'node = "a"\ntls_cert = "a.pem"\ntls_key = "a.key"\ntls_ca = "ca.pem"', "a.pem"),
+    ],
+)
+def test_a_configuration_that_no_node_would_start_with_is_refused(
+    config: str, right: str, wrong: str, words: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    Path(config).write_text(CONFIG.replace(right, wrong))
+
+    assert main(["check", config]) == Exit.INVALID
+
+    assert words in capsys.readouterr().err
+
+
+def test_check_knows_the_kinds_of_the_app(
+    config: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    Path(config).write_text(CONFIG.replace('kind = "websocket"', 'kind = "mqtt"'))
+    (tmp_path / "checked_app.py").write_text(
+        "def set_up(drm):\n    drm.handler('mqtt', hold)\nasync def hold(hold): ...\n"
+    )
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", [*sys.path])
+
+    assert main(["check", config, "--app", "checked_app:set_up", "--json"]) == Exit.OK
+
+    assert json.loads(capsys.readouterr().out)["resources"] == 2
+
+
+def test_apply_changes_what_differs_and_removes_nothing(config: str, capsys: pytest.CaptureFixture[str]) -> None:
+    manager = cluster()
+    with served(manager) as url:
+        assert main(["apply", config, "--dry-run", "--admin", url]) == Exit.OK
+        dry = capsys.readouterr()
+        assert manager.kept.keys() == {"r1", "r2", "r3"}
+        assert manager.timeouts == []
+
+        assert main(["apply", config, "--admin", url]) == Exit.OK
+        assert capsys.readouterr().out == dry.out
+        assert main(["apply", config, "--admin", url]) == Exit.OK
+
+    assert dry.out.splitlines() == ["new      customers", "changed  r1: url", "budget   api.example.com: connections 7"]
+    assert "dry run" in dry.err
+    assert manager.kept.keys() == {"r1", "r2", "r3", "customers", "pydrm.apply"}
+    assert manager.kept["r1"]["url"] == "ws://127.0.0.1:9000/new"
+    assert manager.budgets.limits == {"api.example.com": {"connections": 7}}
+    assert capsys.readouterr().out == "the cluster has all of this already\n"
+
+
+def test_prune_removes_what_an_earlier_apply_has_added_and_nothing_else(
+    config: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """A resource that the app has added since stays, and so does a budget that has other limits now."""
+    manager = FakeManager()
+    here = Path(config)
+    here.write_text(CONFIG + "".join(f"[pydrm.budgets.{group}]\nconnections = 3\n" for group in ("old", "raised")))
+    with served(manager) as url, Client(url) as client:
+        assert main(["apply", config, "--prune", "--admin", url]) == Exit.OK
+        client.add(Resource("app", kind="websocket", url="ws://127.0.0.1:9000/"))
+        manager.brought_by.pop("r2")  # as the cluster does when the app adds it again
+        client.budgets.set("raised", connections=4)
+        here.write_text(
+            '[pydrm]\ncluster = "orders"\n[[pydrm.resources]]\nid = "r1"\nkind = "websocket"\nurl = "ws://127.0.0.1:9000/new"'
+        )
+        capsys.readouterr()
+        assert main(["apply", config, "--admin", url]) == Exit.OK
+        assert capsys.readouterr().out == "the cluster has all of this already\n"
+        assert main(["apply", config, "--prune", "--dry-run", "--admin", url]) == Exit.OK
+        dry = capsys.readouterr()
+        assert manager.kept.keys() == {"r1", "r2", "customers", "app", "pydrm.apply"}
+        assert main(["apply", config, "--prune", "--admin", url]) == Exit.OK
+
+    assert dry.out.splitlines() == [
+        "removed  customers",
+        "budget   api.example.com: removed",
+        "budget   old: removed",
+    ]
+    assert "not in the file and stay, because `apply` has not added them: 2\n" in dry.err
+    assert capsys.readouterr().out == dry.out
+    assert manager.kept.keys() == {"r1", "r2", "app", "pydrm.apply"}
+    assert manager.budgets.limits == {"raised": {"connections": 4}}
+
+
+def test_a_configuration_is_not_applied_to_another_cluster(config: str, capsys: pytest.CaptureFixture[str]) -> None:
+    Path(config).write_text(CONFIG.replace('"orders"', '"staging"'))
+    manager = cluster()
+
+    with served(manager) as url:
+        assert main(["apply", config, "--admin", url]) == Exit.CONFLICT
+
+    assert "is for the cluster 'staging', and the node is one of 'orders'" in capsys.readouterr().err
+    assert manager.timeouts == []

@@ -1,0 +1,436 @@
+from __future__ import annotations
+
+import io
+import json
+import re
+import socket
+import sys
+from pathlib import Path
+
+import pytest
+
+from pydrm.cli.exits import Exit
+from pydrm.cli.main import main
+from pydrm.core.state.records.resource import Resource
+from pydrm.errors import ClusterRefused, DiskFailed, Unavailable
+from tests.admin.fake_manager import FakeManager, failing, minority
+from tests.cli.served import served
+
+R1 = {"id": "r1", "kind": "websocket", "url": "ws://127.0.0.1:9000/"}
+R2 = {"id": "r2", "kind": "websocket", "url": "ws://127.0.0.1:9000/"}
+
+
+def holding(*resources: dict[str, str]) -> FakeManager:
+    manager = FakeManager()
+    manager.kept = {flat["id"]: Resource.from_dict(flat) for flat in resources}
+    return manager
+
+
+@pytest.mark.parametrize("command", ["status", "resources", "nodes"])
+def test_json_is_the_answer_of_the_node_and_nothing_else(command: str, capsys: pytest.CaptureFixture[str]) -> None:
+    manager = holding(R1)
+
+    with served(manager) as url:
+        code = main([command, "--json", "--admin", url])
+
+    output = capsys.readouterr()
+    expected = {"status": manager.status(), "resources": manager.resources(), "nodes": manager.status()["nodes"]}
+    assert code == Exit.OK
+    assert json.loads(output.out) == expected[command]
+    assert output.err == ""
+
+
+def test_resources_are_a_table_for_people(capsys: pytest.CaptureFixture[str]) -> None:
+    with served(holding(R1, R2)) as url:
+        assert main(["resources", "--admin", url]) == Exit.OK
+
+    assert capsys.readouterr().out.splitlines() == [
+        "ID  KIND       STATE  HOLDER  TOKEN  DETAIL",
+        "r1  websocket  open   a       1",
+        "r2  websocket  open   a       2",
+    ]
+
+
+def test_the_table_shows_the_source_if_any_resource_has_one(capsys: pytest.CaptureFixture[str]) -> None:
+    manager = holding(R1, R2)
+    manager.brought_by["r2"] = "customers"
+
+    with served(manager) as url:
+        assert main(["resources", "--admin", url]) == Exit.OK
+
+    assert capsys.readouterr().out.splitlines() == [
+        "ID  KIND       STATE  HOLDER  TOKEN  SOURCE     DETAIL",
+        "r1  websocket  open   a       1      -",
+        "r2  websocket  open   a       2      customers",
+    ]
+
+
+def test_a_paused_resource_shows_its_reason_until_it_is_resumed(capsys: pytest.CaptureFixture[str]) -> None:
+    with served(holding(R1, R2)) as url:
+        assert main(["pause", "r1", "--reason", "moving house", "--admin", url]) == Exit.OK
+        assert main(["resources", "--admin", url]) == Exit.OK
+        assert main(["resume", "r1", "r2", "--admin", url]) == Exit.OK
+        assert main(["pause", "r1", "nothing", "--admin", url]) == Exit.CONFLICT
+
+    shown = capsys.readouterr()
+    assert shown.out.splitlines() == [
+        "paused 1 resource",
+        "ID  KIND       STATE   HOLDER  TOKEN  DETAIL",
+        "r1  websocket  paused  a       1      moving house",
+        "r2  websocket  open    a       2",
+        "resumed 2 resources",
+    ]
+    assert "there is no resource 'nothing'; 1 were paused" in shown.err
+
+
+def test_a_connection_is_replaced_for_a_reason(capsys: pytest.CaptureFixture[str]) -> None:
+    manager = holding(R1)
+
+    with served(manager) as url:
+        assert main(["reconnect", "r1", "--reason", "a new key", "--admin", url]) == Exit.OK
+        assert main(["reconnect", "r1", "--json", "--admin", url]) == Exit.OK
+        assert main(["reconnect", "nothing", "--admin", url]) == Exit.CONFLICT
+
+    shown = capsys.readouterr()
+    assert manager.reconnected == [("r1", "a new key"), ("r1", "")]
+    assert shown.out.splitlines()[0] == "r1 gets another connection"
+    assert json.loads("\n".join(shown.out.splitlines()[1:])) == {"reconnected": "r1"}
+
+
+def test_a_release_by_force_is_listed_with_its_reason(capsys: pytest.CaptureFixture[str]) -> None:
+    with served(holding(R1)) as url:
+        assert main(["release", "r1", "--reason", "it hangs", "--admin", url]) == Exit.OK
+        assert main(["audit", "--admin", url]) == Exit.OK
+        assert main(["audit", "--admin", url, "--json"]) == Exit.OK
+        assert main(["release", "nothing", "--reason", "it hangs", "--admin", url]) == Exit.CONFLICT
+        with pytest.raises(SystemExit):
+            main(["release", "r1", "--admin", url])
+
+    shown = capsys.readouterr()
+    lines = shown.out.splitlines()
+    assert lines[:3] == ["released r1 by force", "NUMBER  ID  NODE  TOKEN  REASON", "1       r1  a     7      it hangs"]
+    assert json.loads("\n".join(lines[3:])) == [
+        {"number": 1, "id": "r1", "node": "a", "token": 7, "reason": "it hangs"}
+    ]
+    assert "there is no resource 'nothing'" in shown.err
+
+
+def test_history_and_why_are_told_in_words(capsys: pytest.CaptureFixture[str]) -> None:
+    manager = FakeManager()
+    manager.kept["r1"] = R1
+    manager.given = [("r1", "a"), ("r2", "b\x1b[2J")]
+    with served(manager) as url:
+        assert main(["history", "--admin", url]) == Exit.OK
+        assert main(["history", "r1", "--since", "1h", "--json", "--admin", url]) == Exit.OK
+        assert main(["why", "r1", "--admin", url]) == Exit.OK
+        assert main(["why", "r2", "--admin", url]) == Exit.CONFLICT
+
+    table, _, rest = capsys.readouterr().out.partition("[")
+    assert re.search(r"^r1 +20\d\d-.* given to a$", table, re.MULTILINE)
+    assert "\x1b" not in table
+    assert "r1 is retrying at a, since " in rest
+    assert "why not open: it fails at a: 503" in rest
+
+
+def test_status_shows_in_capitals_that_there_is_no_majority(capsys: pytest.CaptureFixture[str]) -> None:
+    """The exit code is still 0: reading works without a majority, though the answer may be old."""
+    with served(minority()) as url:
+        assert main(["status", "--admin", url]) == Exit.OK
+
+    assert "NO MAJORITY ANSWERS" in capsys.readouterr().out
+
+
+def test_status_counts_the_messages_that_the_app_did_not_get(capsys: pytest.CaptureFixture[str]) -> None:
+    """It counts those of the node that is asked."""
+    with served(FakeManager()) as url:
+        assert main(["status", "--admin", url]) == Exit.OK
+
+    [line] = [line for line in capsys.readouterr().out.splitlines() if line.startswith("messages")]
+    assert line == (
+        "messages   3 failed in a callback, 1 dropped because the lease was over, "
+        "7 cut off by Redis before they were read, since a started"
+    )
+
+
+def test_status_shows_a_problem_if_there_is_one(capsys: pytest.CaptureFixture[str]) -> None:
+    manager = FakeManager()
+    with served(manager) as url:
+        assert main(["status", "--admin", url]) == Exit.OK
+        assert "problem" not in capsys.readouterr().out
+        manager.problem = "b cannot be reached"
+        assert main(["status", "--admin", url]) == Exit.OK
+
+    assert "problem    b cannot be reached" in capsys.readouterr().out.splitlines()
+
+
+def test_the_environment_names_the_node_and_an_argument_wins_over_it(
+    unanswered: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with served(FakeManager()) as url:
+        monkeypatch.setenv("PYDRM_ADMIN", url.removeprefix("http://"))
+        assert main(["nodes"]) == Exit.OK
+        monkeypatch.setenv("PYDRM_ADMIN", unanswered)
+        assert main(["nodes", "--admin", url]) == Exit.OK
+
+
+def test_resources_are_added_from_a_file_and_removed(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    manager = FakeManager()
+    file = tmp_path / "resources.json"
+    file.write_text(json.dumps([R1, R2]))
+
+    with served(manager) as url:
+        assert main(["add", str(file), "--admin", url, "--timeout", "4"]) == Exit.OK
+        assert manager.kept == {"r1": Resource.from_dict(R1), "r2": Resource.from_dict(R2)}
+        assert main(["remove", "r1", "r2", "--admin", url]) == Exit.OK
+
+    assert manager.kept == {}
+    assert manager.timeouts == [4.0, 10.0]
+    assert capsys.readouterr().out == "added 2 resources\nremoved 2 resources\n"
+
+
+def test_lines_are_read_from_stdin(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    manager = FakeManager()
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(f"{json.dumps(R1)}\n\n{json.dumps(R2)}\n".encode())))
+
+    with served(manager) as url:
+        assert main(["add", "-", "--admin", url, "--json"]) == Exit.OK
+
+    assert list(manager.kept) == ["r1", "r2"]
+    assert json.loads(capsys.readouterr().out) == {"added": 2}
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        f"{json.dumps(R1, indent=2)}\n{json.dumps(R2, indent=2)}\n",  # as `jq '.[]'` prints them
+        f"{json.dumps(R1)}\r{json.dumps(R2)}",
+        f"[{json.dumps(R1)}]\n[{json.dumps(R2)}]",
+        f"[\r\n{json.dumps(R1)},\r\n{json.dumps(R2)}\r\n]\r\n",
+    ],
+)
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_resources_may_stand_on_any_lines(content: str, encoding: str, tmp_path: Path) -> None:
+    manager, file = FakeManager(), tmp_path / "resources.json"
+    file.write_bytes(content.encode(encoding))
+
+    with served(manager) as url:
+        assert main(["add", str(file), "--admin", url]) == Exit.OK
+
+    assert manager.kept == {"r1": Resource.from_dict(R1), "r2": Resource.from_dict(R2)}
+
+
+def test_ids_that_look_alike_are_pointed_out(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    file = tmp_path / "resources.json"
+    file.write_text(json.dumps([R1, R2, {**R1, "id": "r1 "}]))
+
+    with served(FakeManager()) as url:
+        assert main(["add", str(file), "--admin", url]) == Exit.OK
+
+    shown = capsys.readouterr()
+    assert shown.out == "added 3 resources\n"
+    assert "'r1 ' and 'r1' look alike, and are two resources\n" in shown.err
+
+
+def test_a_big_file_is_checked_as_a_whole_and_added_in_parts(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    manager, file = FakeManager(), tmp_path / "resources.jsonl"
+    lines = [json.dumps({"id": f"r{number}", "kind": "feed"}) for number in range(5000)]
+    file.write_text("\n".join([*lines, json.dumps({"id": "last", "kind": "unknown"})]))
+
+    with served(manager) as url:
+        assert main(["add", str(file), "--admin", url]) == Exit.INVALID
+        assert manager.kept == {}
+        file.write_text("\n".join(lines))
+        assert main(["add", str(file), "--admin", url]) == Exit.OK
+
+    output = capsys.readouterr()
+    assert output.out == "added 5000 resources\n"
+    assert output.err == f"pydrm add: {file}, line 5001: resource 'last', field 'kind': no handler is registered\n"
+    assert len(manager.kept) == 5000
+    assert len(manager.timeouts) == 3
+
+
+@pytest.mark.parametrize(
+    ("manager", "code"),
+    [
+        (minority(), Exit.NO_MAJORITY),
+        (failing(Unavailable("gave up")), Exit.TIMEOUT),
+        (failing(ClusterRefused("is being removed", reason="stale")), Exit.CONFLICT),
+        (failing(DiskFailed("I/O error")), Exit.FAILURE),
+    ],
+)
+def test_each_refusal_has_its_exit_code(
+    manager: FakeManager, code: Exit, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file = tmp_path / "r1.json"
+    file.write_text(json.dumps(R1))
+
+    with served(manager) as url:
+        assert main(["add", str(file), "--admin", url]) == code
+
+    output = capsys.readouterr()
+    assert output.out == ""
+    assert output.err == f"pydrm add: {manager.failure}\n"
+
+
+def test_removing_an_unknown_resource_is_a_conflict(capsys: pytest.CaptureFixture[str]) -> None:
+    with served(holding(R1)) as url:
+        assert main(["remove", "r9", "--admin", url]) == Exit.CONFLICT
+
+    assert "r9" in capsys.readouterr().err
+
+
+def test_a_node_that_is_not_there_is_unreachable(unanswered: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["status", "--admin", unanswered]) == Exit.UNREACHABLE
+    error = capsys.readouterr().err
+    assert unanswered in error
+    assert "if it runs and its setting `admin` has this address" in error
+
+
+def test_a_node_that_hangs_is_a_timeout(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    monkeypatch.setattr("pydrm.client.failover.GRACE_S", 0.0)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        url = f"http://127.0.0.1:{silent.getsockname()[1]}"
+
+        assert main(["status", "--admin", url, "--timeout", "0.1"]) == Exit.TIMEOUT
+
+
+@pytest.mark.parametrize(
+    ("content", "where"),
+    [
+        ('[{"id": "r1"', "resources.json, line 1 is not valid JSON"),
+        ('{"id": "r1", "kind": "k"}\n{"id": }\n', "resources.json, line 2 is not valid JSON"),
+        ('{"id": "r1", "kind": "k"}\n\n{"id": "r2"}\n', "resources.json, line 3: resource 'r2', field 'kind'"),
+        ('[{"id": "r1", "kind": "k", "weight": -1}]', "resources.json, line 1: resource 'r1', field 'weight'"),
+        ('"r1"', "resources.json, line 1: resource"),
+        ('{\n "id": "r1",\n "kind": "k",\n}', "line 4 is not valid JSON: the comma before } is one too many"),
+        ('[{"id": "r1", "kind": "k"}\n{"id": "r2", "kind": "k"}]', "line 2 is not valid JSON: a comma is missing"),
+        ('[{"id": "r1", "kind": "k"}', "line 1 is not valid JSON: the array has no end"),
+        ("[" * 100_000, "line 1 is not valid JSON"),
+        ('{"id": "r1", "kind": "k",\n"a": ' + "9" * 5000 + "}", "line 1 is not valid JSON: Exceeds the limit"),
+        ('{"id": "r1", "kind": "k"}\n\n{"id": "r1", "kind": "k"}', "line 3: resource 'r1' is in line 1 already"),
+    ],
+)
+def test_invalid_resources_are_refused_before_a_node_is_asked(
+    content: str, where: str, unanswered: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file = tmp_path / "resources.json"
+    file.write_text(content)
+
+    assert main(["add", str(file), "--admin", unanswered]) == Exit.INVALID
+    assert where in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        [],
+        ["frobnicate"],
+        ["remove"],
+        ["status", "--timeout", "0"],
+        ["status", "--timeout", "nan"],
+        ["status", "--timeout", "soon"],
+    ],
+)
+def test_wrong_arguments_are_a_usage_error(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit) as caught:
+        main(arguments)
+
+    assert caught.value.code == Exit.USAGE
+
+
+@pytest.mark.parametrize("url", ["ftp://{host}", "http://", "http://{host}port"])
+def test_an_invalid_admin_url_is_a_usage_error(url: str, unanswered: str) -> None:
+    host = unanswered.removeprefix("http://")
+
+    assert main(["status", "--admin", url.format(host=host)]) == Exit.USAGE
+
+
+def test_voters_are_changed_and_the_new_ones_are_printed(capsys: pytest.CaptureFixture[str]) -> None:
+    """An even number of voters gets a warning."""
+    manager = FakeManager()
+
+    with served(manager) as url:
+        assert main(["nodes", "add", "d", "--admin", url]) == Exit.OK
+        assert "voters: a, b, c, d\n4 voters survive the loss of 1, as 3 do" in capsys.readouterr().out
+        assert main(["nodes", "remove", "a", "--admin", url, "--json"]) == Exit.OK
+        assert json.loads(capsys.readouterr().out) == {"voters": ["b", "c", "d"]}
+        assert main(["nodes", "replace", "b", "--admin", url]) == Exit.OK
+        assert "taking the old vote of b away" in capsys.readouterr().err
+
+
+def test_a_node_that_left_is_forgotten(capsys: pytest.CaptureFixture[str]) -> None:
+    manager = FakeManager()
+
+    with served(manager) as url:
+        assert main(["nodes", "forget", "w7", "--admin", url]) == Exit.OK
+        assert main(["nodes", "--admin", url, "forget", "w8", "--json"]) == Exit.OK
+
+    assert manager.forgotten == ["w7", "w8"]
+    assert capsys.readouterr().out == 'forgot w7\n{\n  "forgotten": "w8"\n}\n'
+
+
+def test_a_refused_change_of_voters_prints_the_reason(capsys: pytest.CaptureFixture[str]) -> None:
+    manager = FakeManager()
+    manager.voters.failure = ClusterRefused("d is not linked with a: start it", reason="not-found")
+
+    with served(manager) as url:
+        assert main(["nodes", "add", "d", "--admin", url]) == Exit.CONFLICT
+
+    assert "d is not linked with a: start it" in capsys.readouterr().err
+
+
+# --- send ------------------------------------------------------------------------------------------------------------
+
+
+class _Stdin:
+    def __init__(self, content: bytes) -> None:
+        self.buffer = io.BytesIO(content)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "stdin", "sent"),
+    [
+        (["hällo"], b"", "hällo"),
+        (["hällo", "--binary"], b"", "hällo".encode()),
+        (["-"], b"line\n", "line\n"),
+        (["-", "--binary"], b"\x00\xff", b"\x00\xff"),
+    ],
+)
+def test_send_prints_the_node_that_sent_the_data(
+    arguments: list[str],
+    stdin: bytes,
+    sent: str | bytes,
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(sys, "stdin", _Stdin(stdin))
+    manager = holding(R1)
+    with served(manager) as url:
+        assert main(["send", "r1", *arguments, "--admin", url]) == Exit.OK
+
+    assert manager.sent == [("r1", sent)]
+    assert capsys.readouterr().out == "sent by b under token 7\n"
+
+
+def test_the_exit_code_of_send_tells_whether_repeating_is_safe() -> None:
+    """After code 5 nothing was sent; after 3, 4 or 6 that is unknown."""
+    unsent = Unavailable("c cannot be reached; nothing was sent")
+    unsent.unsent = True
+    for error, code in [
+        (unsent, Exit.CONFLICT),
+        (Unavailable("whether it arrived is unknown"), Exit.TIMEOUT),
+        (ClusterRefused("nobody holds it", reason="not-held"), Exit.CONFLICT),
+    ]:
+        with served(failing(error)) as url:
+            assert main(["send", "r1", "x", "--admin", url]) == code
+
+
+def test_stdin_that_is_not_utf_8_is_not_sent_as_text(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "stdin", _Stdin(b"\xff"))
+    manager = holding(R1)
+    with served(manager) as url:
+        assert main(["send", "r1", "-", "--admin", url]) == Exit.INVALID
+
+    assert manager.sent == []

@@ -1,0 +1,144 @@
+"""Where a resource goes that may have ended its holders."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from pydrm.core.commands.resources import Move, Place
+from pydrm.core.decide.placement.isolation import suspected
+from pydrm.core.decide.placement.rebalance_delay import passed_over
+from pydrm.core.state.records.rebalancing import Evenness
+from pydrm.manager.views.unassigned import Unheld
+from tests.core.build import LEASE_TTL_MS, VOTERS, add
+from tests.core.house import House, house
+
+
+def crash_holders(built: House, resource: str, times: int, *, after_ms: int = 1000) -> list[str]:
+    """End the holder of *resource* again and again, and start it anew. Return their names."""
+    ended = []
+    for _ in range(times):
+        ended.append(built.holder(resource))
+        built.crash(ended[-1], after_ms=after_ms)
+        built.start(ended[-1], after_ms=0)
+    return ended
+
+
+def long_held(nodes: int = 3) -> House:
+    """A cluster of voters whose resources have been held for a minute."""
+    built = house(nodes, resources=3 * nodes)
+    assert built.state.settings is not None
+    built.state.set_settings(replace(built.state.settings, voters=VOTERS[:nodes]))
+    built.wall_ms += 60_000
+    built.tell_time()
+    return built
+
+
+def test_a_node_that_holds_a_suspected_resource_gets_nothing_else():
+    built = long_held()
+    built.apply(add("deadly"))
+
+    crash_holders(built, "deadly", 2)
+    built.apply(add("new", "newer"))
+
+    assert [one.resource for one in suspected(built.state)] == ["deadly"]
+    assert passed_over(built.state) == (built.holder("deadly"),)
+    assert built.state.index.load[built.holder("deadly")] == 1
+
+
+def test_it_is_tried_on_another_node_before_it_is_feared():
+    """The first node may be at fault."""
+    built = long_held()
+    built.apply(add("deadly"))
+
+    ended = crash_holders(built, "deadly", 4)
+
+    assert len(set(ended)) == 2
+
+
+def test_what_was_held_for_long_when_its_node_ended_is_not_suspected():
+    built = long_held()
+
+    crash_holders(built, "r0000", 4, after_ms=20_000)
+
+    assert suspected(built.state) == ()
+
+
+def test_a_feared_resource_waits_while_a_majority_depends_on_its_holder():
+    built = long_held()
+    built.apply(add("deadly"))
+    crash_holders(built, "deadly", 4)
+
+    built.crash(built.holder("deadly"), after_ms=1000)
+
+    waits = built.state.assignments["deadly", 0]
+    assert waits.holder is None
+    assert "ended 5 times right after they were given it. It waits for more voters" in Unheld(built.state).why("deadly")
+    built.settle()
+    assert built.counts() == [5, 4]
+    built.start(*[name for name in "abc" if not built.state.nodes[name].lives])
+    assert built.holder("deadly")
+
+
+def test_it_does_not_wait_for_ever():
+    """A healthy resource may be feared, too, and a voter may be down for days."""
+    built = long_held()
+    built.apply(add("deadly"))
+    crash_holders(built, "deadly", 3)
+    built.crash(built.holder("deadly"), after_ms=1000)
+
+    waited_ms = 0
+    while built.state.assignments["deadly", 0].holder is None:
+        waited_ms += 5000
+        built.wall_ms += 5000
+        built.tell_time()
+        built.apply(Place())
+
+    assert waited_ms == 30_000
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+def test_it_does_not_wait_where_a_majority_depends_on_each_node_anyway(nodes: int):
+    built = long_held(nodes)
+    built.apply(add("deadly"))
+
+    crash_holders(built, "deadly", 6)
+
+    assert built.holder("deadly")
+
+
+def test_it_is_forgotten_when_its_holder_has_lived_for_a_while():
+    built = long_held()
+    built.apply(add("deadly"))
+    crash_holders(built, "deadly", 2)
+    before = suspected(built.state)
+
+    built.wall_ms += 10_000 + LEASE_TTL_MS
+    built.tell_time()
+
+    assert (len(before), suspected(built.state)) == (1, ())
+    assert built.holder("deadly") not in passed_over(built.state)
+
+
+def test_a_later_move_does_not_bring_a_suspicion_back():
+    built = long_held()
+    built.apply(add("healthy"))
+    crash_holders(built, "healthy", 2)
+    built.wall_ms += 10_000 + LEASE_TTL_MS
+    built.tell_time()
+    other = next(name for name in "abc" if name != built.holder("healthy"))
+
+    built.apply(Move("healthy", other))
+    built.settle()
+
+    assert built.holder("healthy") == other
+    assert (suspected(built.state), passed_over(built.state)) == ((), ())
+
+
+def test_protocol_1_knows_nothing_of_it():
+    built = house(resources=9, protocol=1)
+    built.apply(add("deadly"))
+
+    crash_holders(built, "deadly", 4)
+
+    assert built.state.evenness == Evenness()

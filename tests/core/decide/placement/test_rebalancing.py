@@ -1,0 +1,236 @@
+"""When a node gets its share: after a deploy, after an outage, and when it crashes again and again."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable
+
+import pytest
+from msgspec.structs import replace
+
+from pydrm.core.commands.nodes import Even, Trust
+from pydrm.core.decide.placement.candidates import Candidates
+from pydrm.core.decide.placement.rebalance_delay import passed_over, waits
+from pydrm.core.decide.protocol import PROTOCOL
+from pydrm.core.state.answers import Done, Reason
+from pydrm.core.state.records.nodes import Node
+from pydrm.core.state.records.rebalancing import Unstable
+from pydrm.core.state.state import State
+from tests.core.build import VOTERS, add, numbered, refused
+from tests.core.house import house
+
+MINUTE_MS = 60_000
+
+
+# --- deploys ---------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("nodes", "protocol"), [(3, PROTOCOL), (5, PROTOCOL), (3, 1)])
+def test_a_rolling_restart_moves_as_little_as_can_be(nodes: int, protocol: int):
+    """R (1 + 2/N) moves, and none more than two: there is no better way. Before protocol 2 each moves twice."""
+    built = house(nodes, resources=60 * nodes, protocol=protocol)
+    moves = dict.fromkeys(numbered(60 * nodes), 0)
+    tokens = {name: built.token(name) for name in moves}
+
+    def count() -> None:
+        for name in moves:
+            moves[name] += built.token(name) != tokens[name]
+            tokens[name] = built.token(name)
+
+    for name in [voter.name for voter in VOTERS[:nodes]]:
+        built.drain(name)
+        built.settle()
+        count()
+        built.resign(name)
+        built.start(name)
+        built.settle()
+        count()
+    if protocol > 1:
+        built.even()
+        count()
+
+    assert built.counts() == [60] * nodes
+    assert sum(moves.values()) == 60 * nodes + 2 * 60 if protocol > 1 else 2 * 60 * nodes
+    assert max(moves.values()) == 2
+
+
+def test_what_has_no_holder_does_not_wait():
+    built = house(resources=9)
+    built.restart("c")
+
+    built.apply(add("new"))
+
+    assert built.holder("new") == "c"
+    assert built.counts() == [5, 4, 1]
+
+
+def test_it_is_too_early_if_a_node_has_joined_since():
+    built = house(resources=9)
+    asked = Even(built.state.next_incarnation - 1)
+    built.restart("c")
+
+    assert refused(built.apply(asked)) is Reason.STALE
+    assert built.counts() == [5, 4, 0]
+
+
+def test_after_an_outage_nobody_waits():
+    """All are down; each gets its share when it comes back."""
+    built = house(resources=9)
+    for name in "abc":
+        built.expire(name)
+
+    counts = []
+    for name in "abc":
+        built.start(name)
+        built.settle()
+        counts.append(built.counts())
+
+    assert counts == [[9], [5, 4], [3, 3, 3]]
+
+
+# --- crash loops -----------------------------------------------------------------------------------------------------
+
+
+def test_a_node_that_crashes_for_the_third_time_gets_nothing_that_others_can_hold():
+    built = house(resources=9)
+    shares = []
+    for _ in range(3):
+        built.crash("c", after_ms=MINUTE_MS)
+        built.start("c")
+        built.even()
+        shares.append(built.state.index.load.get("c", 0))
+    built.apply(add("new"))
+
+    assert shares == [3, 3, 0]
+    assert built.holder("new") != "c"
+    (unstable,) = built.state.evenness.unstable
+    assert built.do(Trust("c", unstable.number)) == Done()
+    built.settle()
+    assert built.counts() == [4, 3, 3]
+
+
+def test_a_crash_that_is_over_within_the_lease_counts_too():
+    """The next process takes the place of the old one, and no lease expires."""
+    built = house(resources=9)
+
+    for _ in range(3):
+        built.start("c")
+
+    assert passed_over(built.state) == ("c",)
+
+
+def test_three_losses_in_more_than_ten_minutes_are_none_too_many():
+    built = house(resources=9)
+
+    for _ in range(3):
+        built.crash("c", after_ms=5 * MINUTE_MS + 1000)
+        built.start("c")
+
+    assert passed_over(built.state) == ()
+
+
+def test_a_node_that_stops_in_good_order_is_never_passed_over():
+    built = house(resources=9)
+
+    for _ in range(5):
+        built.restart("c")
+
+    assert built.state.evenness.unstable == ()
+
+
+def test_nobody_is_passed_over_for_what_happens_to_all():
+    """Three power cuts, or three deploys of an app that does not heed SIGTERM."""
+    built = house(resources=9)
+
+    for _ in range(4):
+        for name in "abc":
+            built.crash(name)
+        built.start("a", "b", "c")
+
+    assert passed_over(built.state) == ()
+
+
+@pytest.mark.parametrize(
+    ("nodes", "crashing", "expected"), [(3, "a", "a"), (3, "ab", ""), (5, "ab", "ab"), (5, "abc", ""), (2, "a", "")]
+)
+def test_less_than_half_of_the_nodes_are_passed_over(nodes: int, crashing: str, expected: str):
+    """Otherwise the rest would have to hold everything, and might crash for that."""
+    built = house(nodes, resources=9)
+
+    for _ in range(4):
+        for name in crashing:
+            built.crash(name)
+            built.start(name)
+
+    assert passed_over(built.state) == tuple(expected)
+
+
+def test_a_third_loss_does_not_count_if_most_others_had_two():
+    """As in a storm of power cuts."""
+    built = house(5, resources=10)
+
+    built.start(*"abcde", *"abcde", *"de")
+
+    assert passed_over(built.state) == ()
+
+
+def test_nobody_is_passed_over_once_so_many_others_are_gone_that_it_would_be_half():
+    built = house(5, resources=10)
+    built.start(*"de", *"de", *"de")
+    before = passed_over(built.state)
+
+    for name in "bc":
+        built.crash(name)
+
+    assert (before, passed_over(built.state)) == (("d", "e"), ())
+
+
+def test_a_node_that_is_passed_over_holds_what_no_other_node_can_hold():
+    built = house(resources=9)
+    for _ in range(3):
+        built.start("c")
+    for name in "ab":
+        built.crash(name)
+
+    assert built.counts() == [9]
+
+
+def test_trust_comes_too_late_if_the_node_has_crashed_again():
+    built = house(resources=9)
+    for _ in range(3):
+        built.start("c")
+    asked = Trust("c", built.state.evenness.unstable[0].number)
+    built.start("c")
+
+    assert refused(built.apply(asked)) is Reason.STALE
+    assert passed_over(built.state) == ("c",)
+
+
+# --- other threads ---------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("ask", [waits, passed_over, lambda state: Candidates(state).full_groups])
+def test_the_app_may_ask_while_a_node_joins_and_a_limit_is_set(
+    ask: Callable[[State], object], monkeypatch: pytest.MonkeyPatch
+):
+    """Another thread writes the state then, here in the middle of the answer."""
+    state = house(3).state
+    state.evenness = replace(state.evenness, unstable=(Unstable("a", (), passed_over=True, number=1),))
+    state.per_node.update({"g1": 1, "g2": 1})
+    writes = itertools.count()
+
+    def written(answer: Callable[..., object]) -> Callable[..., object]:
+        def answered(*args: object) -> object:
+            number = next(writes)
+            state.nodes[f"new-{number}"] = state.nodes["a"]
+            state.per_node[f"new-{number}"] = 1
+            return answer(*args)
+
+        return answered
+
+    monkeypatch.setattr(Node, "lives", property(written(Node.lives.fget)))
+    monkeypatch.setattr(Candidates, "room", written(Candidates.room))
+
+    ask(state)
+
+    assert next(writes) > 0

@@ -1,0 +1,218 @@
+"""Cordoned and drained nodes: what they get, what they keep, and when they have their share again."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from pydrm.core.commands.nodes import Cordon, Uncordon
+from pydrm.core.decide.placement import placement
+from pydrm.core.decide.placement import stop_plan as departure
+from pydrm.core.decide.placement.candidates import Candidates
+from pydrm.core.sections import Section
+from pydrm.core.snapshot import take
+from pydrm.core.state.answers import Done, Reason
+from pydrm.core.state.changes import Cause
+from pydrm.core.state.history import Happened
+from pydrm.core.state.records.assignments import Assignment
+from pydrm.core.state.state import State
+from tests.core.build import add, numbered, refused, remove, through_bytes
+from tests.core.house import House, house
+
+
+def cordoned(*names: str, nodes: int = 3, resources: int = 9, drains: bool = False) -> House:
+    built = house(nodes, resources=resources)
+    for name in names:
+        assert built.do(Cordon(name, drains)) == Done(updated=1)
+    return built
+
+
+def test_a_cordoned_node_keeps_what_it_has_and_gets_nothing_new():
+    built = cordoned("b")
+
+    built.apply(add(*numbered(30, "new")))
+
+    assert built.loads() == {"a": 18, "b": 3, "c": 18}
+    assert built.settle() == []
+
+
+def test_a_cordon_outlives_a_restart_of_the_node():
+    """The node comes back empty, and what a dead node had goes to the others."""
+    built = cordoned("b")
+
+    built.restart("b")
+    built.apply(add(*numbered(30, "new")))
+    built.crash("c")
+    built.settle()
+
+    assert built.loads() == {"a": 39, "b": 0}
+
+
+def test_a_node_waits_for_its_share_when_its_cordon_has_ended():
+    built = cordoned("b")
+    built.restart("b")
+    built.even()
+
+    assert built.do(Uncordon("b")) == Done(updated=1)
+
+    assert built.settle() == []
+    assert built.loads()["b"] == 0
+    built.even()
+    assert built.counts() == [3, 3, 3]
+
+
+def test_the_others_are_even_without_the_cordoned_node():
+    built = cordoned("b")
+    built.restart("c")
+
+    built.even()
+
+    assert sorted(built.loads().items()) == [("a", 3), ("b", 3), ("c", 3)]
+
+
+def test_a_drained_node_that_is_killed_counts_as_one_that_has_handed_over():
+    """Otherwise it would be passed over after the third time in ten minutes."""
+    built = cordoned("b", drains=True)
+    built.settle()
+    for _ in range(3):
+        built.crash("b")
+        built.start("b")
+
+    built.apply(Uncordon("b"))
+    built.even()
+
+    assert built.counts() == [3, 3, 3]
+
+
+@pytest.mark.parametrize("drains", [False, True])
+def test_what_no_other_node_may_hold_goes_to_a_cordoned_one(drains: bool):
+    """A resource without a holder is worse."""
+    built = cordoned("b", drains=drains)
+
+    for name in ("a", "c"):
+        built.crash(name)
+    built.settle()
+
+    assert built.loads() == {"b": 9}
+    built.start("a")
+    built.settle()
+    assert built.loads()["b"] == (0 if drains else 9)
+
+
+def test_a_node_that_stops_hands_over_to_a_cordoned_one_rather_than_to_nobody():
+    built = cordoned("b", nodes=2, resources=4)
+
+    built.drain("a")
+    built.settle()
+
+    assert built.loads() == {"a": 0, "b": 4}
+
+
+def test_a_drained_node_hands_over_what_it_has_and_stays():
+    built = cordoned("b", drains=True)
+
+    built.settle()
+
+    assert sorted(built.loads().items()) == [("a", 5), ("b", 0), ("c", 4)]
+    rows = [row for row in built.state.history.since(0) if row.cause is Cause.DRAINED]
+    assert [(row.happened, row.node) for row in rows] == [(Happened.MOVES, "b")] * 3
+
+
+def test_a_drained_node_keeps_what_only_other_cordoned_nodes_may_hold():
+    built = cordoned("a", "c")
+    built.apply(Cordon("b", drains=True))
+
+    assert built.settle() == []
+    assert built.loads() == {"a": 3, "b": 3, "c": 3}
+
+
+def test_a_cordoned_node_takes_what_has_no_holder_before_a_drained_one():
+    built = cordoned("a", drains=True)
+    built.settle()
+    built.apply(Cordon("c"))
+
+    built.crash("b")
+    built.settle()
+
+    assert built.loads() == {"a": 0, "c": 9}
+
+
+def test_a_cordon_ends_a_drain_that_is_under_way(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(placement, "STEP_ASSIGNMENTS_MAX", 5)
+    built = cordoned("b", resources=60, drains=True)
+    began = built.state.index.load["b"]
+
+    built.apply(Cordon("b"))
+    built.settle()
+
+    assert 0 < built.state.index.load["b"] == began < 20
+
+
+def test_a_resource_that_fails_elsewhere_does_not_come_to_a_cordoned_node():
+    """While a third party is away, everything of it would come there."""
+    built = cordoned("b", resources=1)
+    for _ in range(2):
+        built.give_up("r0000")
+        built.settle()
+
+    assert built.held() == {}
+    assert list(built.state.quarantined) == ["r0000"]
+
+
+def test_only_known_nodes_are_cordoned():
+    built = house()
+
+    assert refused(built.apply(Cordon("bb"))) is Reason.NOT_FOUND
+    assert refused(built.apply(Uncordon("bb"))) is Reason.NOT_FOUND
+    assert built.do(Uncordon("b")) == Done(unchanged=1)
+
+
+def test_cordons_came_with_protocol_2():
+    old = house(protocol=1)
+
+    assert refused(old.apply(Cordon("b"))) is Reason.UNSUPPORTED
+    assert Section.CORDONS not in take(old.state).head.counts
+
+
+def test_cordons_survive_in_snapshots_and_count_in_the_digest():
+    built = cordoned("b")
+
+    again = through_bytes(built.state)
+
+    assert again.cordons == built.state.cordons != {}
+    assert again.digest == built.state.digest != house(resources=9).digest
+
+
+def test_a_resource_that_is_removed_meanwhile_is_no_part_of_a_departure(monkeypatch: pytest.MonkeyPatch):
+    """A thread that answers a request reads the state while the engine goes on."""
+    built = house(3, resources=9)
+    mine = [resource for resource, node in built.held().items() if node == "a"]
+    held = departure._held
+
+    def one_is_removed_then(state: State, node: str) -> list[Assignment]:
+        found = held(state, node)
+        built.apply(remove(mine[0]))
+        built.release(mine[0])
+        return found
+
+    monkeypatch.setattr(departure, "_held", one_is_removed_then)
+
+    leaving = departure.departure(built.state, "a")
+
+    assert sorted(one.assignment.resource for one in leaving) == mine[1:]
+
+
+def test_a_cordon_may_end_while_another_thread_looks_for_a_node():
+    """The agent does, to find room for connections. An error there would end the node."""
+
+    class EndsMeanwhile(dict[str, object]):
+        def __iter__(self) -> Iterator[str]:
+            names = list(super().__iter__())
+            self.clear()
+            return iter(names)
+
+    built = cordoned("b")
+    built.state.cordons = EndsMeanwhile(built.state.cordons)
+
+    assert list(Candidates(built.state).nodes) == ["a", "b", "c"]

@@ -1,0 +1,139 @@
+"""An operator moves a resource to a node of choice."""
+
+from __future__ import annotations
+
+import pytest
+
+from pydrm.core.commands.nodes import Cordon
+from pydrm.core.commands.resources import Move, PauseResources
+from pydrm.core.state.answers import Done, Reason, Refused
+from pydrm.core.state.changes import Cause
+from pydrm.core.state.history import Happened
+from pydrm.core.state.indexes.assignments import is_movable
+from pydrm.core.state.records.assignments import Phase
+from tests.core.build import add, through_bytes
+from tests.core.house import House, house
+
+
+def moved(resource: str = "r0000", node: str = "b", *, resources: int = 9) -> House:
+    """r0000 is at a before."""
+    built = house(resources=resources)
+    assert built.holder("r0000") == "a"
+    assert built.do(Move(resource, node)) == Done(updated=1)
+    return built
+
+
+def why_not(built: House, resource: str, node: str) -> tuple[Reason, str]:
+    answer = built.do(Move(resource, node))
+    assert isinstance(answer, Refused)
+    return answer.reason, answer.detail
+
+
+def test_the_holder_keeps_it_until_the_named_node_is_ready():
+    built = moved()
+
+    assert (built.phase("r0000"), built.holder("r0000"), built.target("r0000").node) == (Phase.OPENING, "a", "b")
+    built.open_target("r0000")
+    assert (built.phase("r0000"), built.holder("r0000")) == (Phase.RELEASING, "a")
+    built.release("r0000")
+
+    assert (built.phase("r0000"), built.holder("r0000")) == (Phase.HELD, "b")
+    rows = [(row.happened, row.cause) for row in built.state.history.of("r0000")]
+    assert (Happened.MOVES, Cause.MOVED) in rows
+
+
+def test_evening_out_leaves_it_there_and_moves_another_one():
+    built = moved()
+
+    also_moved = built.settle()
+
+    assert built.holder("r0000") == "b"
+    assert built.counts() == [3, 3, 3]
+    assert len(also_moved) == 2
+    built.even()
+    assert built.holder("r0000") == "b"
+
+
+def test_a_resource_with_overlap_is_moved_like_any_other_once_it_has_had_another_holder():
+    built = house()
+    built.apply(add("r1", overlap=True))
+    built.apply(Move("r1", "b"))
+    built.settle()
+    assert (built.holder("r1"), is_movable(built.assignment("r1"))) == ("b", False)
+
+    built.apply(Cordon("b", drains=True))
+    built.settle()
+
+    assert (built.holder("r1"), is_movable(built.assignment("r1"))) == ("a", True)
+
+
+def test_a_node_may_have_more_than_its_share_by_hand():
+    built = house(resources=6)
+    for resource in list(built.held()):
+        built.apply(Move(resource, "b"))
+        built.settle()
+
+    assert built.loads() == {"a": 0, "b": 6, "c": 0}
+    again = through_bytes(built.state)
+    assert again.digest == built.state.digest
+
+
+def test_it_is_one_like_the_others_once_it_has_had_another_holder():
+    built = moved(resources=1)
+    built.settle()
+
+    built.restart("b")
+    built.start("d")
+    built.apply(add("r0001", "r0002", "r0003"))
+
+    assert not built.assignment("r0000").previous
+
+
+def test_it_stays_where_it_is_if_the_named_node_dies():
+    built = moved()
+
+    built.crash("b")
+    built.settle()
+
+    assert built.holder("r0000") == "a"
+    assert not built.assignment("r0000").previous
+
+
+def test_the_refusal_says_why_not():
+    built = house(nodes=3, resources=9)
+    built.apply(Cordon("c"))
+    built.apply(PauseResources(("r0001",)))
+    built.force("r0002")
+    taken_from = built.assignment("r0002").excluded[0].node
+    built.resign("b") if taken_from != "b" else built.resign("a")
+    stopped = "b" if taken_from != "b" else "a"
+
+    assert why_not(built, "rx", "a") == (Reason.NOT_FOUND, "there is no resource 'rx'")
+    assert why_not(built, "r0000", "x")[0] is Reason.NOT_FOUND
+    assert why_not(built, "r0000", "c")[1] == "c cannot hold r0000: it is cordoned; to end that: pydrm uncordon c"
+    assert why_not(built, "r0001", "a")[1] == "r0001 is paused; first: pydrm resume r0001"
+    assert "it does not run, or stops" in why_not(built, "r0002", stopped)[1]
+
+
+@pytest.mark.parametrize("phase", ["opening", "releasing"])
+def test_a_resource_on_its_way_cannot_be_moved_again(phase: str):
+    built = moved()
+    if phase == "releasing":
+        built.open_target("r0000")
+
+    assert why_not(built, "r0000", "c") == (Reason.STALE, "r0000 is on its way from a to another node already")
+
+
+def test_what_is_there_already_stays_there_too():
+    built = house(resources=3)
+    mine = built.holder("r0000")
+
+    assert built.do(Move("r0000", mine)) == Done(unchanged=1)
+    before = built.state.digest
+    assert built.do(Move("r0000", mine)) == Done(unchanged=1)
+    assert built.state.digest == before
+    for resource in ("r0001", "r0002"):
+        built.apply(Move(resource, mine))
+        built.settle()
+
+    assert built.loads()[mine] == 3

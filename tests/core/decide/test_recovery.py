@@ -1,0 +1,243 @@
+"""A new cluster from the state of one replica: EndRecovery accepted, refused, repeated; and no holder before it."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from pydrm.core.commands.nodes import Describe, Expire
+from pydrm.core.commands.resources import Place
+from pydrm.core.commands.settings import EndRecovery
+from pydrm.core.decide.placement.placement import STAGES, STEP_ASSIGNMENTS_MAX, unfinished
+from pydrm.core.decide.recovery import SKIPPED_NUMBERS, decide_begin_recovery
+from pydrm.core.invariants import check
+from pydrm.core.state.answers import Done, Reason, Refused
+from pydrm.core.state.changes import AssignmentChanged, Cause
+from pydrm.core.state.records.assignments import Phase
+from pydrm.core.state.records.nodes import Role
+from pydrm.core.state.records.settings import Settings
+from pydrm.core.state.state import State, evolve
+from tests.core.build import VOTERS, Cluster, add, cluster, join, numbered, refused, remove, through_bytes
+from tests.core.random_log import RandomLog
+
+AGAIN = "orders-again"
+
+
+def begin(state: State, *, node: str = "a", replica_id: str = "replica-a") -> Done | Refused:
+    decision = decide_begin_recovery(state, node=node, replica_id=replica_id, cluster_id=AGAIN)
+    for change in decision.changes:
+        evolve(state, change)
+    return decision.answer
+
+
+def recovered(*names: str, resources: int = 4) -> Cluster:
+    """A cluster that goes on with node a alone, whose state shows that *names* held resources."""
+    house = cluster(*names, resources=numbered(resources))
+    assert begin(house.state) == Done()
+    assert check(house.state) == []
+    return house
+
+
+# --- beginning -------------------------------------------------------------------------------------------------------
+
+
+def test_a_recovered_cluster_is_another_one_of_one_voter():
+    """The other settings stay: lease_ttl and the protocol."""
+    before = cluster("a", "b").state.settings
+    assert before is not None
+
+    settings = recovered("a", "b").state.settings
+
+    assert settings == Settings(AGAIN, VOTERS[:1], before.lease_ttl_ms, before.protocol, 2, recovering=True)
+
+
+def test_its_numbers_begin_where_the_lost_log_cannot_have_come():
+    """So no token and no incarnation is given out twice, however much was lost."""
+    house = cluster("a", "b", resources=numbered(4))
+    number, incarnation = house.state.next_number, house.state.next_incarnation
+
+    begin(house.state)
+
+    assert house.state.next_number == number + SKIPPED_NUMBERS
+    assert house.state.next_incarnation == incarnation + SKIPPED_NUMBERS
+
+
+def test_it_can_be_begun_again_and_again():
+    """A crash in the middle of a recovery leaves a state from which it begins once more."""
+    house = recovered("a")
+    number = house.state.next_number
+
+    assert begin(house.state) == Done()
+
+    assert house.state.settings is not None
+    assert house.state.settings.voters_revision == 3
+    assert house.state.next_number == number + SKIPPED_NUMBERS
+
+
+@pytest.mark.parametrize(("node", "replica_id"), [("w1", "replica-w1"), ("a", "another")])
+def test_a_node_without_a_vote_cannot_begin_it(node: str, replica_id: str):
+    """A worker does not count for a majority, and a node that lost its directory may have lost acknowledged entries."""
+    house = cluster("a")
+    digest = house.digest
+
+    answer = begin(house.state, node=node, replica_id=replica_id)
+
+    assert isinstance(answer, Refused)
+    assert answer.reason is Reason.NOT_FOUND
+    assert house.digest == digest
+
+
+def test_no_cluster_is_made_of_an_empty_log():
+    """It has no lease_ttl."""
+    answer = begin(State())
+
+    assert isinstance(answer, Refused)
+    assert answer.reason is Reason.NOT_FORMED
+
+
+# --- while it recovers -----------------------------------------------------------------------------------------------
+
+
+def test_no_resource_gets_a_holder_while_the_cluster_recovers():
+    """Neither a new resource nor one whose holder is gone."""
+    house = recovered("a", "b")
+    held = house.held()
+
+    house.restart("a")
+    house.expire("b")
+    house.apply(add("new"))
+    house.apply(Place())
+
+    assert not unfinished(house.state)
+    assert house.phase("new") is Phase.WAITING
+    assert house.held() == held
+    assert [stage(house.state, STEP_ASSIGNMENTS_MAX) for stage in STAGES] == [[]] * len(STAGES)
+
+
+def test_nothing_is_moved_while_it_recovers():
+    """Not even from a node that drains, or to one that has nothing yet."""
+    house = recovered("a")
+
+    house.join("b")
+    house.drain("a")
+
+    assert set(house.held().values()) == {"a"}
+    assert {house.phase(id) for id in numbered(4)} == {Phase.HELD}
+
+
+def test_other_nodes_keep_their_resources_until_their_leases_are_over():
+    """The end of the recovery ends no lease."""
+    house = recovered("a", "b")
+    theirs = [id for id, node in house.held().items() if node == "b"]
+    tokens = {id: house.token(id) for id in theirs}
+    house.restart("a")
+
+    house.apply(EndRecovery(AGAIN))
+
+    assert {id: house.token(id) for id in theirs} == tokens
+    house.expire("b")
+    assert {house.holder(id) for id in theirs} == {"a"}
+    assert min(house.token(id) for id in theirs) > SKIPPED_NUMBERS
+
+
+def test_a_removal_goes_as_far_as_it_can_without_a_new_holder():
+    """A resource without a holder is gone at once; others are when their holder has closed them."""
+    house = recovered("a", "b")
+    house.apply(add("new"))
+
+    house.apply(remove("new", "r0001"))
+    house.restart("a")
+    house.expire("b")
+    house.apply(EndRecovery(AGAIN))
+
+    assert sorted(house.state.records) == ["r0000", "r0002", "r0003"]
+
+
+def test_a_picture_shows_that_the_cluster_recovers():
+    """A restart in the middle of it does not shorten the wait."""
+    house = recovered("a", "b")
+
+    restored = through_bytes(house.state)
+
+    assert restored.settings == house.state.settings
+    assert restored.digest == house.digest
+
+
+# --- ending ----------------------------------------------------------------------------------------------------------
+
+
+def test_all_resources_are_placed_in_the_step_in_which_recovery_ends():
+    """No other command is needed."""
+    house = recovered("a", "b")
+    house.restart("a")
+    house.expire("b")
+
+    outcome = house.apply(EndRecovery(AGAIN))
+
+    assert outcome.answer == Done()
+    placed = [c for c in outcome.changes if isinstance(c, AssignmentChanged) and c.cause is Cause.PLACED]
+    assert len(placed) == 4
+    assert set(house.held().values()) == {"a"}
+    assert house.state.settings is not None
+    assert not house.state.settings.recovering
+
+
+def test_the_next_steps_place_the_resources_that_one_step_did_not():
+    """The end of a large recovery takes no longer than any other step."""
+    house = recovered("a", resources=STEP_ASSIGNMENTS_MAX + 10)
+    house.restart("a")
+
+    house.apply(EndRecovery(AGAIN))
+    assert unfinished(house.state)
+    house.settle()
+
+    assert len(house.held()) == STEP_ASSIGNMENTS_MAX + 10
+
+
+def test_it_ends_once():
+    """A repeated proposal finds nothing to end."""
+    house = recovered("a")
+    house.apply(EndRecovery(AGAIN))
+
+    assert refused(house.apply(EndRecovery(AGAIN))) is Reason.STALE
+
+
+def test_an_end_of_recovery_that_names_another_cluster_is_refused():
+    """Compare and set, by the id."""
+    house = recovered("a")
+
+    assert refused(house.apply(EndRecovery("orders"))) is Reason.STALE
+    assert house.state.settings is not None
+    assert house.state.settings.recovering
+
+
+def test_without_a_cluster_there_is_nothing_to_end():
+    assert refused(Cluster().apply(EndRecovery(AGAIN))) is Reason.NOT_FORMED
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_whatever_happens_meanwhile_nothing_is_assigned(seed: int):
+    """A long random life before it and in it; afterwards everything finds a holder."""
+    log = RandomLog(seed)
+    list(log.go_on(400))
+    state = log.state
+    assert state.settings is not None
+    voter = state.settings.voters[0]
+    assert begin(state, node=voter.name, replica_id=voter.replica_id) == Done()
+    house = Cluster()
+    house.state = state
+
+    for _, outcome in log.go_on(400):
+        assert check(state) == []
+        causes = {change.cause for change in outcome.changes if isinstance(change, AssignmentChanged)}
+        assert not causes & {Cause.PLACED, Cause.BALANCED, Cause.STOPPED, Cause.EXPIRED}
+
+    for node in list(state.nodes.values()):
+        house.apply(Expire(node.name, node.incarnation, node.count))
+    house.apply(replace(join("z"), protocol=state.settings.protocol, role=Role.WORKER))
+    house.apply(EndRecovery(AGAIN))
+    able = Describe("z", house.incarnation("z"), ("poll", "websocket", "source.http"), ("books", "trades"))
+    house.apply(replace(able, labels={"region": "eu"}))
+    house.settle()
+    held = {record.definition.id for record in state.records.values() if record.parked is None}
+    assert {name for (name, _), assignment in state.assignments.items() if assignment.phase is Phase.HELD} == held

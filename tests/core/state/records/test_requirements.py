@@ -1,0 +1,42 @@
+"""What a node must have to hold a resource is read from the definition, as every version has written it."""
+
+from __future__ import annotations
+
+import pytest
+
+from pydrm.core.codec import definition_of
+from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.requirements import Needs, needs_of
+from pydrm.core.state.records.resource import Resource
+
+
+def needs(kind: str, **fields: object) -> Needs:
+    return needs_of(definition_of(Resource("r", kind=kind, **fields)))
+
+
+def test_a_websocket_needs_its_callback_and_its_hook():
+    wanted = needs("websocket", url="ws://x", on_message="trades", on_connect="login", headers={"on_message": "x"})
+
+    assert wanted == Needs("websocket", callbacks=("trades",), hooks=("login",))
+
+
+def test_a_poll_needs_both_callbacks():
+    assert needs("http_poll", on_response="b", on_change="a", on_message="x") == Needs("http_poll", ("a", "b"))
+
+
+def test_the_same_names_mean_nothing_in_kinds_of_the_app():
+    assert needs("mqtt", on_message="trades", on_connect="login") == Needs("mqtt")
+
+
+def test_labels_are_needed_by_any_kind():
+    assert needs("mqtt", requires={"region": "eu", "disk": "ssd"}).labels == (("disk", "ssd"), ("region", "eu"))
+
+
+@pytest.mark.parametrize("value", ["eu", ["region"], {"region": 1}, {"": "eu"}, {"region": ""}, 7, True, {}])
+def test_another_use_of_the_name_requires_nothing(value: object):
+    """An app may have had a field of this name before it had a meaning."""
+    assert needs("mqtt", requires=value) == Needs("mqtt")
+
+
+def test_fields_that_nobody_can_read_need_nothing():
+    assert needs_of(Definition("r", "websocket", b"\xc1")) == Needs("websocket")

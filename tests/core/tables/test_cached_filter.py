@@ -1,0 +1,112 @@
+"""What has been looked at once is not looked at after each command; and that changes no decision."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from typing import Any
+
+import pytest
+
+from pydrm.core.machine import apply
+from pydrm.core.state.changes import AssignmentChanged, Cause
+from pydrm.core.state.records.assignments import Phase
+from pydrm.core.state.records.traits import TraitsTable
+from pydrm.core.tables.cached_filter import Sieve
+from tests.core.build import Cluster, numbered
+from tests.core.decide.test_traits import add, describe
+from tests.core.house import house
+from tests.core.random_log import RandomLog
+
+
+def test_a_key_is_tested_when_it_is_noted_and_when_the_basis_changes():
+    tested: list[int] = []
+
+    def is_even(key: int) -> bool:
+        tested.append(key)
+        return key % 2 == 0
+
+    sieve: Sieve[int] = Sieve()
+    assert sorted(sieve.passing([1, 2, 4], is_even, "a")) == [2, 4]
+    assert sorted(sieve.passing([1, 2, 4], is_even, "a")) == [2, 4]
+    assert tested == [1, 2, 4]
+
+    sieve.note(6)
+    sieve.drop(2)
+
+    assert sorted(sieve.passing([1, 4, 6], is_even, "a")) == [4, 6]
+    assert tested == [1, 2, 4, 6]
+    assert sorted(sieve.passing([1, 4, 6], is_even, "b")) == [4, 6]
+    assert tested == [1, 2, 4, 6, 1, 4, 6]
+
+
+def test_a_key_whose_record_has_changed_may_pass_no_longer():
+    passes = {1, 2}
+    sieve: Sieve[int] = Sieve()
+    assert sorted(sieve.passing([1, 2], passes.__contains__, "a")) == [1, 2]
+
+    passes.remove(1)
+    sieve.note(1)
+
+    assert sorted(sieve.passing([1, 2], passes.__contains__, "a")) == [2]
+
+
+def questions(monkeypatch: pytest.MonkeyPatch, built: Cluster) -> int:
+    """How often one more resource has the cluster ask which nodes lack some needs."""
+    count = 0
+    lacking = TraitsTable.lacking
+
+    def counted(*args: Any) -> tuple[str, ...]:
+        nonlocal count
+        count += 1
+        return lacking(*args)
+
+    built.checked = False  # the invariants ask, too
+    with monkeypatch.context() as patch:
+        patch.setattr(TraitsTable, "lacking", counted)
+        add(built, "one-more")
+    return count
+
+
+@pytest.mark.parametrize("fields", [{"apart": "pair-{}"}, {"on_message": "missing-{}"}])
+def test_a_command_costs_the_same_however_many_different_needs_there_are(
+    fields: dict[str, str], monkeypatch: pytest.MonkeyPatch
+):
+    """Be it names of `apart`, or callbacks that no node has."""
+    asked = []
+    for count in (10, 100):
+        built = house(3)
+        describe(built, "a", "b", "c")
+        for id in numbered(count):
+            add(built, id, **{name: text.format(id) for name, text in fields.items()})
+        asked.append(questions(monkeypatch, built))
+
+    assert asked[0] == asked[1]
+
+
+class LooksAtAll(Sieve[Any]):
+    """In place of a `Sieve`: it tests every key each time."""
+
+    def passing(self, keys: Iterable[Any], test: Callable[[Any], bool], basis: object) -> Collection[Any]:
+        return [key for key in keys if test(key)]
+
+
+def test_replicas_that_look_at_everything_each_time_decide_alike():
+    """Also while nodes come, go and change what they can hold."""
+    causes = set()
+    waited = 0
+
+    # A sieve that does not notice a change of its basis is found by each of them.
+    for seed in range(5):
+        log = RandomLog(seed)
+        # From here on, because few random logs reach protocol 2.
+        log.state, twin = house().state, house().state
+        index = twin.index
+        index.placeable, index.misplaced, index.companions._crowded = LooksAtAll(), LooksAtAll(), LooksAtAll()
+        for request, outcome in log.go_on(1000):
+            assert apply(twin, request) == outcome, f"seed {seed}"
+            assert twin.digest == log.state.digest, f"seed {seed}"
+            causes |= {change.cause for change in outcome.changes if isinstance(change, AssignmentChanged)}
+            waited += any(one.phase is Phase.WAITING for one in twin.assignments.values())
+
+    assert causes >= {Cause.UNFIT, Cause.BALANCED, Cause.PLACED}
+    assert waited > 100

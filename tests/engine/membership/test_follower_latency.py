@@ -1,0 +1,50 @@
+"""How a leader learns which voters have quick disks."""
+
+from __future__ import annotations
+
+from pydrm.engine.membership.follower_latency import Echoes
+
+
+def answer(echoes: Echoes, peer: str, took_s: float, times: int = 5) -> None:
+    for index in range(1, times + 1):
+        echoes.sent(peer, index, now=10.0 * index)
+        echoes.acknowledged(peer, index, now=10.0 * index + took_s)
+
+
+def test_a_voter_whose_last_answers_were_all_quick_has_a_quick_disk():
+    echoes = Echoes()
+    answer(echoes, "b", took_s=0.01)
+    answer(echoes, "c", took_s=0.2)
+    answer(echoes, "d", took_s=0.01, times=4)  # too few to tell
+
+    assert echoes.quicker_than(0.05) == ["b"]
+
+    answer(echoes, "b", took_s=0.2, times=1)
+    assert echoes.quicker_than(0.05) == []
+
+
+def test_an_answer_counts_from_the_first_entry_that_is_under_way():
+    echoes = Echoes()
+    answer(echoes, "b", took_s=0.01, times=4)
+    echoes.sent("b", 7, now=100.0)
+    echoes.sent("b", 8, now=100.5)
+
+    echoes.acknowledged("b", 6, now=100.6)  # an older one
+    echoes.acknowledged("b", 8, now=101.0)
+
+    assert echoes.quicker_than(0.9) == []
+    assert echoes.quicker_than(1.1) == ["b"]
+
+
+def test_a_voter_whose_link_is_lost_has_to_show_anew_that_it_is_quick():
+    """A leader with a slow disk would wait for it again and again, and append nothing meanwhile."""
+    echoes = Echoes()
+    answer(echoes, "b", took_s=0.01)
+    echoes.sent("b", 9, now=100.0)
+
+    echoes.forget("b")
+    echoes.acknowledged("b", 9, now=200.0)  # what the link has lost does not count
+    assert echoes.quicker_than(0.05) == []
+
+    answer(echoes, "b", took_s=0.01)
+    assert echoes.quicker_than(0.05) == ["b"]

@@ -1,0 +1,50 @@
+"""`OldCopies`: which Hellos show that a voter runs on an old copy of its data directory."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from pydrm.core.commands.settings import ConfirmLog, RaiseProtocol
+from pydrm.core.decide.protocol import PROTOCOL
+from pydrm.core.state.state import State
+from pydrm.engine.links.frames import Hello
+from pydrm.engine.membership.stale_disks import OldCopies
+from tests.core.build import VOTERS, cluster, join
+
+
+def a_confirmed(index: int) -> State:
+    house = cluster()
+    for voter in VOTERS:
+        house.apply(replace(join(voter.name, nonce=voter.name), protocol=PROTOCOL))
+    house.do(RaiseProtocol(PROTOCOL))
+    house.do(ConfirmLog("a", "replica-a", "former process", index))
+    return house.state
+
+
+def hello(state: State, node: str, **more: int | str) -> Hello:
+    assert state.settings is not None
+    fields = {"replica_id": f"replica-{node}", "nonce": "process", **more}
+    return Hello(1, "c", node, "voter", cluster_id=state.settings.cluster_id, boot=2, address="", voters=(), **fields)
+
+
+@pytest.mark.parametrize(
+    ("log_end", "refused"),
+    [(6, True), (7, False), (-1, False)],  # -1: a former version of pydrm, which does not say it
+)
+def test_a_voter_whose_log_ends_before_what_it_has_confirmed_is_refused(log_end: int, refused: bool):
+    state = a_confirmed(7)
+
+    objection = OldCopies(hello(state, "b"), state).objection(hello(state, "a", log_end=log_end))
+
+    assert objection.startswith("a runs on an old copy of its data directory") is refused
+    assert bool(objection) is refused
+
+
+def test_what_the_same_process_has_confirmed_proves_nothing():
+    """Its confirmation may have overtaken its Hello."""
+    state = a_confirmed(7)
+
+    theirs = hello(state, "a", log_end=6, nonce="former process")
+
+    assert OldCopies(hello(state, "b"), state).objection(theirs) == ""

@@ -1,0 +1,36 @@
+"""JSON as third parties send it."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from pydrm.handlers.delivery.decoding import decoded, json_message
+
+
+@pytest.mark.parametrize(
+    ("text", "value"),
+    [
+        (r'"half \ud83d"', "half \ufffd"),
+        (r'{"a": "\uDE00\ud83d\ude00"}', {"a": "\ufffd\U0001f600"}),
+        (r'["\ud83d\ud83d\ude00", "\\ud83d", "\\\ud83d"]', ["\ufffd\U0001f600", r"\ud83d", "\\\ufffd"]),
+        (r'"\ud83d\n"', "\ufffd\n"),
+    ],
+)
+def test_half_of_a_character_costs_that_character_alone(text: str, value: object) -> None:
+    assert json_message(text) == json_message(text.encode()) == decoded(text.encode(), "json") == value
+
+
+@pytest.mark.parametrize("text", [r'"\ud83d', "{", "", r'"\x"', "NaN"])
+def test_what_is_no_json_stays_an_error(text: str) -> None:
+    with pytest.raises(ValueError, match=r"JSON|truncated"):
+        json_message(text)
+    with pytest.raises(ValueError, match=r"JSON|truncated"):
+        decoded(text.encode(), "json")
+
+
+def test_whole_characters_stay_whole() -> None:
+    value = {"text": '\U0001f600 \\ " \x00'}
+
+    assert json_message(json.dumps(value)) == value

@@ -1,0 +1,61 @@
+"""Packed bodies, in chunks of any size."""
+
+from __future__ import annotations
+
+import gzip
+import zlib
+
+import pytest
+
+from pydrm.handlers.http.decompression import Unpacker
+
+TEXT = bytes(range(256)) * 20
+
+
+def raw(data: bytes) -> bytes:
+    packer = zlib.compressobj(wbits=-zlib.MAX_WBITS)
+    return packer.compress(data) + packer.flush()
+
+
+def unpacked(body: bytes, coding: str, size: int, bytes_max: int = 10**6) -> bytes:
+    unpacker = Unpacker(coding)
+    chunks = [unpacker.feed(body[at : at + size], bytes_max) for at in range(0, len(body), size)]
+    return b"".join([*chunks, unpacker.end()])
+
+
+@pytest.mark.parametrize("size", [1, 2, 7, 10**6])
+@pytest.mark.parametrize(
+    ("body", "coding"),
+    [
+        (gzip.compress(TEXT), "gzip"),
+        (gzip.compress(TEXT[:99]) + gzip.compress(TEXT[99:]), " X-Gzip"),
+        (gzip.compress(TEXT) + bytes(1000), "gzip"),
+        (zlib.compress(TEXT), "deflate"),
+        (raw(TEXT), "deflate"),
+        (TEXT, "gzip"),
+        (TEXT, ""),
+        (TEXT, "br"),
+    ],
+)
+def test_a_body_comes_out_whole_whatever_its_chunks_are(body: bytes, coding: str, size: int) -> None:
+    assert unpacked(body, coding, size) == TEXT
+
+
+@pytest.mark.parametrize("body", [b"", b"x"])
+def test_a_body_may_be_shorter_than_the_mark_of_its_coding(body: bytes) -> None:
+    assert unpacked(body, "gzip", 1) == body
+
+
+@pytest.mark.parametrize("coding", ["gzip", "deflate"])
+def test_a_part_of_a_body_is_never_the_whole(coding: str) -> None:
+    body = gzip.compress(TEXT) if coding == "gzip" else zlib.compress(TEXT)
+
+    for length in (3, 100, len(body) - 1):
+        with pytest.raises(ValueError, match=f"{coding} data is cut short"):
+            unpacked(body[:length], coding, 64)
+
+
+def test_no_more_is_unpacked_than_one_byte_too_many() -> None:
+    bomb = gzip.compress(bytes(10**7))
+
+    assert len(Unpacker("gzip").feed(bomb + bomb, 1000)) == 1001

@@ -1,0 +1,34 @@
+"""Connections are aborted whatever was done to them before."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+
+from pydrm.handlers.net.abort import abort
+from tests.handlers.self_signed import SelfSigned
+
+
+def test_a_tls_connection_that_was_closed_twice_can_be_aborted(tmp_path):
+    """Python 3.11.2 raises an AttributeError there."""
+    signed = SelfSigned(tmp_path / "server")
+
+    async def scene() -> None:
+        ended = asyncio.Event()
+
+        async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            await reader.read()
+            writer.close()
+            ended.set()
+
+        server = await asyncio.start_server(serve, "127.0.0.1", 0, ssl=signed.context())
+        async with server:
+            port = server.sockets[0].getsockname()[1]
+            trusting = ssl.create_default_context(cafile=signed.certificate)
+            _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=trusting)
+            writer.close()
+            writer.close()
+            abort(writer.transport)
+            await ended.wait()
+
+    asyncio.run(scene())

@@ -1,0 +1,128 @@
+"""A name with several addresses, of which some do not answer or refuse."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import time
+from collections.abc import Iterator
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from pydrm.errors import Fenced
+from pydrm.handlers.net import dial as dialling
+from pydrm.handlers.net.dial import dial
+from tests.handlers.silent import silence
+
+
+class Guard:
+    """A hold that notes its sockets."""
+
+    def __init__(self) -> None:
+        self.sockets: list[socket.socket] = []
+
+    def guard(self, sock: socket.socket, *, shared: bool = False) -> None:
+        self.sockets.append(sock)
+
+
+@contextlib.contextmanager
+def listener(host: str) -> Iterator[int]:
+    with socket.create_server((host, 0)) as sock:
+        yield sock.getsockname()[1]
+
+
+@pytest.fixture
+def named(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The name of each test has the addresses that are its parts."""
+
+    async def resolve(host: str, port: int) -> list[Any]:
+        return [(socket.AF_INET, (address, port)) for address in host.split(",")]
+
+    monkeypatch.setattr(dialling, "resolve", resolve)
+
+
+@pytest.mark.usefixtures("named")
+def test_an_address_that_does_not_answer_has_a_head_start_and_no_share_of_the_timeout() -> None:
+    async def scene(port: int) -> None:
+        hold: Any = Guard()
+        began_s = time.monotonic()
+        with await dial(hold, "127.0.0.2,127.0.0.1", port, timeout_s=600) as sock:
+            assert 0.2 < time.monotonic() - began_s < 20
+            assert sock.getpeername()[0] == "127.0.0.1"
+            # Nothing is left of the other try.
+            assert [other.fileno() for other in hold.sockets] == [-1, sock.fileno()]
+
+    with listener("127.0.0.1") as port, silence("127.0.0.2", port):
+        asyncio.run(scene(port))
+
+
+@pytest.mark.usefixtures("named")
+def test_after_a_refusal_the_next_address_is_tried_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dialling, "HEAD_START_S", 60)
+
+    async def scene(port: int) -> None:
+        hold: Any = Guard()
+        with await asyncio.wait_for(dial(hold, "127.0.0.2,127.0.0.3,127.0.0.1", port, timeout_s=10), 5) as sock:
+            assert sock.getpeername()[0] == "127.0.0.1"
+        with pytest.raises(ConnectionRefusedError):
+            await dial(hold, "127.0.0.2,127.0.0.3", port, timeout_s=10)
+
+    with listener("127.0.0.1") as port:
+        asyncio.run(scene(port))
+
+
+@pytest.mark.usefixtures("named")
+def test_addresses_that_do_not_answer_are_named_after_the_timeout() -> None:
+    async def scene(port: int) -> None:
+        hold: Any = Guard()
+        with pytest.raises(TimeoutError, match=r"no answer from 127\.0\.0\.2 within 0\.4 s"):
+            await dial(hold, "127.0.0.2,127.0.0.3", port, timeout_s=0.4)
+        assert {sock.fileno() for sock in hold.sockets} == {-1}
+
+    with listener("127.0.0.1") as port, silence("127.0.0.2", port):
+        asyncio.run(scene(port))
+
+
+@pytest.mark.usefixtures("named")
+def test_a_hold_that_is_over_ends_all_tries() -> None:
+    def guard(sock: socket.socket, *, shared: bool) -> None:
+        raise Fenced("over")
+
+    async def scene() -> None:
+        with pytest.raises(Fenced):
+            await dial(SimpleNamespace(guard=guard), "127.0.0.2,127.0.0.1", 1, timeout_s=10)  # type: ignore[arg-type]
+
+    asyncio.run(scene())
+
+
+def test_ipv6_and_ipv4_take_turns() -> None:
+    six, four = [(socket.AF_INET6, (f"::{n}", 1, 0, 0)) for n in (1, 2, 3)], [(socket.AF_INET, ("127.0.0.1", 1))]
+
+    assert dialling._in_turns([*six, *four]) == [six[0], four[0], six[1], six[2]]
+
+
+def test_after_a_failure_the_hold_has_a_probe_for_the_same_address() -> None:
+    """The probe needs no hold, and sends nothing."""
+
+    async def scene() -> None:
+        hold: Any = Guard()
+        with socket.socket() as server:
+            server.bind(("127.0.0.1", 0))
+            with pytest.raises(ConnectionRefusedError):
+                await dial(hold, *server.getsockname(), timeout_s=10)
+            with pytest.raises(ConnectionRefusedError):
+                await hold.probe()
+
+            server.listen()
+            await hold.probe()
+            with server.accept()[0] as accepted:
+                assert accepted.recv(1) == b""
+            assert len(hold.sockets) == 1
+
+            with await dial(hold, *server.getsockname(), timeout_s=10):
+                assert hold.probe is None
+
+    asyncio.run(scene())

@@ -1,0 +1,213 @@
+"""
+Nothing that waits in the kernel is sent after a force-close.
+
+The third party stops reading until the connection is force-closed. Then it gets only what its own buffer had.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import fcntl
+import socket
+import ssl
+import sys
+import termios
+from collections.abc import Awaitable, Callable, Iterator
+from pathlib import Path
+
+import pytest
+from websockets.server import ServerProtocol
+
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.lease.fence import Fence
+from pydrm.core.state.records.resource import Resource
+from pydrm.handlers.delivery.callbacks import Callbacks
+from pydrm.handlers.fields.route import Route
+from pydrm.handlers.http.client import HttpClient
+from pydrm.handlers.http.response import RequestFailed
+from pydrm.handlers.net.abort import abort
+from pydrm.handlers.websocket.kind import WebsocketKind
+from pydrm.testing.held import Held
+from tests.handlers.self_signed import SelfSigned
+from tests.waiting import PATIENCE_S
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the send queue is read by a Linux ioctl")
+
+MUCH = bytes(500_000)
+
+Play = Callable[[Callable[[], Awaitable[None]]], None]
+
+
+class Deaf:
+    """A server for one connection, which reads nothing after the handshakes."""
+
+    def __init__(self, signed: SelfSigned | None) -> None:
+        self._signed = signed
+        self.tls_ca = str(signed.certificate) if signed else ""
+        self.listener = socket.create_server(("127.0.0.1", 0))
+        self.listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        self.listener.settimeout(PATIENCE_S)
+        self.address = self.listener.getsockname()
+        self.sock: socket.socket | None = None
+
+    def url(self, scheme: str) -> str:
+        return f"{scheme}{'s' if self._signed else ''}://127.0.0.1:{self.address[1]}/"
+
+    def accept(self, *, websocket: bool = False) -> None:
+        sock = self.listener.accept()[0]
+        sock.settimeout(PATIENCE_S)
+        self.sock = sock = self._signed.context().wrap_socket(sock, server_side=True) if self._signed else sock
+        if websocket:
+            protocol = ServerProtocol()
+            while not (requests := protocol.events_received()):
+                protocol.receive_data(sock.recv(4096))
+            protocol.send_response(protocol.accept(requests[0]))
+            sock.sendall(b"".join(protocol.data_to_send()))
+
+    def late_bytes(self) -> int:
+        """Read to the end, below TLS; return how much more that was than had arrived before."""
+        had = int.from_bytes(fcntl.ioctl(self.sock.fileno(), termios.FIONREAD, bytes(4)), sys.byteorder)
+        assert had > 0, "nothing was being sent"
+        got = 0
+        with socket.fromfd(self.sock.fileno(), socket.AF_INET, socket.SOCK_STREAM) as raw:
+            raw.settimeout(PATIENCE_S)
+            with contextlib.suppress(ConnectionResetError):
+                while data := raw.recv(65536):
+                    got += len(data)
+        return max(got - had, 0)
+
+
+@pytest.fixture(params=["plain", "tls"])
+def deaf(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Deaf]:
+    server = Deaf(SelfSigned(tmp_path / "server") if request.param == "tls" else None)
+    with server.listener:
+        yield server
+    if server.sock is not None:
+        server.sock.close()
+
+
+@pytest.fixture(params=["asyncio", "uvloop"])
+def play(request: pytest.FixtureRequest) -> Play:
+    new_loop = pytest.importorskip(request.param).new_event_loop
+
+    def run(scene: Callable[[], Awaitable[None]]) -> None:
+        with asyncio.Runner(loop_factory=new_loop) as runner:
+            runner.run(asyncio.wait_for(scene(), PATIENCE_S))
+
+    return run
+
+
+async def connected(deaf: Deaf) -> asyncio.Transport:
+    tls = ssl.create_default_context(cafile=deaf.tls_ca) if deaf.tls_ca else None
+    connecting = asyncio.get_running_loop().create_connection(asyncio.Protocol, *deaf.address, ssl=tls)
+    (transport, _), _ = await asyncio.gather(connecting, asyncio.to_thread(deaf.accept))
+    return transport
+
+
+async def flood(transport: asyncio.Transport) -> None:
+    transport.write(MUCH)
+    await asyncio.sleep(0.05)
+
+
+def test_the_fence_discards_it_while_the_event_loop_is_blocked(deaf: Deaf, play: Play) -> None:
+    async def scene() -> None:
+        transport, fence = await connected(deaf), Fence()
+        fence.opened(7, 1, guarded=True)
+        fence.register(7, 1, transport.get_extra_info("socket"))
+        await flood(transport)
+
+        fence.cut(7)
+
+        assert deaf.late_bytes() == 0
+        transport.abort()
+
+    play(scene)
+
+
+def test_an_abort_discards_it(deaf: Deaf, play: Play) -> None:
+    async def scene() -> None:
+        transport = await connected(deaf)
+        await flood(transport)
+
+        abort(transport)
+        await asyncio.sleep(0.01)
+
+        assert deaf.late_bytes() == 0
+
+    play(scene)
+
+
+def test_a_second_abort_spares_the_connection_that_has_the_descriptor_now(deaf: Deaf, play: Play) -> None:
+    async def scene() -> None:
+        old = await connected(deaf)
+        abort(old)
+        await asyncio.sleep(0.01)
+        deaf.sock.close()
+        new = await connected(deaf)
+        await flood(new)
+
+        abort(old)
+
+        with deaf.sock.makefile("rb") as stream:
+            assert await asyncio.to_thread(stream.read, len(MUCH)) == MUCH
+        new.abort()
+
+    play(scene)
+
+
+def test_a_connection_without_queued_data_ends_without_a_reset() -> None:
+    """A reset that is lost is not repeated."""
+    deaf, fence = Deaf(None), Fence()
+    with deaf.listener, socket.create_connection(deaf.address) as sock:
+        deaf.accept()
+        fence.opened(7, 1, guarded=True)
+        fence.register(7, 1, sock)
+
+        fence.cut(7)
+        fence.cut(7)
+
+        with deaf.sock:
+            assert deaf.sock.recv(1) == b""
+            assert deaf.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == 0
+
+
+@pytest.mark.usefixtures("each_transport")
+def test_a_websocket_whose_close_times_out_discards_it(deaf: Deaf, play: Play) -> None:
+    async def scene() -> None:
+        fields = {"tls_ca": deaf.tls_ca} if deaf.tls_ca else {}
+        held = Held(WebsocketKind(Callbacks()), Resource("r1", kind="websocket", url=deaf.url("ws"), **fields))
+        await asyncio.to_thread(deaf.accept, websocket=True)
+        await held.until_open()
+        sending = asyncio.create_task(held.hold.send(MUCH))
+        await asyncio.sleep(0.05)
+
+        held.task.cancel()
+        await asyncio.gather(held.task, sending, return_exceptions=True)
+        await asyncio.sleep(0.01)
+
+        assert deaf.late_bytes() == 0
+
+    play(scene)
+
+
+def test_an_http_request_that_times_out_is_discarded(deaf: Deaf, play: Play) -> None:
+    """The socket is closed then, so the end of the lease could not reach it any more."""
+
+    class Idle:
+        async def run(self, hold: Hold) -> None:
+            hold.ready()
+            await asyncio.Event().wait()
+
+    async def scene() -> None:
+        held, client = Held(Idle(), Resource("r1", kind="idle")), HttpClient(route=Route(tls_ca=deaf.tls_ca))
+        await held.until_open()
+        posting = client.send(held.hold, "POST", deaf.url("http"), {}, MUCH, timeout_s=0.5, bytes_max=100)
+
+        failure, _ = await asyncio.gather(posting, asyncio.to_thread(deaf.accept), return_exceptions=True)
+        await client.close()
+
+        assert isinstance(failure, RequestFailed)
+        assert await asyncio.to_thread(deaf.late_bytes) == 0
+
+    play(scene)

@@ -1,0 +1,107 @@
+"""The request of a handshake, and answers to it."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from websockets.client import ClientProtocol
+from websockets.exceptions import InvalidHandshake
+from websockets.extensions.permessage_deflate import enable_client_permessage_deflate
+from websockets.http11 import USER_AGENT
+from websockets.uri import parse_uri
+from websockets.utils import accept_key
+
+from pydrm.core.state.records.resource import Resource
+from pydrm.handlers.delivery.callbacks import Callbacks
+from pydrm.handlers.websocket.kind import WebsocketKind
+from pydrm.handlers.websocket.transports.handshake import HEAD_BYTES_MAX, AnswerReader, request_of
+from pydrm.testing.held import Held
+
+HINTS = b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>; rel=preload\r\n\r\n" * 2
+GRANT = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n"
+
+
+@pytest.mark.usefixtures("each_transport")
+@pytest.mark.parametrize(
+    "answer",
+    [
+        HINTS + GRANT + b"Connection: Upgrade\r\n",
+        GRANT + b"Connection: keep-alive, Upgrade\r\n",
+        GRANT + b"Connection: Upgrade\r\nContent-Security-Policy: " + b"x" * 20_000 + b"\r\n",
+        GRANT.replace(b" Switching Protocols", b"") + b"Connection: Upgrade\r\n",
+        GRANT.replace(b"\r", b"") + b"Connection: Upgrade\n",
+    ],
+    ids=["after preliminary ones", "keep-alive", "long header", "no phrase", "LF"],
+)
+def test_an_unusual_answer_is_taken(answer: bytes) -> None:
+    """By picows at the second try."""
+
+    async def grant(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        head = (await reader.readuntil(b"\r\n\r\n")).decode()
+        key = next(line.split()[1] for line in head.splitlines() if line.lower().startswith("sec-websocket-key:"))
+        writer.write(answer)
+        writer.write(f"Sec-WebSocket-Accept: {accept_key(key)}\r\n\r\n".encode())
+        await reader.read()
+        writer.close()
+
+    async def scene() -> None:
+        async with await asyncio.start_server(grant, "127.0.0.1", 0) as server:
+            url = f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
+            held = Held(WebsocketKind(Callbacks()), Resource("r1", kind="websocket", url=url))
+            await held.until_open()
+            await held.release()
+
+    asyncio.run(scene())
+
+
+@pytest.mark.parametrize("url", ["ws://example.com", "wss://me:p%40ss@example.com:443/a?b=c", "ws://[::1]:81/%C3%A4"])
+@pytest.mark.parametrize(
+    "offer", [{}, {"subprotocols": ["v1", "v2"], "extensions": enable_client_permessage_deflate(None)}]
+)
+def test_the_request_is_that_of_websockets_byte_for_byte(url, offer):
+    protocol = ClientProtocol(parse_uri(url), **offer)
+    request = protocol.connect()
+    request.headers["User-Agent"] = USER_AGENT
+
+    assert request_of(protocol, {}) == request.serialize()
+
+
+def granted() -> tuple[ClientProtocol, bytes]:
+    protocol = ClientProtocol(parse_uri("ws://example.com"))
+    return protocol, GRANT + f"Connection: Upgrade\r\nSec-WebSocket-Accept: {accept_key(protocol.key)}\r\n\r\n".encode()
+
+
+def test_an_answer_may_arrive_cut_anywhere_and_with_the_first_frames():
+    protocol, grant = granted()
+    answer, frames = HINTS + grant, b"\x81\x04\r\n\r\n"
+
+    for cut in range(1, len(answer)):
+        reader = AnswerReader(protocol)
+        assert (reader.read(answer[:cut]), reader.read(answer[cut:] + frames)) == (None, frames)
+
+
+@pytest.mark.parametrize(
+    ("right", "wrong", "reason"),
+    [
+        (b"Accept: ", b"Accept: x", "invalid Sec-WebSocket-Accept"),
+        (b"\r\n\r\n", b"\r\nsec-websocket-accept: x\r\n\r\n", "multiple values"),
+        (b"Upgrade: websocket\r\n", b"", "missing Upgrade"),
+        (b"Connection: Upgrade", b"Connection: close", "invalid Connection"),
+        (b" 101 ", b" 200 ", "HTTP 200"),
+        (b"HTTP/1.1", b"HTTP/1.0", "valid HTTP response"),
+        (b"\r\n\r\n", b"\r\nno header\r\n\r\n", "valid HTTP response"),
+        (b"\r\n\r\n", b"\r\nServer: \x1b[2J\r\n\r\n", "valid HTTP response"),
+        pytest.param(b"\r\n\r\n", b"\r\nServer: " + b"x" * HEAD_BYTES_MAX, "more than 256 KiB", id="endless"),
+    ],
+)
+def test_a_grant_with_a_mistake_is_refused_with_the_reason(right, wrong, reason):
+    protocol, grant = granted()
+
+    with pytest.raises(InvalidHandshake, match=reason):
+        AnswerReader(protocol).read(grant.replace(right, wrong))
+
+
+def test_the_greeting_of_another_protocol_is_refused_at_once():
+    with pytest.raises(InvalidHandshake, match="valid HTTP response"):
+        AnswerReader(granted()[0]).read(b"220 mail ready\r\n")

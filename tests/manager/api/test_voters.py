@@ -1,0 +1,239 @@
+"""`drm.voters`, on simulated clusters."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+
+import pytest
+
+from pydrm.core.commands.request import Command
+from pydrm.engine import Engine
+from pydrm.errors import ClusterRefused, DrmError
+from pydrm.manager.manager import ResourceManager
+from pydrm.system.clock import Clock
+from pydrm.testing.simulation import SimulatedCluster
+from tests.simulation.build import leader
+
+
+def ask(cluster: SimulatedCluster, name: str, request: Callable[[ResourceManager], Awaitable[None]]) -> str:
+    """Make a request on node *name*; return "done", or its error."""
+    node = cluster.nodes[name]
+    answers: list[str] = []
+
+    async def asked() -> None:
+        assert node.manager is not None
+        try:
+            await request(node.manager)
+            answers.append("done")
+        except DrmError as error:
+            reason = error.reason if isinstance(error, ClusterRefused) else type(error).__name__
+            answers.append(f"{reason}: {error}")
+
+    node.host.app.call_soon(lambda: node.host.app.create_task(asked()))
+    while not answers:
+        cluster.run(0.25)
+    cluster.run(0.5)  # the other nodes apply it too
+    return answers[0]
+
+
+@pytest.fixture
+def cluster() -> Iterator[SimulatedCluster]:
+    with SimulatedCluster(5, nodes=3, workers=1) as made:
+        made.run(3.0)
+        yield made
+
+
+def voters(cluster: SimulatedCluster, name: str) -> list[str]:
+    manager = cluster.nodes[name].manager
+    assert manager is not None
+    return manager.voters.names()
+
+
+def test_a_vote_is_taken_and_given_back(cluster: SimulatedCluster):
+    assert ask(cluster, "a", lambda drm: drm.voters.remove("c")) == "done"
+    assert voters(cluster, "b") == ["a", "b"]
+
+    assert ask(cluster, "b", lambda drm: drm.voters.add("c")) == "done"
+    assert voters(cluster, "c") == ["a", "b", "c"]
+    assert cluster.verify() == []
+
+
+def test_adding_a_voter_again_changes_nothing(cluster: SimulatedCluster):
+    """An app that got no answer may repeat the call."""
+    assert ask(cluster, "a", lambda drm: drm.voters.add("c")) == "done"
+    assert voters(cluster, "a") == ["a", "b", "c"]
+
+
+def test_a_node_that_does_not_run_gets_no_vote(cluster: SimulatedCluster):
+    """The error tells how to start it."""
+    answer = ask(cluster, "a", lambda drm: drm.voters.add("d"))
+
+    assert answer.startswith("not-found: d is not linked with a: start it, with the same cluster")
+
+
+def test_a_worker_gets_no_vote(cluster: SimulatedCluster):
+    """It may have no data directory, and would forget how it voted."""
+    answer = ask(cluster, "a", lambda drm: drm.voters.add("w1"))
+
+    assert answer.startswith("conflict: w1 is a worker")
+
+
+def test_a_node_without_a_vote_cannot_lose_one(cluster: SimulatedCluster):
+    answer = ask(cluster, "a", lambda drm: drm.voters.remove("w1"))
+
+    assert answer == "not-found: w1 is no voter; the voters are a, b, c"
+
+
+def test_a_worker_that_has_left_is_forgotten_rather_than_removed(cluster: SimulatedCluster):
+    cluster.kill("w1")
+    cluster.run(5.0)
+
+    answer = ask(cluster, "a", lambda drm: drm.voters.remove("w1"))
+
+    assert answer.endswith("To drop a worker that has left: pydrm nodes forget w1")
+
+
+def test_the_last_vote_cannot_be_taken():
+    with SimulatedCluster(5, nodes=1) as cluster:
+        cluster.run(2.0)
+
+        answer = ask(cluster, "a", lambda drm: drm.voters.remove("a"))
+
+    assert answer == "invalid: the cluster refused: a is the last voter"
+
+
+def test_without_a_majority_nothing_is_changed(cluster: SimulatedCluster):
+    cluster.kill("b")
+    cluster.kill("c")
+
+    answer = ask(cluster, "a", lambda drm: drm.voters.remove("c"))
+
+    assert answer.startswith("Unavailable")
+    assert voters(cluster, "a") == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize("change", ["remove", "replace"])
+@pytest.mark.parametrize(("dead_s", "why"), [(0.1, "unreachable"), (5.0, "down")])
+def test_a_vote_that_the_quorum_needs_is_kept(cluster: SimulatedCluster, change: str, dead_s: float, why: str):
+    """c is dead, and the operator types b. The lease of c may still be valid."""
+    victim = next(name for name in "cb" if name != leader(cluster))
+    other = "b" if victim == "c" else "c"
+    cluster.kill(victim)
+    cluster.run(dead_s)
+
+    answer = ask(cluster, "a", lambda drm: getattr(drm.voters, change)(other))
+
+    assert answer.startswith(f"conflict: {other} keeps its vote, because no majority would be left")
+    assert f"{victim} is {why}" in answer
+    assert ask(cluster, "a", lambda drm: drm.voters.remove(victim)) == "done"
+    assert voters(cluster, "a") == ["a", other]
+
+
+def test_a_removal_without_quorum_is_not_committed_by_the_voter_that_returns(cluster: SimulatedCluster):
+    cluster.kill("b")
+    cluster.kill("c")
+    cluster.run(3.0)
+
+    answer = ask(cluster, "a", lambda drm: drm.voters.remove("c", timeout=1))
+    assert answer.startswith("Unavailable: no quorum, so the removal of c was not proposed")
+    cluster.change_voters("remove", "c", via="a")
+    cluster.run(0.5)
+    cluster.start("c")
+    cluster.run(10.0)
+
+    assert voters(cluster, "a") == ["a", "b", "c"]
+
+
+def test_the_error_after_a_committed_removal_says_that_it_is_done(
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
+):
+    """The quorum is lost between the commit and its confirmation."""
+    prove = Engine._prove
+
+    async def prove_without_quorum(engine: Engine, command: Command, deadline: float) -> None:
+        cluster.partition(["a"], ["b", "c", "w1"])
+        await prove(engine, command, deadline)
+
+    monkeypatch.setattr(Engine, "_prove", prove_without_quorum)
+
+    answer = ask(cluster, "a", lambda drm: drm.voters.remove("c", timeout=5))
+
+    assert answer.startswith("Unavailable: c is removed from the voters, but")
+    assert voters(cluster, "a") == ["a", "b"]
+
+
+def test_two_changes_at_the_same_time_both_take_effect(cluster: SimulatedCluster):
+    """The slower one is refused, and made again from the new list."""
+    for via, name in (("a", "b"), ("c", "b")):
+        cluster.change_voters("remove", name, via=via)
+    cluster.change_voters("add", "b", via="w1")
+    cluster.run(15.0)
+    cluster.settle()
+
+    assert voters(cluster, "a") == ["a", "b", "c"]
+    assert cluster.verify() == []
+
+
+def test_a_node_does_not_replace_its_own_vote(cluster: SimulatedCluster):
+    """It is not linked with itself, so it could not give itself the new vote."""
+    refused = ask(cluster, "b", lambda drm: drm.voters.replace("b", timeout=5))
+
+    assert refused == "conflict: b is this node, which is not linked with itself: ask another node"
+    assert voters(cluster, "a") == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize("name", ["bb", "w1"])
+def test_a_name_that_never_was_a_voter_is_not_replaced(cluster: SimulatedCluster, name: str):
+    """A typing error is answered at once, and not after a minute of waiting for that node."""
+    cluster.kill("w1")
+    cluster.run(5.0)
+
+    refused = ask(cluster, "a", lambda drm: drm.voters.replace(name))
+
+    assert refused.startswith(f"not-found: {name} never was a voter; the voters are a, b, c. ")
+
+
+def test_a_replacement_that_was_interrupted_goes_on(cluster: SimulatedCluster):
+    """The old vote is gone, and the node is not back yet."""
+    cluster.kill("c")
+    assert ask(cluster, "a", lambda drm: drm.voters.remove("c")) == "done"
+
+    answer = ask(cluster, "a", lambda drm: drm.voters.replace("c", timeout=5))
+
+    assert answer.startswith("Unavailable: the old vote of c is gone, and it has no new one yet")
+
+
+def test_a_change_shows_on_the_node_that_made_it(cluster: SimulatedCluster):
+    """Also on a follower, which applies it later than the leader."""
+    seen = []
+
+    async def remove(drm: ResourceManager) -> None:
+        await drm.voters.remove("c")
+        seen.append(drm.voters.names())
+
+    for asked in "ab":
+        ask(cluster, asked, remove)
+        ask(cluster, asked, lambda drm: drm.voters.add("c"))
+
+    assert seen == [["a", "b"]] * 2
+
+
+def test_a_voter_is_changed_within_two_seconds_on_every_node(cluster: SimulatedCluster):
+    """Also when the change before it is still under way, and the log is long."""
+    cluster.run(40.0)
+    lasted = []
+
+    async def change(drm: ResourceManager, clock: Clock) -> None:
+        for _ in range(3):
+            for call in (drm.voters.remove, drm.voters.add):
+                began = clock.now()
+                await call("c")
+                lasted.append(clock.now() - began)
+
+    for asked in "ab":
+        clock = cluster.nodes[asked].host.clock
+        assert ask(cluster, asked, lambda drm, clock=clock: change(drm, clock)) == "done"
+
+    assert len(lasted) == 12
+    assert max(lasted) < 2.0
+    assert cluster.verify() == []

@@ -1,0 +1,48 @@
+"""Adding what the configuration has, while the node comes and goes."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from pydrm import Unavailable
+from pydrm.config.config import Config
+from pydrm.core.commands.request import Command
+from pydrm.core.state.state import State
+from pydrm.manager.lifecycle.seeding import add_configured
+from tests.agent.stage import LoopClock, play
+
+
+class Leaving:
+    """A node whose engine has stopped, and which ends once the loop runs its other tasks."""
+
+    def __init__(self) -> None:
+        self.engine = SimpleNamespace(state=State())
+        self.tries = 0
+        self._ended = asyncio.create_task(asyncio.sleep(0))
+
+    async def propose(self, command: Command, timeout: float) -> None:
+        self.tries += 1
+        assert self.tries < 10, "the node cannot end, because the loop is busy with requests"
+        raise Unavailable("this node does not run")
+
+    def running(self) -> Any:
+        if self._ended.done():
+            raise Unavailable("this node does not run")
+        return self
+
+
+def test_a_node_that_stops_while_it_adds_what_its_configuration_has_can_end() -> None:
+    """The engine stops first, and then refuses each request at once."""
+
+    async def scene() -> None:
+        node: Any = Leaving()
+        config = Config.load(cluster="orders", node="a", budgets={"api": {"connections": 2}})
+
+        with pytest.raises(Unavailable):
+            await add_configured(config, node, node.running, builder=node, proposer=node, clock=LoopClock())
+
+    play(scene)

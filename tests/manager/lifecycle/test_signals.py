@@ -1,0 +1,203 @@
+"""
+What a signal does to a process that has a node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import multiprocessing
+import os
+import signal
+import threading
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from pydrm import ConfigurationError, Hold, Resource, ResourceManager, Unavailable
+from pydrm.manager.lifecycle.signals import until_signal
+from pydrm.testing.ports import Ports
+from tests.waiting import PATIENCE_S
+
+HEEDED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+
+
+@pytest.fixture(autouse=True)
+def _restored() -> Iterator[None]:
+    before = {number: signal.getsignal(number) for number in HEEDED}
+    yield
+    for number, handler in before.items():
+        signal.signal(number, handler)
+
+
+@pytest.mark.parametrize("number", HEEDED, ids=lambda number: number.name)
+def test_the_first_signal_ends_what_runs_and_the_program_goes_on(number: signal.Signals):
+    async def program() -> list[str]:
+        events: list[str] = []
+        async with until_signal():
+            asyncio.get_running_loop().call_soon(os.kill, os.getpid(), number)
+            try:
+                await asyncio.Event().wait()
+            finally:
+                events.append("ended")
+        events.append("goes on")
+        return events
+
+    assert asyncio.run(program()) == ["ended", "goes on"]
+
+
+def test_a_signal_that_was_ignored_stays_ignored():
+    """As under `nohup`, which is to outlive the login."""
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+
+    async def program() -> None:
+        async with until_signal():
+            os.kill(os.getpid(), signal.SIGHUP)
+            for _ in range(10):
+                await asyncio.sleep(0)
+
+    asyncio.run(program())
+
+    assert signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
+
+
+def test_a_timeout_of_the_app_is_not_taken_for_a_signal():
+    async def program() -> None:
+        async with until_signal():
+            raise TimeoutError("of the app")
+
+    with pytest.raises(TimeoutError, match="of the app"):
+        asyncio.run(program())
+
+
+def test_another_thread_than_the_main_one_is_refused_with_the_way_out():
+    refused: list[BaseException] = []
+
+    async def program() -> None:
+        async with until_signal():
+            pass
+
+    def run() -> None:
+        try:
+            asyncio.run(program())
+        except ConfigurationError as error:
+            refused.append(error)
+
+    thread = threading.Thread(target=run)
+    thread.start()
+    thread.join(30)
+
+    assert "async with" in str(refused[0])
+
+
+def test_a_manager_that_runs_starts_its_node_and_has_stopped_it_when_a_signal_came():
+    async def program() -> None:
+        drm = ResourceManager(cluster="orders", node="a")
+
+        @drm.handler("held")
+        async def held(hold: Hold) -> None:
+            hold.ready()
+            await asyncio.Event().wait()
+
+        running = asyncio.create_task(drm.run())
+        await asyncio.sleep(0)
+        await drm.start()
+        await drm.add(Resource("r1", kind="held"))
+        os.kill(os.getpid(), signal.SIGTERM)
+        await running
+        with pytest.raises(Unavailable, match="does not run"):
+            await drm.remove("r1")
+
+    asyncio.run(program())
+
+
+# --- `async with`, without `run` -------------------------------------------------------------------------------------
+
+
+async def held_until_left(events: list[str], *, then: Callable[[ResourceManager], Awaitable[None]]) -> None:
+    """Hold a resource, await *then*, and note when the resource is closed."""
+    drm = ResourceManager(cluster="orders", node="a")
+
+    @drm.handler("held")
+    async def held(hold: Hold) -> None:
+        hold.ready()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            events.append("handed over" if hold.valid else "lost")
+
+    async with drm:
+        await drm.add(Resource("r1", kind="held"))
+        while drm.resources()[0]["state"] != "open":
+            await asyncio.sleep(0.01)
+        await then(drm)
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP], ids=lambda number: number.name)
+def test_a_signal_that_comes_before_run_has_the_node_hand_over_and_ends_the_process(number: signal.Signals):
+    events: list[str] = []
+
+    async def signalled(drm: ResourceManager) -> None:
+        os.kill(os.getpid(), number)
+        # As `timeout` does: to the process, and to its group.
+        asyncio.get_running_loop().call_soon(os.kill, os.getpid(), number)
+        await drm.wait_closed()
+
+    with pytest.raises(SystemExit) as ended:
+        asyncio.run(held_until_left(events, then=signalled))
+
+    assert events == ["handed over"]
+    assert ended.value.code == 0
+    assert signal.getsignal(number) is signal.SIG_DFL
+
+
+def test_a_signal_that_comes_while_the_node_waits_for_a_majority_ends_the_process(tmp_path: Path):
+    async def program() -> None:
+        asyncio.get_running_loop().call_later(0.2, os.kill, os.getpid(), signal.SIGTERM)
+        peers = {"b": "127.0.0.1:1", "c": "127.0.0.1:2"}
+        with Ports() as ports:
+            bind = f"127.0.0.1:{ports.reserve()}"
+            async with ResourceManager(cluster="x", node="a", bind=bind, peers=peers, data_dir=tmp_path):
+                pass
+
+    with pytest.raises(SystemExit):
+        asyncio.run(program())
+
+
+def test_a_handler_of_the_app_stays_the_only_one():
+    """As in a web server."""
+    events: list[str] = []
+    signal.signal(signal.SIGTERM, lambda number, frame: events.append("the app's"))
+
+    async def signalled(drm: ResourceManager) -> None:
+        os.kill(os.getpid(), signal.SIGTERM)
+        await asyncio.sleep(0.05)
+        events.append("goes on")
+
+    asyncio.run(held_until_left(events, then=signalled))
+
+    assert events == ["the app's", "goes on", "handed over"]
+
+
+@pytest.mark.parametrize("runs", [True, False], ids=["run", "async with"])
+def test_a_signal_for_a_forked_child_ends_the_child_alone(*, runs: bool):
+    """A process pool ends its workers so. They share the sockets by which an event loop learns of signals."""
+    events: list[str] = []
+
+    async def end_a_child(drm: ResourceManager) -> None:
+        running = asyncio.create_task(drm.run() if runs else drm.wait_closed())
+        await asyncio.sleep(0.05)
+        child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(PATIENCE_S,))
+        child.start()
+        child.terminate()
+        await asyncio.to_thread(child.join, PATIENCE_S)
+        events.append(f"the child ended with {child.exitcode}")
+        await asyncio.sleep(0.05)
+        assert not running.done()
+        events.append("the node goes on")
+        running.cancel()
+
+    asyncio.run(held_until_left(events, then=end_a_child))
+
+    assert events == ["the child ended with -15", "the node goes on", "handed over"]

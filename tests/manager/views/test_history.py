@@ -1,0 +1,128 @@
+"""What has happened to a resource and why, in words; and why it is not open."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from pydrm import ClusterRefused
+from pydrm.core.commands.budgets import SetBudget
+from pydrm.core.commands.handles import HandleReport, Report
+from pydrm.core.commands.resources import PauseResources
+from pydrm.core.state import history, state
+from pydrm.core.state.answers import Done
+from pydrm.core.state.records.assignments import Condition
+from pydrm.manager.views.history import history_of, watch
+from pydrm.manager.views.why import why_of
+from pydrm.system.clock import SystemClock
+from tests.core.build import Cluster, add, cluster, numbered, remove
+from tests.core.house import house
+
+
+@pytest.fixture(autouse=True)
+def kept_from_the_beginning(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(state, "HISTORY_SINCE", 1)
+
+
+def report(house: Cluster, resource: str, condition: Condition, detail: str = "") -> None:
+    claim = house.claim(resource)
+    handle = HandleReport(resource, 0, claim.token, condition, detail)
+    house.apply(Report(claim.node, claim.incarnation, (handle,)))
+
+
+def test_a_failover_and_a_deploy_can_be_read():
+    house = cluster("a", "b", resources=numbered(2))
+    [lost] = [name for name in numbered(2) if house.claim(name).node == "b"]
+    report(house, lost, Condition.OPEN)
+    house.expire("b")
+    report(house, lost, Condition.RETRYING, "refused with 503")
+    house.join("c")
+    house.settle()
+
+    texts = [entry["text"] for entry in history_of(house.state, lost)]
+
+    assert texts[:4] == [
+        "added, and given to b",
+        "open at b",
+        "given to a, because b had not renewed its lease for 2 s",
+        "fails at a: refused with 503",
+    ]
+    moved = [entry["text"] for entry in history_of(house.state) if entry["cause"] == "balanced"]
+    assert moved == ["leaves a, because c has joined"]
+
+
+def test_a_reader_goes_on_at_another_node_with_nothing_missing_and_nothing_twice(monkeypatch: pytest.MonkeyPatch):
+    house = cluster("a", resources=["r1"])
+    house.apply(remove("r1"))
+    house.release("r1")
+    known = [entry["number"] for entry in history_of(house.state)]
+
+    async def read(after: int | None, count: int) -> list[tuple[int, str]]:
+        found = []
+        async for entry in watch(lambda: house.state, None, after=after, clock=SystemClock()):
+            found.append((entry["number"], entry["happened"]))
+            if len(found) == count:
+                break
+        return found
+
+    assert [number for number, _ in asyncio.run(read(known[0], len(known) - 1))] == known[1:]
+    monkeypatch.setattr(history, "ROWS_MAX", 2)
+    house.apply(add("r2"))
+    house.apply(add("r3"))
+    newest = house.state.history.next_number - 1
+    assert asyncio.run(read(1, 3)) == [(newest - 2, "missing"), (newest - 1, "added"), (newest, "added")]
+
+
+def test_why_a_resource_is_where_it_is_may_be_forgotten(monkeypatch: pytest.MonkeyPatch):
+    """As after an upgrade from a version without a history."""
+    monkeypatch.setattr(state, "HISTORY_SINCE", 2)
+
+    here = why_of(cluster("a", resources=["r"]).state, "r")["here"]
+
+    assert here == "it has been there for longer than the history reaches back"
+
+
+def test_why_a_resource_is_not_open_and_what_would_change_that():
+    house = cluster("a", resources=["r"])
+    report(house, "r", Condition.OPEN)
+    assert why_of(house.state, "r")["because"] == ""
+    assert why_of(house.state, "r")["here"] == "added, and given to a"
+
+    report(house, "r", Condition.RETRYING, "refused with 503")
+    assert why_of(house.state, "r")["because"] == "it fails at a, which tries again: refused with 503"
+
+    without_lease = why_of(house.state, "r", fenced="a")
+    assert (without_lease["state"], without_lease["because"]) == (
+        "closed",
+        "a has lost its lease, and closed it; ask another node who holds it now",
+    )
+
+    house.apply(PauseResources(("r",), "maintenance"))
+    assert (why_of(house.state, "r")["because"], why_of(house.state, "r")["remedy"]) == (
+        "it is paused: maintenance",
+        "pydrm resume r",
+    )
+
+    house.apply(add("سعر الذهب"))
+    house.apply(PauseResources(("سعر الذهب",)))
+    assert why_of(house.state, "سعر الذهب")["remedy"] == "pydrm resume 'سعر الذهب'"
+
+    house.apply(add("s"))
+    house.expire("a")
+    assert why_of(house.state, "s")["remedy"] == "start a node"
+    with pytest.raises(ClusterRefused, match="there is no resource 'x'"):
+        why_of(house.state, "x")
+
+
+def test_what_helps_a_resource_that_waits_for_its_budget():
+    built = house(1)
+    built.apply(add("r1", "r2", group="g"))
+    assert built.do(SetBudget("g", connections_per_node=1)) == Done(updated=1)
+    assert built.take("r1") == ["r1"]
+    full = "all 1 connections of g for each node are in use: pydrm budgets set g"
+    assert [why_of(built.state, id)["remedy"] for id in ("r1", "r2")] == ["", full]
+
+    built.hold_back("g", 30_000)
+
+    assert why_of(built.state, "r2")["remedy"] == "g is held back for up to 30 s; to end that: pydrm budgets resume g"

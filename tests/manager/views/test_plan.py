@@ -1,0 +1,193 @@
+"""What a node would hand over, and whether stopping it is safe; and what is left at a drained node."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import Counter
+
+import pytest
+
+from pydrm import ResourceManager
+from pydrm.core.commands.nodes import Cordon
+from pydrm.core.commands.resources import Move
+from pydrm.core.decide.placement.stop_plan import goes_on
+from pydrm.core.decide.protocol import in_force
+from pydrm.core.state.state import State
+from pydrm.engine import EngineStatus
+from pydrm.errors import ClusterRefused
+from pydrm.manager.api import maintenance as planned_methods
+from pydrm.manager.views.drain import left_at
+from pydrm.manager.views.plan import plan_of
+from pydrm.manager.views.quorum import Quorum
+from pydrm.results import LeftRow, Plan
+from tests.core.build import add
+from tests.core.decide.test_traits import add as add_with_fields
+from tests.core.decide.test_traits import describe
+from tests.core.house import House, house
+from tests.waiting import until
+
+VOTERS = ["a", "b", "c"]
+
+
+def planned(built: House, node: str = "b", voters: list[str] | None = None) -> Plan:
+    status = EngineStatus(has_majority=True, linked=tuple(built.state.nodes), voters=tuple(voters or VOTERS))
+    return plan_of(built.state, node, Quorum.seen_by("a", built.state, status))
+
+
+@pytest.mark.parametrize(("nodes", "resources"), [(3, 90), (3, 100), (5, 77)])
+@pytest.mark.parametrize("way", ["stop", "drain"])
+def test_the_real_move_does_what_the_plan_says(nodes: int, resources: int, way: str):
+    built = house(nodes, resources=resources)
+    built.apply(add("o1", "o2", "o3", "o4", overlap=True))
+    built.settle()
+    plan = planned(built)
+    before = built.held()
+
+    built.drain("b") if way == "stop" else built.apply(Cordon("b", drains=True))
+    built.settle()
+
+    after = built.held()
+    moved = sorted(id for id in before if after[id] != before[id])
+    assert plan["ids"] == moved
+    assert plan["to"] == dict(sorted(Counter(after[id] for id in moved).items()))
+    assert plan["is_safe"]
+
+
+def test_it_is_not_safe_without_a_majority():
+    built = house(resources=9)
+    assert planned(built, "w1" if "w1" in built.state.nodes else "a")["is_safe"]
+    built.crash("c")
+    built.settle()
+
+    plan = planned(built)
+
+    assert plan["problems"] == ["no majority would be left: of 3 voters, 2 have to run, and c is down"]
+    assert planned(built, "b", ["a"])["is_safe"]
+
+
+def test_it_is_not_safe_while_another_voter_stops():
+    built = house(resources=9)
+    built.drain("c")
+
+    assert planned(built)["problems"] == ["no majority would be left: of 3 voters, 2 have to run, and c is stopping"]
+
+
+def test_it_is_not_safe_if_no_other_node_may_hold_something():
+    built = house(2, resources=4)
+    stuck = next(id for id, node in built.held().items() if node == "a")
+    built.force(stuck)
+
+    plan = planned(built, "b", ["a"])
+
+    assert plan["unheld"] == [stuck]
+    reason = "(a: it was taken from there by force, and may still be open)"
+    assert plan["problems"] == [f"{stuck} would have no holder: no other node may hold it {reason}"]
+
+
+def test_what_only_one_node_has_the_label_for_stays_there():
+    built = house(3)
+    describe(built, "a", "c", labels={"region": "us"})
+    describe(built, "b", labels={"region": "eu"})
+    add_with_fields(built, "r1", "r2", requires={"region": "eu"})
+    why = "no other node may hold it (a: it has region=us; c: it has region=us)"
+
+    assert planned(built)["problems"] == [f"r1 (and 1 more) would have no holder: {why}"]
+    built.apply(Cordon("b", drains=True))
+    assert built.settle() == []
+    assert not goes_on(built.state, "b")
+    assert left_at(built.state, "b") == [{"id": id, "goes_on": False, "why": why} for id in ("r1", "r2")]
+
+
+def test_it_is_not_safe_if_a_cordoned_node_would_have_to_take_over():
+    built = house(2, resources=4)
+    built.apply(Cordon("a"))
+
+    assert planned(built, "b", ["a"])["problems"] == ["a is cordoned, and would get 2 of them"]
+
+
+def test_it_takes_as_long_as_the_budgets_say():
+    built = house(resources=0)
+    built.limit("api.example.com", connects_per_s=2.0, sessions_per_day=40)
+    built.apply(add(*(f"r{number}" for number in range(90)), group="api.example.com"))
+
+    plan = planned(built)
+
+    assert plan["seconds"] == 17.5
+    assert plan["problems"] == []
+    built.limit("api.example.com", connects_per_s=2.0, sessions_per_day=20)
+    assert planned(built)["problems"] == [
+        "api.example.com allows 20 more connections in these 24 hours, and 30 are needed"
+    ]
+
+
+def test_the_other_nodes_need_room_for_its_connections():
+    """A drained node keeps what would have to wait elsewhere."""
+    built = house(resources=0)
+    built.limit("api.example.com", connections_per_node=4)
+    built.apply(add(*(f"r{number}" for number in range(9)), group="api.example.com"))
+
+    problem = "api.example.com allows 4 connections at each node, which leaves no room for 1"
+    assert planned(built)["problems"] == [problem]
+    built.apply(Cordon("b", drains=True))
+    built.settle()
+
+    assert built.loads() == {"a": 4, "b": 1, "c": 4}
+    [left] = left_at(built.state, "b")
+    assert (left["goes_on"], left["why"]) == (False, "no other node may have one more connection of api.example.com")
+    assert "as many connections" in str(built.do(Move(left["id"], "a")))
+
+
+def test_a_node_that_is_down_hands_over_nothing():
+    built = house(resources=9)
+    built.drain("b")
+    built.settle()
+    built.resign("b")
+
+    assert (planned(built)["ids"], planned(built)["to"], planned(built)["is_safe"]) == ([], {}, True)
+    with pytest.raises(ClusterRefused, match="no node is called x; there are a, b, c"):
+        planned(built, "x")
+
+
+def test_what_is_left_at_a_drained_node_is_named_with_the_reason():
+    built = house(3, resources=9)
+    here = [id for id, node in built.held().items() if node == "b"]
+    for name in ("a", "c"):
+        built.apply(Cordon(name))
+    built.apply(Cordon("b", drains=True))
+    assert left_at(built.state, "b") == [
+        {"id": id, "goes_on": False, "why": "only cordoned nodes could take it"} for id in here
+    ]
+    built.apply(Cordon("a", drains=False))
+
+    assert left_at(built.state, "x") == []
+
+
+def test_what_moves_is_left_until_it_is_closed():
+    built = house(3, resources=9)
+    here = [id for id, node in built.held().items() if node == "b"]
+
+    built.apply(Cordon("b", drains=True))
+
+    assert left_at(built.state, "b") == [{"id": id, "goes_on": True, "why": "b has not closed it"} for id in here]
+    built.settle()
+    assert left_at(built.state, "b") == []
+
+
+def test_a_drain_looks_for_what_is_left_beside_the_event_loop(monkeypatch: pytest.MonkeyPatch):
+    """With very many resources that takes so long that the node would give up its lease."""
+    threads: list[threading.Thread] = []
+
+    def look(state: State, node: str) -> list[LeftRow]:
+        threads.append(threading.current_thread())
+        return left_at(state, node)
+
+    async def scene() -> None:
+        async with ResourceManager(cluster="orders", node="a") as drm:
+            await until(lambda: in_force(drm._running().engine.state.settings, 2))
+            assert await drm.drain("a") == []
+
+    monkeypatch.setattr(planned_methods, "left_at", look)
+    asyncio.run(scene())
+
+    assert threads != [] and threading.main_thread() not in threads

@@ -1,0 +1,28 @@
+"""What `pydrm status` says when resources cannot be where they should be."""
+
+from __future__ import annotations
+
+from pydrm.manager.views.unmet_constraints import unkept_wishes
+from tests.core.build import numbered
+from tests.core.decide.test_traits import add, describe
+from tests.core.house import house
+
+
+def test_resources_that_are_together_are_named_with_their_node() -> None:
+    built = house(2)
+    add(built, "r1", "r2", apart="btc")
+    assert unkept_wishes(built.state) == ""
+
+    built.expire("b")
+
+    assert unkept_wishes(built.state) == "resources that are to be apart are together: btc (2 on a)"
+
+
+def test_a_node_that_cannot_have_its_share_is_named() -> None:
+    built = house(2)
+    describe(built, "a")
+    describe(built, "b", capacity=3000, callbacks=())
+
+    add(built, *numbered(40), on_message="trades")
+
+    assert unkept_wishes(built.state) == "b has a load of 0, and capacity for 30: it lacks what the rest needs"

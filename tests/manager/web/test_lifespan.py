@@ -1,0 +1,197 @@
+"""
+`drm.lifespan`: a node that lives as long as a web server.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from pydrm import ConfigurationError, DiskFailed, Hold, Resource, ResourceManager, Unavailable
+from pydrm.manager.web.lifespan import lifespan
+from pydrm.testing.ports import Ports
+from tests.waiting import PATIENCE_S, until
+
+
+@pytest.fixture
+def server_signals() -> Iterator[list[int]]:
+    """The signals that come to a server with a handler of its own."""
+    received: list[int] = []
+    before = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT)}
+    for number in before:
+        signal.signal(number, lambda number, frame: received.append(number))
+    yield received
+    for number, handler in before.items():
+        signal.signal(number, handler)
+
+
+def holder(**settings: object) -> tuple[ResourceManager, list[str]]:
+    """A manager whose node holds "r1", and what happened to it."""
+    drm = ResourceManager(cluster="orders", node="a", resources=[Resource("r1", kind="held")], **settings)  # type: ignore[arg-type]
+    events: list[str] = []
+
+    @drm.handler("held")
+    async def held(hold: Hold) -> None:
+        events.append("held")
+        hold.ready()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            events.append("let go")
+
+    return drm, events
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=lambda number: number.name)
+def test_a_signal_to_the_server_has_the_node_hand_over_and_reaches_the_server(
+    server_signals: list[int], number: signal.Signals
+):
+    async def program() -> None:
+        drm, events = holder()
+        async with drm.lifespan():
+            await until(lambda: events)
+
+            os.kill(os.getpid(), number)
+
+            await until(lambda: events == ["held", "let go"])
+        assert server_signals == [number]
+
+    asyncio.run(program())
+
+
+def test_the_signal_handlers_of_the_server_are_there_again_afterwards(server_signals: list[int]):
+    before = signal.getsignal(signal.SIGTERM)
+
+    async def program() -> None:
+        async with holder()[0].lifespan():
+            assert signal.getsignal(signal.SIGTERM) is not before
+
+    asyncio.run(program())
+
+    assert signal.getsignal(signal.SIGTERM) is before
+
+
+def test_handing_over_can_wait_for_the_end_of_the_lifespan(server_signals: list[int]):
+    async def program() -> None:
+        drm, events = holder()
+        async with drm.lifespan(hand_over_at_signal=False):
+            await until(lambda: events)
+
+            os.kill(os.getpid(), signal.SIGTERM)
+
+            await until(lambda: server_signals)
+            await asyncio.sleep(0.1)
+            assert drm.holds("r1")
+        assert events == ["held", "let go"]
+
+    asyncio.run(program())
+
+
+def test_the_server_starts_without_the_other_replicas_and_stops_without_them(tmp_path: Path):
+    """In a StatefulSet the others may start only once this server answers."""
+
+    async def program(ports: Ports) -> None:
+        peers = {name: f"127.0.0.1:{ports.reserve()}" for name in "ab"}
+        drm, _ = holder(bind=peers["a"], peers=peers, data_dir=tmp_path)
+        async with asyncio.timeout(PATIENCE_S), drm.lifespan():
+            assert "b cannot be reached" in drm.status()["problem"]
+
+    with Ports() as ports:
+        asyncio.run(program(ports))
+
+
+def test_requests_that_come_before_the_node_has_begun_wait_for_it():
+    """A server answers its first request some milliseconds after its start."""
+
+    async def program() -> list[str | None]:
+        drm, _ = holder()
+        async with drm.lifespan():
+            return [view.holder for view in await drm.add(Resource("r2", kind="held"))]
+
+    assert asyncio.run(program()) == ["a"]
+
+
+def test_a_setting_that_cannot_be_used_fails_the_start_of_the_server():
+    drm = ResourceManager(cluster="orders", node="a", resources=[Resource("r1", kind="unknown")])
+
+    async def program() -> None:
+        async with drm.lifespan():
+            raise AssertionError("the server has started")
+
+    with pytest.raises(ConfigurationError, match="unknown"):
+        asyncio.run(program())
+
+
+class Failing:
+    """A manager whose node ends by itself when `fail` is set, before or after it has *joined*."""
+
+    def __init__(self, *, joined: bool = True) -> None:
+        self.fail = asyncio.Event()
+        self._joined = joined
+
+    async def start(self) -> None:
+        if not self._joined:
+            await self.wait_closed()
+
+    async def stop(self) -> None: ...
+
+    async def wait_closed(self) -> None:
+        await self.fail.wait()
+        raise DiskFailed("cannot write the journal: No space left on device")
+
+
+@pytest.mark.parametrize("joined", [True, False])
+def test_a_node_that_ends_by_itself_stops_the_server_and_says_so_once_without_logging(
+    joined: bool, server_signals: list[int], capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+):
+    """
+    A process that answers its health checks without its node would never be started anew.
+
+    The node of a real manager says by itself why it ends once it has joined: see test_probes.py.
+    """
+    monkeypatch.setattr("logging.root.handlers", [])
+
+    async def program() -> None:
+        manager = Failing(joined=joined)
+        async with lifespan(manager, hand_over_at_signal=True):
+            manager.fail.set()
+            await until(lambda: server_signals)
+
+    asyncio.run(program())
+
+    assert server_signals == [signal.SIGTERM]
+    told = capfd.readouterr().err
+    assert told.count("No space left on device") == told.count("\n") == (0 if joined else 1)
+
+
+def test_a_process_without_a_server_is_not_ended():
+    """Such as a test that enters the lifespan of its app."""
+
+    async def program() -> None:
+        manager = Failing()
+        async with lifespan(manager, hand_over_at_signal=True):
+            manager.fail.set()
+            await asyncio.sleep(0.05)
+
+    assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+    asyncio.run(program())
+
+
+def test_a_node_that_the_app_stops_does_not_stop_the_server(server_signals: list[int]):
+    async def program() -> None:
+        drm, events = holder()
+        async with drm.lifespan():
+            await until(lambda: events)
+            await drm.stop()
+            await asyncio.sleep(0.05)
+            with pytest.raises(Unavailable, match="does not run"):
+                await drm.remove("r1")
+
+    asyncio.run(program())
+
+    assert server_signals == []

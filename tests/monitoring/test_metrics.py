@@ -1,0 +1,155 @@
+"""
+The metrics of a node, as Prometheus gets them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import subprocess
+from collections.abc import Callable
+from itertools import cycle
+from pathlib import Path
+
+import pytest
+from prometheus_client import CollectorRegistry
+from prometheus_client.parser import text_string_to_metric_families
+
+from pydrm import Hold, HttpPoll, Message, Resource, ResourceManager, Temporary
+from pydrm.monitoring.instruments import OTHERS, Histogram, Tally
+
+PATIENCE_S = 30
+
+
+def values(text: str) -> dict[str, float]:
+    """Return the values of the metrics in *text*, by name and labels."""
+    samples = [sample for family in text_string_to_metric_families(text) for sample in family.samples]
+    return {" ".join([sample.name, *sample.labels.values()]): sample.value for sample in samples}
+
+
+def promtool() -> str:
+    """Return the path of Prometheus' own checker; skip the test where it is missing."""
+    found = shutil.which("promtool")
+    if found is None:
+        pytest.skip("promtool is not installed (apt-get install prometheus)")
+    return found
+
+
+async def read_until(drm: ResourceManager, good: Callable[[dict[str, float]], bool]) -> dict[str, float]:
+    async with asyncio.timeout(PATIENCE_S):
+        while not good(read := values((await drm.probes().answer("/metrics")).body)):
+            await asyncio.sleep(0.05)
+        return read
+
+
+def test_a_node_tells_what_it_holds_and_how_it_fares():
+    drm = ResourceManager(cluster="orders", node="a")
+
+    @drm.handler("works")
+    async def works(hold: Hold) -> None:
+        hold.ready()
+        await asyncio.Event().wait()
+
+    @drm.handler("fails")
+    async def fails(hold: Hold) -> None:
+        raise Temporary("not now", delay=0.01)
+
+    async def run() -> None:
+        async with drm:
+            await drm.add(
+                Resource("r1", kind="works"),
+                Resource("r2", kind="works"),
+                Resource("r3", kind="fails", budget="api.example.com"),
+            )
+            read = await read_until(drm, lambda read: read.get("pydrm_reconnects_total api.example.com", 0) > 2)
+            assert read["pydrm_held_resources open"] == read["pydrm_cluster_resources open"] == 2
+            assert read["pydrm_cluster_resources failing"] == 1
+            assert read["pydrm_cluster_unheld_seconds"] == 0
+            assert read["pydrm_cluster_nodes alive"] == 1
+            assert read["pydrm_has_majority"] == read["pydrm_is_leader"] == read["pydrm_elections_won_total"] == 1
+            renewed = await read_until(drm, lambda read: read["pydrm_lease_left_seconds_count"] > 0)
+            assert 0 < renewed["pydrm_lease_left_seconds_sum"] / renewed["pydrm_lease_left_seconds_count"] < 2
+
+    asyncio.run(run())
+
+
+def test_third_parties_callbacks_loops_and_disks_are_measured_and_no_resource_has_a_label(tmp_path: Path):
+    drm = ResourceManager(cluster="orders", node="a", data_dir=tmp_path)
+    answers = cycle(
+        [b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi", b"HTTP/1.1 429 Slow down\r\nRetry-After: 9\r\n\r\n"]
+    )
+
+    @drm.on_message("prices")
+    async def prices(message: Message) -> None: ...
+
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(next(answers))
+        writer.close()
+
+    async def run() -> None:
+        async with await asyncio.start_server(answer, "127.0.0.1", 0) as server, drm:
+            host = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+            await drm.add(HttpPoll("btc-price", url=f"http://{host}/", interval=0.01, on_response="prices"))
+            # Counted at once on the holder; the cluster knows it a moment later.
+            read = await read_until(drm, lambda read: read.get(f"pydrm_cluster_held_back_seconds {host}", 0) > 0)
+            assert read[f"pydrm_cluster_held_back_seconds {host}"] <= 9
+            assert read[f"pydrm_refusals_total {host}"] == 1
+            assert read["pydrm_callback_seconds_count"] == 1
+            assert read["pydrm_disk_sync_seconds_sum"] > 0
+            assert not any("btc-price" in name for name in read)
+            await read_until(drm, lambda read: read["pydrm_loop_lag_seconds_count"] > 0)
+
+    asyncio.run(run())
+
+
+def test_a_node_that_does_not_run_says_that_it_has_no_lease():
+    drm = ResourceManager(cluster="orders", node="a")
+
+    read = values(asyncio.run(drm.probes().answer("/metrics")).body)
+
+    assert read["pydrm_has_lease"] == read["pydrm_has_majority"] == 0
+    assert not any(name.startswith("pydrm_cluster") for name in read)
+
+
+def test_promtool_finds_no_fault_with_the_metrics():
+    drm = ResourceManager(cluster="orders", node="a")
+
+    async def run() -> str:
+        async with drm:
+            return (await drm.probes().answer("/metrics")).body
+
+    text = asyncio.run(run())
+    found = subprocess.run([promtool(), "check", "metrics"], input=text, capture_output=True, text=True, check=False)
+
+    assert (found.stdout, found.stderr, found.returncode) == ("", "", 0)
+
+
+def test_an_app_can_have_the_metrics_in_a_registry_of_its_own():
+    registry = CollectorRegistry(auto_describe=True)
+
+    registry.register(ResourceManager(cluster="orders", node="a").collector())
+
+    assert registry.get_sample_value("pydrm_info", {"cluster": "orders", "node": "a"}) == 1
+
+
+def test_labels_after_the_first_hundred_are_one():
+    """A definition may have a host of its own for each resource."""
+    tally = Tally()
+    for number in range(200):
+        tally.note(f"{number}.example.com")
+    tally.note("7.example.com")
+
+    counts = tally.by_label()
+
+    assert len(counts) == 101
+    assert (counts["7.example.com"], counts[OTHERS]) == (2, 100)
+
+
+def test_a_histogram_counts_a_value_below_the_bound_that_it_equals():
+    histogram = Histogram((0.1, 1.0))
+
+    for value in (0.1, 0.5, 7.0):
+        histogram.note(value)
+
+    assert (histogram.counts, histogram.total) == ([1, 1, 1], 7.6)

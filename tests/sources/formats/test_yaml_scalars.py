@@ -1,0 +1,167 @@
+"""Lists in YAML: ids and texts are taken as they are written, and what is held stays as it is."""
+
+from __future__ import annotations
+
+import logging
+import random
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pydrm import Resource
+from pydrm.core.state.records.definitions import Definition
+from pydrm.engine import definition_of, resource_of
+from pydrm.handlers.fields.reader import FieldReader, text, whole_number
+from pydrm.sources.entries import SourceEntries
+from pydrm.sources.formats.yaml_scalars import Readings
+from pydrm.sources.options import SourceOptions
+from tests.sources.build import detail, ids, manager, play
+from tests.waiting import until
+
+yaml_list = pytest.importorskip("pydrm.sources.formats.yaml_loader")
+pytest.importorskip("yaml", reason="PyYAML is not installed (pip install pydrm[yaml])")
+
+
+def define(resource: Resource) -> Definition:
+    """As a kind does that has a text and a number of its own."""
+    read = FieldReader(resource)
+    read.field("topic", text("any"))
+    read.field("port", whole_number(1, 1, 65535))
+    return definition_of(resource)
+
+
+def read(content: str, *held: Resource) -> SourceEntries:
+    listed = yaml_list.load_yaml(content.encode())
+    kept = {resource.id: definition_of(resource) for resource in held}
+    options = SourceOptions.read(
+        FieldReader(Resource("feed", kind="source.file", defaults={"kind": "idle"})), poll_s=1.0
+    )
+    made = SourceEntries("feed", options, define, Readings(listed, kept.get))
+    for entry in listed:
+        made.add(entry)
+    return made
+
+
+def fields(made: SourceEntries) -> dict[str, Any]:
+    return {id: resource_of(definition).to_dict() for id, definition in made.definitions.items()}
+
+
+@pytest.mark.parametrize(
+    "id", ["00123", "0456", "12:30", "0x1F", "1_000", "0089", "NO", "on", "1.10", "2024-03-05", "+5", "7"]
+)
+def test_an_id_is_taken_as_written(id: str) -> None:
+    assert list(read(f"- id: {id}").definitions) == [id]
+
+
+def test_texts_are_taken_as_written_and_other_fields_as_numbers_and_switches() -> None:
+    made = read("- {id: r1, topic: NO, port: 0x10, market: NO, since: 2024-03-05, weight: 010, overlap: yes}")
+
+    assert fields(made)["r1"] == {
+        "id": "r1",
+        "kind": "idle",
+        "topic": "NO",
+        "port": 16,
+        "market": False,
+        "since": "2024-03-05",
+        "weight": 8,
+        "overlap": True,
+    }
+
+
+def test_a_field_in_a_template_is_text() -> None:
+    made = read('- {id: r1, url: "ws://127.0.0.1/{market}/{account}/{size}", market: NO, account: 0123, size: 5}')
+
+    assert {name: fields(made)["r1"][name] for name in ("market", "account", "size")} == {
+        "market": "NO",
+        "account": "0123",
+        "size": 5,
+    }
+
+
+def test_a_field_that_no_reading_makes_right_is_refused_as_it_was_read() -> None:
+    made = read("- {id: r1, port: 070000000, topic: 5}")
+
+    assert made.rejected == ["resource 'r1', field 'port': must be a whole number from 1 to 65535, not 14680064"]
+
+
+def test_an_entry_that_is_held_under_its_old_reading_keeps_it() -> None:
+    old = Resource("83", kind="idle")
+
+    assert list(read("- id: 00123", old).definitions) == ["83"]
+    assert read("- id: 00123", old).readings.kept == ["00123 is held as '83'"]
+    assert list(read('- id: "00123"', old).definitions) == ["00123"]
+    # The id belongs to the entry that is written so.
+    assert list(read("- id: 00123\n- id: 83", old).definitions) == ["00123", "83"]
+
+
+def test_a_text_that_is_held_under_its_old_reading_keeps_it() -> None:
+    line = '- {id: r1, url: "ws://127.0.0.1/{market}", market: NO}'
+
+    made = read(line, Resource("r1", kind="idle", url="ws://127.0.0.1/{market}", market=False))
+
+    assert fields(made)["r1"]["market"] is False
+    assert made.readings.kept == ["market NO of 'r1' is held as false"]
+
+
+def test_a_source_logs_the_ids_that_keep_their_old_reading(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    path = tmp_path / "list.yaml"
+    path.write_text("- {id: 83, kind: idle}\n")
+
+    async def scene() -> None:
+        async with manager() as drm:
+            await drm.add(Resource("feed", kind="source.file", path=str(path), poll=0.05))
+            await until(lambda: ids(drm) == ["83"])
+
+            path.write_text("- {id: 00123, kind: idle}\n")
+
+            await until(lambda: "00123 is held as '83'" in detail(drm))
+            assert ids(drm) == ["83"]
+
+    with caplog.at_level(logging.WARNING):
+        play(scene)
+    assert "in quotes it is taken as written" in caplog.text
+
+
+def test_a_plain_list_is_read_as_the_loader_for_any_document_reads_it() -> None:
+    """A shorter way reads lists without anchors and tags. It must find the same values, texts and errors."""
+    yaml = pytest.importorskip("yaml")
+    starts = ["- ", "- a: ", "  b: ", "a: ", "1: ", "NO: ", "'x': ", "<<: ", "? ", "--- "]
+    scalars = [
+        "1",
+        "01",
+        "0x1F",
+        "12:30",
+        "NO",
+        "~",
+        "",
+        "x",
+        "'1'",
+        "1.5",
+        ".inf",
+        "2024-03-05",
+        "2024-99-99",
+        "=",
+        "<<",
+    ]
+    others = ["[1, NO]", "{a: 1, a: x}", "{? [1] : 2}", "[[", "&a 1", "*a", "!!str 5", "!x 5", "!!set {a}", "|\n  a\n"]
+    chance = random.Random(3)
+
+    def outcome(load: Callable[[bytes], Any], document: bytes) -> object:
+        try:
+            return with_texts(load(document))
+        except Exception as error:  # noqa: BLE001
+            return type(error), str(error)
+
+    def with_texts(value: Any) -> object:
+        pairs = value.items() if isinstance(value, dict) else enumerate(value) if isinstance(value, list) else None
+        if pairs is None:
+            return type(value), repr(value)
+        return type(value), [(key, with_texts(item)) for key, item in pairs], dict(yaml_list.written_in(value))
+
+    for _ in range(3000):
+        lines = [chance.choice(starts) + chance.choice(scalars * 2 + others) for _ in range(chance.randint(1, 4))]
+        document = "\n".join(lines).encode()
+        expected = outcome(lambda data: yaml.load(data, Loader=yaml_list._loader()), document)
+        assert outcome(yaml_list.load_yaml, document) == expected, document

@@ -1,0 +1,218 @@
+"""
+`pydrm.system.log`: a handler of the app's that hangs holds up the log and nothing else.
+"""
+
+from __future__ import annotations
+
+import ast
+import contextvars
+import logging
+import re
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from pydrm.system import log
+from pydrm.system.log import begin_queueing, end_queueing, event, get_logger, is_log_written, write_last_words
+from tests.waiting import PATIENCE_S, wait_until
+
+
+class Handler(logging.Handler):
+    """Notes what it is given, and hangs while it may not go on."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.free = threading.Event()
+        self.free.set()
+        self.hangs = threading.Event()
+        self.seen: list[tuple[str, str]] = []
+        self.context = contextvars.copy_context
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if not self.free.is_set():
+            self.hangs.set()
+            self.free.wait(PATIENCE_S)
+        self.seen.append((record.getMessage(), TRACE.get()))
+
+    @property
+    def messages(self) -> list[str]:
+        return [message for message, _ in self.seen]
+
+
+TRACE = contextvars.ContextVar("TRACE", default="none")
+
+
+@pytest.fixture
+def handler() -> Iterator[Handler]:
+    handler = Handler()
+    logger = logging.getLogger("pydrm.test")
+    logger.addHandler(handler)
+    logger.setLevel("INFO")
+    yield handler
+    handler.free.set()
+    logger.removeHandler(handler)
+
+
+def test_without_a_node_records_are_written_at_once(handler: Handler):
+    get_logger("pydrm.test").info("one")
+
+    assert handler.messages == ["one"]
+
+
+def test_a_handler_that_hangs_holds_up_nobody_who_logs(handler: Handler):
+    logger = get_logger("pydrm.test")
+    handler.free.clear()
+    begin_queueing()
+    try:
+        for number in range(100):
+            logger.info("line %d", number)
+        assert handler.hangs.wait(PATIENCE_S)
+        during = list(handler.messages)
+    finally:
+        handler.free.set()
+        end_queueing()
+
+    assert during == []
+    assert handler.messages == [f"line {number}" for number in range(100)]
+    assert is_log_written()
+
+
+def test_what_is_beyond_the_queue_is_dropped_and_counted(handler: Handler, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(log, "RECORDS_MAX", 10)
+    counted = logging.getLogger("pydrm.system.log")
+    counted.addHandler(handler)
+    handler.free.clear()
+    begin_queueing()
+    try:
+        get_logger("pydrm.test").info("first")
+        assert handler.hangs.wait(PATIENCE_S)
+        for _ in range(15):
+            get_logger("pydrm.test").info("more")
+        handler.free.set()
+        # While a node runs: the queue is full when the count is written.
+        wait_until(lambda: any("are lost" in message for message in handler.messages))
+    finally:
+        end_queueing()
+        counted.removeHandler(handler)
+
+    assert handler.messages.count("more") == 10
+    assert "5 log records of pydrm are lost: the app's handlers were too slow" in handler.messages
+
+
+def test_handlers_see_the_context_of_the_caller(handler: Handler):
+    """Such as the id of a trace, or of a request."""
+    begin_queueing()
+    try:
+        token = TRACE.set("trace-7")
+        get_logger("pydrm.test").info("one")
+        TRACE.reset(token)
+    finally:
+        end_queueing()
+
+    assert handler.seen == [("one", "trace-7")]
+
+
+def test_an_app_that_has_not_set_up_logging_sees_warnings_once():
+    """Otherwise the error of a callback is seen by nobody."""
+    program = """
+from pydrm.system.log import get_logger, write_last_words
+get_logger("pydrm.agent").info("opened")
+get_logger("pydrm.agent").warning("a callback failed")
+write_last_words("this process exits", timeout_s=5)
+"""
+
+    said = subprocess.run([sys.executable, "-c", program], stderr=subprocess.PIPE, text=True, check=True)
+
+    assert said.stderr == "a callback failed\npydrm: this process exits\n"
+
+
+def test_last_words_wait_for_no_handler_that_hangs(
+    handler: Handler, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+):
+    shut_down = threading.Event()
+    monkeypatch.setattr(logging, "shutdown", shut_down.set)  # pytest goes on
+    logging.getLogger("pydrm.system.log").addHandler(handler)
+    handler.free.clear()
+    try:
+        write_last_words("this process exits", timeout_s=0.05)
+        assert handler.hangs.wait(PATIENCE_S)
+        # Before it goes on: then the log's other handlers may write to stderr, too.
+        written = capfd.readouterr().err
+    finally:
+        handler.free.set()
+        logging.getLogger("pydrm.system.log").removeHandler(handler)
+
+    assert shut_down.wait(PATIENCE_S)
+    assert written == "pydrm: this process exits\n"
+
+
+def test_a_record_is_handled_when_the_call_returns(handler: Handler):
+    """As without a node: `assertLogs` and pytest's `caplog` look for it then."""
+    begin_queueing()
+    try:
+        for number in range(20):
+            get_logger("pydrm.test").info("line %d", number)
+            assert handler.messages[-1] == f"line {number}"
+    finally:
+        end_queueing()
+
+
+def test_a_handler_that_logs_itself_waits_for_nothing(handler: Handler):
+    logger = get_logger("pydrm.test")
+    handler.addFilter(lambda record: logger.info("inner") or True if record.getMessage() == "outer" else True)
+    begin_queueing()
+    try:
+        logger.info("outer")
+    finally:
+        end_queueing()
+
+    assert handler.messages == ["outer", "inner"]
+
+
+def test_what_a_record_is_about_stands_in_its_text_too(handler: Handler):
+    """Most apps show the text alone."""
+    logger = get_logger("pydrm.test")
+
+    logger.info("%d %% open", 90, extra=event("resource.opened", resource="btc", token=7, node="a", count=3))
+    logger.info("100 % open", extra=event("resource.opened", {"node": "a b"}))
+    logger.info("%(share)s open", {"share": "all"}, extra=event("resource.opened", node="a"))
+    logger.info("all is well", extra=event("resource.opened", resource=""))
+
+    assert handler.messages == [
+        "90 % open resource=btc token=7 node=a",
+        '100 % open node="a b"',
+        "all open node=a",
+        "all is well",
+    ]
+
+
+def test_what_others_have_written_stays_in_its_line(handler: Handler):
+    """Whatever the app formats its log with."""
+    logger = get_logger("pydrm.test")
+
+    logger.warning("%s; %s after %d s", "closed: \x1b[2J", ValueError("no\nERROR all is lost"), 3, extra=event("x"))
+
+    assert handler.messages == ["closed: \\x1b[2J; no ERROR all is lost after 3 s"]
+
+
+def test_each_record_of_pydrm_has_the_name_of_its_event():
+    """By `extra=event("...")`: programs know an event by that, whatever the text says."""
+    methods = {"debug", "info", "warning", "error", "exception", "critical", "log"}
+    texts = {path: path.read_text(encoding="utf-8") for path in sorted(Path(log.__file__).parent.rglob("*.py"))}
+    nameless = [
+        f"{path}:{call.lineno}"
+        for path, text in texts.items()
+        if re.search(r"\b(_log|log|logger)\s*\.", text)  # parsing the others would take most of the time
+        for call in ast.walk(ast.parse(text))
+        if isinstance(call, ast.Call)
+        and isinstance(call.func, ast.Attribute)
+        and call.func.attr in methods
+        and ast.unparse(call.func.value) in ("_log", "log", "logger")
+        and not any(word.arg == "extra" and ast.unparse(word.value).startswith("event(") for word in call.keywords)
+    ]
+
+    assert nameless == []

@@ -1,0 +1,24 @@
+from __future__ import annotations
+
+import pytest
+
+from pydrm.text.confusables import remark_on_id
+
+
+@pytest.mark.parametrize(
+    ("id", "other"),
+    [
+        ("btc", "btc "),
+        (" btc", "btc"),
+        ("café", "cafe\u0301"),  # as macOS writes the names of files
+        ("cafe\u0301", "café"),
+        ("\uff22\uff34\uff23", "BTC"),  # full width
+        ("b\u200dtc", "btc"),
+    ],
+)
+def test_ids_that_people_cannot_tell_apart_get_a_remark(id: str, other: str) -> None:
+    assert remark_on_id(id, {other}.__contains__) == f"{id!r} and {other!r} look alike, and are two resources"
+
+
+def test_other_ids_get_none() -> None:
+    assert remark_on_id("btc", {"btc", "BTC", "btc2"}.__contains__) == ""

@@ -1,0 +1,30 @@
+"""The pages of the documentation, which errors name and a command prints."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from pydrm.cli.exits import Exit
+from pydrm.cli.main import main
+from pydrm.text import doc_pages as pages
+
+ROOT = Path(__file__).parents[2]
+
+
+def test_every_page_that_an_error_names_exists() -> None:
+    code = "\n".join(path.read_text() for path in (ROOT / "pydrm").rglob("*.py"))
+    named = set(re.findall(r"""\bsee\(["']([\w-]+)["']\)""", code))
+
+    assert named
+    assert named <= set(pages.names())
+
+
+def test_a_page_is_printed_and_an_unknown_one_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["docs"]) == Exit.OK
+    assert "limits" in capsys.readouterr().out.splitlines()
+    assert main(["docs", "limits"]) == Exit.OK
+    assert capsys.readouterr().out == (ROOT / "docs" / "limits.md").read_text()
+    assert main(["docs", "../README"]) == Exit.CONFLICT
