@@ -1,7 +1,8 @@
 """
 A node in a process of its own, which executes orders, measures them, and answers.
 
-    engine   engine and warden, wired as in `pydrm.manager.lifecycle.node`: it renews its lease and opens none of its resources
+    engine   engine and warden, wired as in `pydrm.manager.lifecycle.node`: it renews its lease and opens none of its
+    resources
     manager  a whole `ResourceManager`, with a kind that is open at once
     workers  many of the first in one process, as workers
 """
@@ -28,7 +29,7 @@ from pydrm.agent.events.due import DueDeliveries
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
-from pydrm.agent.supervisor import Warden
+from pydrm.agent.supervisor import Supervisor
 from pydrm.core.commands.request import Request
 from pydrm.core.commands.resources import AddResources, RemoveResources
 from pydrm.core.machine import Outcome, apply
@@ -133,7 +134,7 @@ class EngineNode(Client):
         self._joined = asyncio.Event()
         self.things = (definition_of(Resource(name, kind="instant")) for name in _names(self._name))
         address = settings["addresses"].get(self._name, "127.0.0.1:0")
-        warden = Warden(
+        supervisor = Supervisor(
             self._name,
             Lease(),
             Fence(),
@@ -159,7 +160,7 @@ class EngineNode(Client):
             nonce=host.new_id(),
             role=settings.get("votes", "voter"),
         )
-        self._engine = Engine(config, warden, host=host, on_failure=_die)
+        self._engine = Engine(config, supervisor, host=host, on_failure=_die)
 
     async def start(self) -> None:
         await self._engine.start()

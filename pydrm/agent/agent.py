@@ -22,19 +22,19 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.hooks import HoldHooks
 from pydrm.agent.handles.kind import Kinds
 from pydrm.agent.handles.reconcile import ActionType, Desired, HandleStage, desired, reconcile
-from pydrm.agent.handles.secret_policy import Guarded, Readable
+from pydrm.agent.handles.secret_policy import Guarded, SecretPolicy
 from pydrm.agent.handles.services import LedgerAccess
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
-from pydrm.agent.move_log.move_log import Story
+from pydrm.agent.move_log.move_log import MoveLog
 from pydrm.agent.pacing.reopening import Reopening
-from pydrm.agent.pacing.scheduler import Turns
+from pydrm.agent.pacing.scheduler import HandleScheduler
 from pydrm.agent.pacing.staggering import Staggering
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.reporter import Reporter
 from pydrm.agent.reports.self_check import SelfCheck
 from pydrm.agent.reports.slow_calls import SlowCalls
-from pydrm.agent.reports.stability import Proofs
+from pydrm.agent.reports.stability import Stability
 from pydrm.core.codec import resource_of
 from pydrm.core.commands import handles as handle_commands
 from pydrm.core.commands.handles import Failure, HandleReport
@@ -90,12 +90,12 @@ class Agent:
         random: Random,
         ledger: LedgerAccess,
         shares: Shares,
-        readable: Readable,
+        readable: SecretPolicy,
         close_timeout_s: float,
         give_up_after: int,
         quarantine_s: float,
         checkpoint_interval_s: float,
-        story: Story,
+        move_log: MoveLog,
         hooks: HoldHooks | None = None,
         staggering: Staggering | None = None,
         open_concurrency: int = 64,
@@ -130,12 +130,12 @@ class Agent:
         self._handles: dict[AssignmentKey, dict[int, Handle]] = {}
         # Made once, not for each handle: a full run of Python's collector looks at every object that there is.
         self._on_change, self._on_give_up, self._on_gone = self._changed, self._gave_up, self._gone
-        self._on_open: Callable[[Handle], None] = lambda handle: story.opened(handle.key[0], handle.token)
+        self._on_open: Callable[[Handle], None] = lambda handle: move_log.opened(handle.key[0], handle.token)
         self._context = contextvars.copy_context()
         self._released: dict[AssignmentKey, set[int]] = {}
         # The token of the last trial that failed. With `overlap` its former holder still has it, and is to keep it.
         self._failed_trial = 0
-        self._turns = Turns(
+        self._turns = HandleScheduler(
             open_concurrency=open_concurrency,
             close_concurrency=close_concurrency,
             handoff_window=handoff_window,
@@ -153,7 +153,7 @@ class Agent:
             quarantine_s=quarantine_s,
         )
         self._reopening = Reopening()
-        self._proofs = Proofs(cluster, clock)
+        self._proofs = Stability(cluster, clock)
         self._self_check = SelfCheck(
             node,
             lambda: self._incarnation,

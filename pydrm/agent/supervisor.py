@@ -1,5 +1,5 @@
 """
-`Warden`: keeps this node's lease and does the duties of a leader. On the engine's thread.
+`Supervisor`: keeps this node's lease and does the duties of a leader. On the engine's thread.
 
 It decides nothing itself: `lease` and `leader.duties` return the commands that are due. News for the agent go to the
 app's loop through the mailbox, which also shows whether that loop still answers. When the lease is over, `lease_end`
@@ -17,15 +17,15 @@ from msgspec.structs import replace
 from pydrm.agent.budgets.shares import Shares
 from pydrm.agent.events.due import DueDeliveries
 from pydrm.agent.handles.kind import Kinds
-from pydrm.agent.handles.preload import KindsInUse
+from pydrm.agent.handles.preload import KindPreloader
 from pydrm.agent.leader.duties import LeaderDuties
-from pydrm.agent.leader.timer_recovery import Resuming
+from pydrm.agent.leader.timer_recovery import TimerRecovery
 from pydrm.agent.leader.upgrade import UpgradeWait
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease, LeaseKeeper, Step
-from pydrm.agent.move_log.move_log import Story
+from pydrm.agent.move_log.move_log import MoveLog
 from pydrm.agent.move_log.suspects import warn_of_suspects
-from pydrm.agent.move_log.tracker import Moves
+from pydrm.agent.move_log.tracker import MoveTracker
 from pydrm.agent.pacing.staggering import Staggering
 from pydrm.core.commands.handles import Report
 from pydrm.core.commands.nodes import Expire, Join, Renew
@@ -54,7 +54,7 @@ from pydrm.monitoring.instruments import Histogram
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
-__all__ = ["Listener", "Warden"]
+__all__ = ["Listener", "Supervisor"]
 
 _log = get_logger("pydrm.agent.warden")
 
@@ -86,7 +86,7 @@ class Listener(Protocol):
         """Read the settings of the cluster again."""
 
 
-class Warden:
+class Supervisor:
     """
     The engine's participant: it is called after each applied entry and at each tick.
 
@@ -116,7 +116,7 @@ class Warden:
         new_nonce: Callable[[], str],
         deliveries: DueDeliveries,
         shares: Shares,
-        story: Story,
+        move_log: MoveLog,
         drain_timeout_s: float = 20.0,
     ) -> None:
         """
@@ -129,17 +129,17 @@ class Warden:
         self._stall_timeout_s = stall_timeout_s
         self._app = app
         self._listener = listener
-        self._kinds_in_use = KindsInUse(kinds, app)
+        self._kinds_in_use = KindPreloader(kinds, app)
         self._on_failure = on_failure
         self._clock = clock
         self._keeper = LeaseKeeper(lease, node, address=address, new_nonce=new_nonce, role=role)
         self._deliveries = deliveries
         self._leader_duties = LeaderDuties(round(lease_ttl_s * 1000), even_after_s)
-        self._resuming = Resuming()
+        self._resuming = TimerRecovery()
         self.upgrade_wait = UpgradeWait(node)
         self._shares = shares
-        self._story = story
-        self.moves = Moves(node, story)
+        self._move_log = move_log
+        self.moves = MoveTracker(node, move_log)
         self.staggering = Staggering(drain_timeout_s, self._note_turn)
         self.lease_left = Histogram()
         self.loop_lag = Histogram()
@@ -264,7 +264,7 @@ class Warden:
         raising = self.upgrade_wait.due(now, status, self._port.state)
         if raising is not None:
             self._port.submit(raising)
-        self._story.tell(now)
+        self._move_log.tell(now)
         self.staggering.tick(now)
         if self._changed or self._handoffs_go_on:
             self._handoffs_go_on = False
@@ -287,7 +287,7 @@ class Warden:
         # or sees that the lease is over. After this the lock of the data directory goes, and with it the right to hold
         # anything; so a handle that cannot be cut has to end the process before.
         self._lease.deadline = float("-inf")
-        self._story.tell(self._clock.now(), at_once=True)
+        self._move_log.tell(self._clock.now(), at_once=True)
         if not self._fence.tokens():
             return
         self._cut("the node stops")
@@ -339,7 +339,7 @@ class Warden:
         if record is None or record.parked is None or record.parked.cause is not ParkedCause.QUARANTINED:
             return
         if holder is not None and (holder.node, holder.incarnation) == (self._node, self._lease.incarnation):
-            self._story.quarantined(assignment.resource, holder.token, record.parked.reason)
+            self._move_log.quarantined(assignment.resource, holder.token, record.parked.reason)
 
     def _note_budget(self, change: BudgetChanged | BudgetDropped, now: float) -> None:
         self._shares.note(self._port.state, change, now)

@@ -97,7 +97,7 @@ from pydrm.core.decide.parking import decide_end_quarantine, decide_give_up, dec
 from pydrm.core.decide.placement import placement
 from pydrm.core.decide.placement.impairments import decide_assess
 from pydrm.core.decide.placement.rebalance_delay import decide_even, decide_trust, forget_cleared
-from pydrm.core.decide.protocol import objection
+from pydrm.core.decide.protocol import rejection_reason
 from pydrm.core.decide.recovery import decide_end_recovery
 from pydrm.core.decide.resources import decide_add, decide_force, decide_remove
 from pydrm.core.decide.settings import (
@@ -172,7 +172,7 @@ def decide(state: State, command: Command) -> Decision:
     decider = _DECIDERS.get(type(command))
     if decider is None:
         return refused(Reason.INVALID, f"unknown command {type(command).__name__}")
-    early = objection(state.settings, type(command))
+    early = rejection_reason(state.settings, type(command))
     if early is not None:
         return Decision(early)
     try:

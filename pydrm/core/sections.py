@@ -28,7 +28,7 @@ from pydrm.core.state.records.cordons import Cordon
 from pydrm.core.state.records.definitions import Record
 from pydrm.core.state.records.events import Cleanup, Delivery, Event, Published
 from pydrm.core.state.records.nodes import Node
-from pydrm.core.state.records.requirements import needs_of
+from pydrm.core.state.records.requirements import requirements_of
 from pydrm.core.state.records.traits import Traits
 from pydrm.core.state.state import State
 from pydrm.core.tables.table import Digestible, Table
@@ -89,7 +89,7 @@ def _load_assignments(state: State, assignments: Sequence[Assignment]) -> None:
         numbers += len(holders) + (assignment.ticket > 0)
         if not state.assignments.load(assignment.key, assignment):
             raise ValueError(f"the assignment {assignment.key} is there twice")
-        index.update(None, assignment, needs_of(record.definition))
+        index.update(None, assignment, requirements_of(record.definition))
     if index.numbers_count != numbers:
         raise ValueError("a token or ticket is there twice")
 

@@ -1,5 +1,5 @@
 """
-`Picture`: a whole `State` at one moment, in values that can be written down.
+`StateSnapshot`: a whole `State` at one moment, in values that can be written down.
 
 Taking one copies next to nothing, because records are frozen and the large tables share their dicts with it. The state
 goes on meanwhile, and another thread has time to write the picture to a file. `restoring` makes a state of it again.
@@ -22,7 +22,7 @@ from pydrm.core.state.records.rebalancing import Evenness, Impairment
 from pydrm.core.state.records.settings import Settings
 from pydrm.core.state.state import State
 
-__all__ = ["CHUNK_ITEMS", "Head", "Picture", "take"]
+__all__ = ["CHUNK_ITEMS", "Head", "StateSnapshot", "take"]
 
 CHUNK_ITEMS = 1000
 _CHUNK_BYTES = 256 * 1024
@@ -62,7 +62,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True):
     impairments: dict[str, Impairment] = {}
 
 
-class Picture:
+class StateSnapshot:
     """
     A state at one moment; `take` makes it.
 
@@ -88,7 +88,7 @@ class Picture:
         yield from chunks
 
 
-def take(state: State) -> Picture:
+def take(state: State) -> StateSnapshot:
     """Take a picture of the state as it is now. Call it on the thread that writes the state."""
     sections = [section for section in Section if section not in _SINCE_2 or state.history.is_kept]
     tables = {section: section.table(state) for section in sections}
@@ -106,7 +106,7 @@ def take(state: State) -> Picture:
         per_node=dict(state.per_node),
         impairments=state.impairments,
     )
-    return Picture(head, {section: list(table.share()) for section, table in tables.items()})
+    return StateSnapshot(head, {section: list(table.share()) for section, table in tables.items()})
 
 
 def _by_size(items: Iterator[Struct]) -> Iterator[tuple[Struct, ...]]:

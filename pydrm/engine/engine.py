@@ -15,11 +15,11 @@ from typing import TypeVar
 from pydrm.core.codec import CodecError, encode_command
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.settings import AddVoter, RemoveVoter
-from pydrm.core.decide.protocol import objection
+from pydrm.core.decide.protocol import rejection_reason
 from pydrm.core.state.answers import Answer, Done, Refused
 from pydrm.core.state.state import State
 from pydrm.engine.config import EngineConfig, EngineStatus
-from pydrm.engine.links.rpc import Question
+from pydrm.engine.links.rpc import RpcRequest
 from pydrm.engine.links.rpc_messages import LETTER_BYTES_MAX
 from pydrm.engine.participant import Participant
 from pydrm.engine.raft.raft import ENTRY_BYTES_MAX
@@ -119,7 +119,7 @@ class Engine:
             ClusterRefused: The command is larger than `REQUEST_BYTES_MAX` (reason "too-large"), or it
                 cannot be decoded again ("invalid").
         """
-        early = objection(self.state.settings, type(command))
+        early = rejection_reason(self.state.settings, type(command))
         if early is not None:
             return early
         try:
@@ -264,10 +264,10 @@ class Engine:
     def _no_answer(self) -> BaseException:
         return self._failure or Unavailable("the engine does not answer; the outcome is unknown")
 
-    def _asked(self, question: Question) -> None:
+    def _asked(self, question: RpcRequest) -> None:
         self._on_question(question.origin, question.payload, partial(self._answer, question))
 
-    def _answer(self, question: Question, payload: bytes) -> None:
+    def _answer(self, question: RpcRequest, payload: bytes) -> None:
         if self._inbox is not None and self._replica is not None:
             self._inbox.post(self._replica.questions.answer, question, payload)
 

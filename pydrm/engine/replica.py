@@ -27,15 +27,15 @@ from pydrm.core.state.state import State
 from pydrm.engine.applier import Applier
 from pydrm.engine.config import EngineConfig, EngineStatus
 from pydrm.engine.disk.snapshots import Heading
-from pydrm.engine.links.frames import Append, Forward, Frame, Hello, LetterPiece, NextIndex, StateDigest
-from pydrm.engine.links.rpc import Question, Questions
+from pydrm.engine.links.frames import Append, Forward, Frame, Hello, NextIndex, RpcChunk, StateDigest
+from pydrm.engine.links.rpc import Rpc, RpcRequest
 from pydrm.engine.links.transport import Transport
 from pydrm.engine.membership.divergence import DigestExchange
-from pydrm.engine.membership.follower_latency import Echoes
+from pydrm.engine.membership.follower_latency import FollowerLatency
 from pydrm.engine.membership.leader_tracker import LeaderTracker
 from pydrm.engine.membership.members import Members
 from pydrm.engine.membership.raft_member import RaftMember
-from pydrm.engine.membership.stale_disks import OldCopies, diverged
+from pydrm.engine.membership.stale_disks import StaleDisks, diverged
 from pydrm.engine.participant import Participant
 from pydrm.engine.raft.guards import LogDiverged
 from pydrm.engine.raft.raft import HEARTBEAT_S, Raft
@@ -68,7 +68,7 @@ class Replica:
         participant: Participant,
         *,
         host: Host,
-        asked: Callable[[Question], None],
+        asked: Callable[[RpcRequest], None],
         failed: Callable[[BaseException], None],
     ) -> None:
         """
@@ -94,7 +94,7 @@ class Replica:
         self._form: Form | None = None
         self._storage = Storage(config, host)
         self._members = Members(config, self._storage.directory, state)
-        self._old_copies = OldCopies(self._members.hello(), state)
+        self._old_copies = StaleDisks(self._members.hello(), state)
         self._transport = Transport(
             config.bind,
             {name: config.voters[name] for name in sorted(config.voters) if name != config.node},
@@ -102,7 +102,7 @@ class Replica:
             linked=self._linked,
             unlinked=self._unlinked,
             receive=self._receive,
-            objection=self._old_copies.objection,
+            rejection_reason=self._old_copies.rejection_reason,
             knows_voters=lambda: self._member.knows_voters,
             clock=host.clock,
             random=host.random,
@@ -119,7 +119,7 @@ class Replica:
             clock=host.clock,
             random=host.random,
         )
-        self.questions = Questions(
+        self.questions = Rpc(
             config.node,
             config.nonce,
             self._transport,
@@ -132,7 +132,7 @@ class Replica:
         self._submitter = Submitter(self.proposals, state)
         self._applier = Applier(state, participant, self.proposals, now=host.clock.now, failed=self._fail)
         self._leader_tracker = LeaderTracker()
-        self._echoes = Echoes()
+        self._echoes = FollowerLatency()
         self._digests = DigestExchange(config.node, state, self._members, send=self._send_to_all, failed=self._fail)
         self._ticks = Ticks(self._tick, at_latest_s=self._until_next_tick)
 
@@ -240,7 +240,7 @@ class Replica:
         raft = self._member.raft
         if raft is None or self._stopped:
             return
-        if isinstance(frame, LetterPiece):
+        if isinstance(frame, RpcChunk):
             self.questions.receive(peer, frame)  # needs no tick
             return
         has_news = True

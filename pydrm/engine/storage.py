@@ -22,7 +22,7 @@ from pydrm.engine.runtime.host import Host
 from pydrm.engine.snapshots.snapshotter import Snapshotter
 from pydrm.errors import DiskFailed
 from pydrm.monitoring.instruments import Histogram
-from pydrm.system.debuggers import run_through
+from pydrm.system.debuggers import hide_from_debugger
 
 __all__ = ["Storage"]
 
@@ -56,7 +56,9 @@ class Storage:
         self._is_open = False
         self.syncs = Histogram()
         self.directory = DataDirectory(config.data_dir, config.cluster, config.node, disk=host.disk, new_id=host.new_id)
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix=f"pydrm-{config.node}-disk", initializer=run_through)
+        self._thread = ThreadPoolExecutor(
+            1, thread_name_prefix=f"pydrm-{config.node}-disk", initializer=hide_from_debugger
+        )
 
     async def open(
         self,

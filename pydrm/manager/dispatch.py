@@ -14,9 +14,9 @@ from pydrm.errors import Unavailable
 from pydrm.text.timeouts import Timeout, seconds_of
 
 if TYPE_CHECKING:
-    from pydrm.manager.web.remote_node import OtherWorker
+    from pydrm.manager.web.remote_node import RemoteNode
 
-__all__ = ["RunsElsewhere", "Timeout", "on_its_loop", "seconds_of", "what_its_node_knows"]
+__all__ = ["RunsElsewhere", "Timeout", "forward_to_node", "on_node_loop", "seconds_of"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -25,7 +25,7 @@ T = TypeVar("T")
 class RunsElsewhere(Unavailable):
     """This worker has no node. `worker` has."""
 
-    def __init__(self, worker: OtherWorker) -> None:
+    def __init__(self, worker: RemoteNode) -> None:
         super().__init__("the node runs in another worker of this web server")
         self.worker = worker
 
@@ -41,7 +41,7 @@ class HasNode(Protocol):
 S = TypeVar("S", bound=HasNode)
 
 
-def on_its_loop(
+def on_node_loop(
     method: Callable[Concatenate[S, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T]]:
     """
@@ -77,7 +77,7 @@ def on_its_loop(
     return cast(Callable[Concatenate[S, P], Coroutine[Any, Any, T]], call)
 
 
-def what_its_node_knows(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], T]:
+def forward_to_node(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], T]:
     """
     Make *method*, which is not async, work in each worker of a web server: it asks the one that is the node.
 

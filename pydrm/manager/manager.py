@@ -20,7 +20,7 @@ import attrs
 
 from pydrm.agent.handles.hooks import HoldHooks
 from pydrm.agent.handles.kind import Kinds
-from pydrm.agent.handles.secret_policy import Readable
+from pydrm.agent.handles.secret_policy import SecretPolicy
 from pydrm.agent.reports.node_traits import Abilities
 from pydrm.config.config import CLOSE_TIMEOUT_DEFAULT, Config
 from pydrm.config.values import RawSettings
@@ -36,12 +36,12 @@ from pydrm.manager.api.budgets import Budgets
 from pydrm.manager.api.decorators import Registering
 from pydrm.manager.api.maintenance import Planned
 from pydrm.manager.api.messaging import Sending
-from pydrm.manager.api.queries import Known
+from pydrm.manager.api.queries import Queries
 from pydrm.manager.api.settings import Settings
 from pydrm.manager.api.voters import Voters
 from pydrm.manager.api.webhooks import Webhooks
 from pydrm.manager.definitions import DefinitionBuilder, checked_id, checked_reason
-from pydrm.manager.dispatch import RunsElsewhere, Timeout, on_its_loop, seconds_of
+from pydrm.manager.dispatch import RunsElsewhere, Timeout, on_node_loop, seconds_of
 from pydrm.manager.lifecycle.green_threads import refuse_green_threads
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.lifecycle.seeding import add_configured
@@ -56,7 +56,7 @@ from pydrm.system.incremental_free import free_in_parts
 if TYPE_CHECKING:
     from pydrm.admin.local_server import LocalServer
     from pydrm.manager.lifecycle.admin_port import AdminPort
-    from pydrm.manager.web.remote_node import OtherWorker
+    from pydrm.manager.web.remote_node import RemoteNode
     from pydrm.manager.web.workers import Workers
     from pydrm.monitoring.prometheus import Collector
     from pydrm.monitoring.sample import Reading
@@ -67,7 +67,7 @@ __all__ = ["ResourceManager"]
 VIEWS_MAX = 100
 
 
-class ResourceManager(Registering, Known, Sending, Planned):
+class ResourceManager(Registering, Queries, Sending, Planned):
     """
     A node of a cluster. Each resource of the cluster is held by exactly one of its nodes.
 
@@ -193,7 +193,7 @@ class ResourceManager(Registering, Known, Sending, Planned):
             lambda: self._running().engine,
             clock=self._clock,
             random=host.random,
-            readable=Readable(directories=config.readable_directories),
+            readable=SecretPolicy(directories=config.readable_directories),
         )
         self._proposer = CallersProposer(self._running, self._clock)
         self.applied = Applied(self._running, self._proposer, self._builder, self._clock)
@@ -206,7 +206,7 @@ class ResourceManager(Registering, Known, Sending, Planned):
         self._start_failure: DrmError | None = None
         self._process_stops = False
         self._workers: Workers | None = None
-        self._other_worker: OtherWorker | None = None
+        self._other_worker: RemoteNode | None = None
         self._worker_port: LocalServer | None = None
 
     # --- starting and stopping ---------------------------------------------------------------------------------------
@@ -275,7 +275,7 @@ class ResourceManager(Registering, Known, Sending, Planned):
             clock=self._clock,
         )
 
-    @on_its_loop
+    @on_node_loop
     async def stop(self) -> None:
         """
         Hand over this node's resources, end its lease, and return when nothing of the node runs any more.
@@ -294,7 +294,7 @@ class ResourceManager(Registering, Known, Sending, Planned):
         if self._workers is not None:
             self._workers.leave()
 
-    @on_its_loop
+    @on_node_loop
     async def wait_closed(self) -> None:
         """
         Return when this node has stopped; at once if it was never started.
@@ -347,10 +347,10 @@ class ResourceManager(Registering, Known, Sending, Planned):
         from pydrm.manager.web.workers import Workers, is_web_worker
 
         if is_web_worker():
-            from pydrm.manager.web.remote_node import OtherWorker
+            from pydrm.manager.web.remote_node import RemoteNode
 
             self._workers = Workers(self._config.cluster, self._config.node, self._config.data_dir)
-            self._other_worker = OtherWorker(self._workers.socket)
+            self._other_worker = RemoteNode(self._workers.socket)
         try:
             async with lifespan(
                 self, hand_over_at_signal=hand_over_at_signal, on_signal=self._process_is_asked_to_stop
@@ -419,7 +419,7 @@ class ResourceManager(Registering, Known, Sending, Planned):
 
     # --- changes -----------------------------------------------------------------------------------------------------
 
-    @on_its_loop
+    @on_node_loop
     async def add(self, *resources: Resource | Iterable[Resource], timeout: Timeout = 10) -> list[AssignmentView]:
         """
         Add *resources* to the cluster; return their assignments, which name their holders.
@@ -444,7 +444,7 @@ class ResourceManager(Registering, Known, Sending, Planned):
                 await asyncio.sleep(0)
         return views
 
-    @on_its_loop
+    @on_node_loop
     async def remove(self, *ids: str, timeout: Timeout = 10) -> list[str]:
         """
         Remove resources from the cluster; return the ids that it had.
@@ -456,7 +456,7 @@ class ResourceManager(Registering, Known, Sending, Planned):
         """
         return await self._proposer.propose_for(ids, RemoveResources, seconds_of(timeout))
 
-    @on_its_loop
+    @on_node_loop
     async def pause(self, *ids: str, reason: str = "", timeout: Timeout = 10) -> list[str]:
         """
         Leave resources without a holder until `resume`; return the ids that the cluster has.
@@ -473,7 +473,7 @@ class ResourceManager(Registering, Known, Sending, Planned):
         why = checked_reason(reason)
         return await self._proposer.propose_for(ids, lambda part: PauseResources(part, why), seconds_of(timeout))
 
-    @on_its_loop
+    @on_node_loop
     async def resume(self, *ids: str, timeout: Timeout = 10) -> list[str]:
         """
         End the pause or the quarantine of resources; return the ids that the cluster has. Safe to repeat.
@@ -487,7 +487,7 @@ class ResourceManager(Registering, Known, Sending, Planned):
     allocate = add
     deallocate = remove
 
-    @on_its_loop
+    @on_node_loop
     async def force_release(self, id: str, *, reason: str, timeout: Timeout = 10) -> None:
         """
         Take a resource from a holder that does not close it, for example one in the state "stuck".
@@ -514,7 +514,7 @@ class ResourceManager(Registering, Known, Sending, Planned):
                 raise
             raise ClusterRefused(f"there is no resource {id!r}", reason="not-found") from None
 
-    @on_its_loop
+    @on_node_loop
     async def reconnect(self, id: str, *, reason: str = "", timeout: Timeout = 10) -> None:
         """
         Have the holder of a resource close its connection and open another one, under the same token.

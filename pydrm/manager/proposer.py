@@ -48,7 +48,7 @@ class CallersProposer:
             if not isinstance(answer, Refused):
                 return answer
             # A new cluster has the newest protocol as soon as its last voter has joined.
-            is_early = answer.reason is Reason.UNSUPPORTED and node.warden.upgrade_wait.is_over
+            is_early = answer.reason is Reason.UNSUPPORTED and node.supervisor.upgrade_wait.is_over
             if not is_early or self._clock.now() >= deadline:
                 raise error_of(answer)
             await self._clock.sleep(_EARLY_AGAIN_S)

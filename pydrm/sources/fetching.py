@@ -1,5 +1,5 @@
 """
-The interfaces between `Holding` and the ways to fetch a list: `Origin`, `Fetcher` and `Api`.
+The interfaces between `SourceSync` and the ways to fetch a list: `Origin`, `Fetcher` and `Api`.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from pydrm.agent.handles.hold import Hold
-from pydrm.agent.handles.secret_policy import Readable
+from pydrm.agent.handles.secret_policy import SecretPolicy
 from pydrm.core.codec import UNREADABLE
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.handlers.fields.reader import FieldReader, anything, text, whole_number
@@ -47,7 +47,7 @@ class FileOrigin:
     if the name does not end in .json, .toml, .yaml or .yml; `max_bytes`.
     """
 
-    def __init__(self, clock: Clock, readable: Readable) -> None:
+    def __init__(self, clock: Clock, readable: SecretPolicy) -> None:
         self._clock = clock
         self._readable = readable
 
@@ -65,7 +65,7 @@ class FileOrigin:
 
 
 class _FileFetcher:
-    def __init__(self, read: FieldReader, clock: Clock, readable: Readable) -> None:
+    def __init__(self, read: FieldReader, clock: Clock, readable: SecretPolicy) -> None:
         self._clock = clock
         self._readable = readable
         self._path = Path(read.field("path", text()))

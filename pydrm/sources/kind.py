@@ -17,7 +17,7 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.fields.rate_limit_key import held_back_as
 from pydrm.sources.fetching import Origin
 from pydrm.sources.plugin import PluginOrigin
-from pydrm.sources.sync import DefinitionMaker, Holding
+from pydrm.sources.sync import DefinitionMaker, SourceSync
 from pydrm.system.clock import Clock, Random
 
 __all__ = ["SourceKind"]
@@ -52,7 +52,7 @@ class SourceKind:
     async def run(self, hold: Hold) -> None:
         options = self._origin.check(hold.resource)
         fetcher = self._origin.fetcher(hold)
-        holding = Holding(hold, options, fetcher, self._intake, self._cluster(), self._clock)
+        holding = SourceSync(hold, options, fetcher, self._intake, self._cluster(), self._clock)
         try:
             await holding.live(self._backoff(options.poll_s))
         finally:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from pydrm.agent.cluster import Cluster
 from pydrm.agent.handles.kind import Kind, Kinds
-from pydrm.agent.handles.secret_policy import Readable
+from pydrm.agent.handles.secret_policy import SecretPolicy
 from pydrm.core.state.records.definitions import SOURCE_PREFIX
 from pydrm.errors import ConfigurationError
 from pydrm.sources.names import APPLIED
@@ -55,7 +55,7 @@ class Sources:
         *,
         clock: Clock,
         random: Random,
-        readable: Readable | None = None,
+        readable: SecretPolicy | None = None,
         installed: Iterable[EntryPoint] | None = None,
     ) -> None:
         self._kinds = kinds
@@ -63,7 +63,7 @@ class Sources:
         self._cluster = cluster
         self._clock = clock
         self._random = random
-        self._readable = readable or Readable()
+        self._readable = readable or SecretPolicy()
         self._offer("http", self._http)
         self._offer("file", self._file)
         self._offer(APPLIED, self._applied)

@@ -1,5 +1,5 @@
 """
-`Holding`: one run of a source's handler. It fetches the list, compares, writes the changes, waits, and repeats.
+`SourceSync`: one run of a source's handler. It fetches the list, compares, writes the changes, waits, and repeats.
 
 All changes are proposed under the source's token. So if a former holder was frozen or cut off and goes on, the cluster
 refuses its changes.
@@ -33,7 +33,7 @@ from pydrm.system.clock import Clock
 from pydrm.system.incremental_free import free_in_parts
 from pydrm.system.log import event, get_logger
 
-__all__ = ["DefinitionMaker", "Holding"]
+__all__ = ["DefinitionMaker", "SourceSync"]
 
 logger = get_logger("pydrm.sources.holding")
 
@@ -61,7 +61,7 @@ class DefinitionMaker(Protocol):
         """Divide *definitions* into as few parts as fit into commands."""
 
 
-class Holding:
+class SourceSync:
     """Make one for each run. It is also the `Api` that plugins get."""
 
     def __init__(

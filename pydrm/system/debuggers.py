@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import threading
 
-__all__ = ["run_through"]
+__all__ = ["hide_from_debugger"]
 
 
-def run_through(thread: threading.Thread | None = None) -> None:
+def hide_from_debugger(thread: threading.Thread | None = None) -> None:
     """
     Have debuggers leave *thread* running, or the calling one. Breakpoints in what it runs are passed over.
 

@@ -25,7 +25,7 @@ from concurrent.futures import Future
 from enum import Enum, auto
 from typing import Any
 
-from pydrm.system.debuggers import run_through
+from pydrm.system.debuggers import hide_from_debugger
 
 __all__ = ["Address", "Resolver", "numeric_host", "resolve"]
 
@@ -115,7 +115,7 @@ class Resolver:
     def _start_thread(self, host: str) -> None:
         try:
             thread = threading.Thread(target=self._work, args=(host,), name="pydrm-names", daemon=True)
-            run_through(thread)
+            hide_from_debugger(thread)
             thread.start()
         except RuntimeError as error:
             raise OSError(errno.EAGAIN, f"cannot look up {host}: {error}") from error

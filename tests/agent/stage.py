@@ -25,13 +25,13 @@ from pydrm.agent.events.due import DueDeliveries
 from pydrm.agent.events.publishing import Publishing
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.kind import Kinds
-from pydrm.agent.handles.secret_policy import Readable
+from pydrm.agent.handles.secret_policy import SecretPolicy
 from pydrm.agent.handles.services import LedgerAccess
 from pydrm.agent.leader.budgets import BudgetWatch
 from pydrm.agent.leader.quarantines import QuarantineWatch
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
-from pydrm.agent.move_log.move_log import Story
+from pydrm.agent.move_log.move_log import MoveLog
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.codec import definition_of, encode_command
 from pydrm.core.commands.budgets import SetBudget
@@ -200,8 +200,8 @@ class NodeOnStage:
             random=dice,
             ledger=LedgerAccess(deliveries, Publishing(self, lambda: "from-the-test")),
             shares=self.shares,
-            readable=Readable(),
-            story=Story(name),
+            readable=SecretPolicy(),
+            move_log=MoveLog(name),
             **{**SETTINGS, **options},
         )
         self.task = asyncio.create_task(self.agent.run())

@@ -1,5 +1,6 @@
 """
-`Warden`: what becomes of the lease rule on the engine's thread, with a cluster, an app and a clock that stand still.
+`Supervisor`: what becomes of the lease rule on the engine's thread, with a cluster, an app and a clock that stand
+still.
 """
 
 from __future__ import annotations
@@ -18,8 +19,8 @@ from pydrm.agent.events.due import DueDeliveries
 from pydrm.agent.handles.kind import Kind, Kinds
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
-from pydrm.agent.move_log.move_log import Story
-from pydrm.agent.supervisor import Warden
+from pydrm.agent.move_log.move_log import MoveLog
+from pydrm.agent.supervisor import Supervisor
 from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.commands.handles import HandleRef, HandleReport, Release, Report
 from pydrm.core.commands.nodes import Drain, Expire, Join, Renew
@@ -116,7 +117,7 @@ class Scene:
         self.kinds = Kinds()
         self.failures: list[DrmError] = []
         nonces = count(1)
-        self.warden = Warden(
+        self.supervisor = Supervisor(
             "a",
             self.lease,
             self.fence,
@@ -133,9 +134,9 @@ class Scene:
             new_nonce=lambda: f"nonce-{next(nonces)}",
             deliveries=DueDeliveries(),
             shares=Shares("a"),
-            story=Story("a"),
+            move_log=MoveLog("a"),
         )
-        self.warden.formed(self, Membership("orders", VOTERS, "directory-a"))
+        self.supervisor.formed(self, Membership("orders", VOTERS, "directory-a"))
 
     # Port
 
@@ -169,13 +170,13 @@ class Scene:
     def tick(self, after_s: float = 0.0, *, leads: bool = False, up_to_date: bool = True, applied: int = 1) -> None:
         self.clock.seconds += after_s
         heard = self.now if up_to_date else float("-inf")
-        self.warden.tick(self.now, RaftStatus(START - 100 if leads else None, "b", 1, applied, heard))
+        self.supervisor.tick(self.now, RaftStatus(START - 100 if leads else None, "b", 1, applied, heard))
         if not self.app.busy:
             self.app.run()
 
     def apply(self, command: Command) -> Outcome:
         outcome = self.cluster.apply(command)
-        self.warden.applied(Request(command), outcome, self.now)
+        self.supervisor.applied(Request(command), outcome, self.now)
         return outcome
 
     def after(self, command: Command) -> list[tuple[str, object]]:
@@ -287,7 +288,7 @@ def recovering() -> Scene:
 def ends(scene: Scene, seconds: float, *, leads_since: float | None = START) -> list[Command]:
     """Tick after *seconds*; return the commands that end the recovery."""
     scene.clock.seconds = START + seconds
-    scene.warden.tick(scene.now, RaftStatus(leads_since, "a", 1, 1, scene.now))
+    scene.supervisor.tick(scene.now, RaftStatus(leads_since, "a", 1, 1, scene.now))
     submitted, scene.submitted = scene.submitted, []
     return [command for command in submitted if isinstance(command, EndRecovery)]
 
@@ -339,10 +340,10 @@ def test_a_renewal_that_was_lost_with_the_leader_is_followed_by_another_after_th
     scene.tick(0.41)
     scene.submitted.clear()
 
-    scene.warden.tick(scene.now, RaftStatus(None, None, 2, 1, scene.now))
+    scene.supervisor.tick(scene.now, RaftStatus(None, None, 2, 1, scene.now))
     during = list(scene.submitted)
     for _ in range(2):
-        scene.warden.tick(scene.now, RaftStatus(None, "c", 2, 1, scene.now))
+        scene.supervisor.tick(scene.now, RaftStatus(None, "c", 2, 1, scene.now))
 
     assert during == []
     assert [command.count for command in scene.submitted if isinstance(command, Renew)] == [2]
@@ -362,20 +363,20 @@ def test_reports_of_other_nodes_wake_the_agent_only_while_resources_move():
 
 def test_it_says_when_it_is_to_be_on_time():
     """Its renewals and the end of its lease; if it leads, the end of the others' too."""
-    outside = Scene().warden.next_at(START)
+    outside = Scene().supervisor.next_at(START)
     scene = joined()
     scene.apply(join("b", nonce="b"))
     scene.tick(0.41)
     scene.commit()
     scene.tick()
-    follows = scene.warden.next_at(scene.now)
-    scene.warden.resign()
-    leaves, lease_ends = scene.warden.next_at(scene.now), scene.lease.deadline
+    follows = scene.supervisor.next_at(scene.now)
+    scene.supervisor.resign()
+    leaves, lease_ends = scene.supervisor.next_at(scene.now), scene.lease.deadline
     scene.tick(leads=True)
-    leads = scene.warden.next_at(scene.now)
+    leads = scene.supervisor.next_at(scene.now)
     scene.fence.opened(7, 1, guarded=True)
     scene.expire()
-    cut = scene.warden.next_at(scene.now)
+    cut = scene.supervisor.next_at(scene.now)
 
     assert outside == START
     assert follows == pytest.approx(START + 0.91)
@@ -387,7 +388,7 @@ def test_it_says_when_it_is_to_be_on_time():
 def test_a_node_that_resigned_renews_no_more():
     """Its lease ends by a Resign, or by itself."""
     scene = joined()
-    scene.warden.resign()
+    scene.supervisor.resign()
 
     scene.live(1.6)
 
@@ -401,7 +402,7 @@ def test_what_keeps_a_node_from_joining_can_be_read():
     scene.tick()
     scene.commit()
 
-    assert scene.warden.waits_for == (
+    assert scene.supervisor.waits_for == (
         "the lease of a's former process has not ended; if it does not end soon, another process has the same name"
     )
     assert scene.lease.incarnation == 0
@@ -538,7 +539,7 @@ def test_after_a_snapshot_the_agent_is_told_of_budgets_that_are_there_and_of_tho
     evolve(scene.state, BudgetDropped("old"))
     evolve(scene.state, BudgetChanged(Budget("new", connections=2)))
 
-    scene.warden.restored(scene.now)
+    scene.supervisor.restored(scene.now)
     scene.tick()
 
     assert ("budgeted", ["old", "new"]) in scene.told
@@ -583,7 +584,7 @@ def test_after_a_slow_step_of_placement_the_leader_waits_as_long_again(took_s: f
     scene.cluster.apply(add(*numbered(2 * STEP_ASSIGNMENTS_MAX + 1)))
     began, outcome = scene.now, scene.cluster.apply(Place())
     scene.clock.seconds += took_s
-    scene.warden.applied(Request(Place()), outcome, began)
+    scene.supervisor.applied(Request(Place()), outcome, began)
 
     scene.tick(0.9 * took_s, leads=True, applied=7)
     sooner = Place() in scene.submitted
@@ -805,7 +806,7 @@ def test_a_node_that_stops_ends_its_lease_before_it_looks_what_is_left():
     fence.asked.clear()
     assert fence.valid()
 
-    asyncio.run(scene.warden.stopped())
+    asyncio.run(scene.supervisor.stopped())
 
     assert fence.asked == [False]
     assert not scene.lease.valid(scene.now)
@@ -823,7 +824,7 @@ def test_a_node_that_stops_waits_until_its_handles_are_gone():
 
     scene.clock.slept = gone_soon
 
-    asyncio.run(scene.warden.stopped())
+    asyncio.run(scene.supervisor.stopped())
     scene.app.run()
 
     assert scene.told == [("fenced", "the node stops")]
@@ -835,6 +836,6 @@ def test_a_node_that_stops_waits_for_the_whole_margin():
     scene = joined()
     scene.fence.opened(7, 1, guarded=False)
 
-    asyncio.run(scene.warden.stopped())
+    asyncio.run(scene.supervisor.stopped())
 
     assert scene.now == pytest.approx(START + 0.3, abs=0.02)

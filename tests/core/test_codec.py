@@ -101,13 +101,13 @@ from pydrm.engine.links.frames import (
     Forward,
     Frame,
     Hello,
-    LetterPiece,
     NextIndex,
     Ping,
     PreVote,
     PreVoteAnswer,
     Refusal,
     RequestVote,
+    RpcChunk,
     SnapshotDone,
     SnapshotOffer,
     SnapshotPiece,
@@ -250,7 +250,7 @@ FRAMES: list[Frame] = [
     SnapshotDone(4, 100, "no room"),
     TimeoutNow(4),
     StateDigest(256, "0f"),
-    LetterPiece("a", "b", 7, True, 4, 0, b"\x00abc", "no way"),
+    RpcChunk("a", "b", 7, True, 4, 0, b"\x00abc", "no way"),
 ]
 
 hostile = [

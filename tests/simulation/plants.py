@@ -22,8 +22,8 @@ from pydrm.agent.lease import fence
 from pydrm.agent.lease import watchdog as lease_end
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import LeaseKeeper
-from pydrm.agent.lease.watchdog import LeaseEnd
-from pydrm.agent.supervisor import Warden
+from pydrm.agent.lease.watchdog import Watchdog
+from pydrm.agent.supervisor import Supervisor
 from pydrm.core import machine
 from pydrm.core.commands.ledger import Publish
 from pydrm.core.commands.nodes import Expire, Renew
@@ -46,12 +46,12 @@ from pydrm.engine.raft.acknowledgements import Acknowledgements
 from pydrm.engine.raft.elections import Elections
 from pydrm.engine.raft.raft import Raft
 from pydrm.errors import Unavailable
-from pydrm.handlers.webhook.dispatcher import Courier
+from pydrm.handlers.webhook.dispatcher import Dispatcher
 from pydrm.sources import diff as comparison
 from pydrm.sources.diff import compare
 from pydrm.sources.entries import SourceEntries
 from pydrm.sources.fetching import FetchFailed
-from pydrm.sources.sync import Holding
+from pydrm.sources.sync import SourceSync
 from pydrm.testing.simulation.host import _Looking
 from pydrm.testing.simulation.listing import SimListing
 
@@ -62,14 +62,14 @@ Plant = Callable[[pytest.MonkeyPatch], None]
 
 def lease_from_the_time_of_apply(patch: pytest.MonkeyPatch) -> None:
     """Count a holder's lease from when it saw the renewal applied, not from when it made the renewal."""
-    applied = Warden.applied
+    applied = Supervisor.applied
 
     def late(self, request, outcome, now):
         if isinstance(request.command, Renew) and request.command.count in self._keeper._renewals:
             self._keeper._renewals[request.command.count].recorded = now
         applied(self, request, outcome, now)
 
-    patch.setattr(Warden, "applied", late)
+    patch.setattr(Supervisor, "applied", late)
 
 
 def lease_from_the_time_of_the_retry(patch: pytest.MonkeyPatch) -> None:
@@ -159,8 +159,8 @@ def token_counter_restarts(patch: pytest.MonkeyPatch) -> None:
 
 def holder_goes_on_after_the_lease(patch: pytest.MonkeyPatch) -> None:
     """Cut nothing on a node whose lease is over."""
-    patch.setattr(Warden, "_cut", lambda self, reason: None)
-    patch.setattr(LeaseEnd, "look", lambda self: 1.0)
+    patch.setattr(Supervisor, "_cut", lambda self, reason: None)
+    patch.setattr(Watchdog, "look", lambda self: 1.0)
 
 
 def handle_is_noted_once_it_is_open(patch: pytest.MonkeyPatch) -> None:
@@ -215,8 +215,8 @@ def request_ids_begin_again(patch: pytest.MonkeyPatch) -> None:
 
 def empty_voter_counts(patch: pytest.MonkeyPatch) -> None:
     """Let a voter that has lost its disk vote as if it were the former one."""
-    patch.setattr("pydrm.engine.links.transport.objection", lambda *_: "")
-    patch.setattr("pydrm.engine.membership.raft_member.objection", lambda *_: "")
+    patch.setattr("pydrm.engine.links.transport.rejection_reason", lambda *_: "")
+    patch.setattr("pydrm.engine.membership.raft_member.rejection_reason", lambda *_: "")
     patch.setattr(Raft, "set_impostors", lambda self, peers: None)
 
     def forget_the_replica_id(mine, heard):
@@ -302,7 +302,7 @@ def published_ids_are_not_remembered(patch: pytest.MonkeyPatch) -> None:
 
 def what_waits_is_overtaken(patch: pytest.MonkeyPatch) -> None:
     """Send the next event of an ordered webhook while an earlier one waits for its next try."""
-    following = Courier._next
+    following = Dispatcher._next
 
     def passing_over(self):
         found = following(self)
@@ -315,12 +315,12 @@ def what_waits_is_overtaken(patch: pytest.MonkeyPatch) -> None:
         self._queue.insert(0, (float(ready[0]), ready[0]))
         return self._clock.now(), ready[0]
 
-    patch.setattr(Courier, "_next", passing_over)
+    patch.setattr(Dispatcher, "_next", passing_over)
 
 
 def ordered_ones_are_sent_together(patch: pytest.MonkeyPatch) -> None:
     """Send several events of an ordered webhook at the same time."""
-    patch.setattr(Courier, "_most", property(lambda self: 1 if self._failing_since is not None else 16))
+    patch.setattr(Dispatcher, "_most", property(lambda self: 1 if self._failing_since is not None else 16))
 
 
 def former_holder_of_a_source_writes(patch: pytest.MonkeyPatch) -> None:
@@ -330,7 +330,7 @@ def former_holder_of_a_source_writes(patch: pytest.MonkeyPatch) -> None:
     More guards are taken out: a former holder is cancelled when its lease is over, it checks its hold before it writes,
     and its requests are of an incarnation that has ended.
     """
-    agree, forget = Holding._agree, Holding._forget
+    agree, forget = SourceSync._agree, SourceSync._forget
 
     async def uncancelled(self):
         await asyncio.shield(asyncio.ensure_future(agree(self)))
@@ -355,9 +355,9 @@ def former_holder_of_a_source_writes(patch: pytest.MonkeyPatch) -> None:
 
     patch.setattr(decide_resources, "_owner", anybody)
     patch.setattr(machine, "_already_answered", of_any_incarnation)
-    patch.setattr(Holding, "_propose", whatever_the_hold)
-    patch.setattr(Holding, "_agree", uncancelled)
-    patch.setattr(Holding, "_forget", forget_if_held)
+    patch.setattr(SourceSync, "_propose", whatever_the_hold)
+    patch.setattr(SourceSync, "_agree", uncancelled)
+    patch.setattr(SourceSync, "_forget", forget_if_held)
 
 
 def list_that_shrinks_is_believed(patch: pytest.MonkeyPatch) -> None:
@@ -407,12 +407,12 @@ def what_is_gone_from_the_list_stays(patch: pytest.MonkeyPatch) -> None:
     async def nothing(self, ids):
         return []
 
-    patch.setattr(Holding, "_remove", nothing)
+    patch.setattr(SourceSync, "_remove", nothing)
 
 
 def unchanged_list_is_taken_for_done(patch: pytest.MonkeyPatch) -> None:
     """Ask for a list only if it has changed, although some of its resources are gone from the cluster."""
-    patch.setattr(Holding, "_trusted", lambda self: self._known.get("validators") or {})
+    patch.setattr(SourceSync, "_trusted", lambda self: self._known.get("validators") or {})
 
 
 def checkpoint_goes_with_its_holder(patch: pytest.MonkeyPatch) -> None:

@@ -81,15 +81,15 @@ def test_the_digest_in_the_status_is_that_of_the_applied_index(monkeypatch: pyte
     cluster = holding(0)
     drm = manager(cluster, "a")
     assert drm._node is not None
-    warden, digests = drm._node.warden, {}
-    applied = warden.applied
+    supervisor, digests = drm._node.supervisor, {}
+    applied = supervisor.applied
 
     def applied_and_asked(*arguments) -> None:
         applied(*arguments)
         status = drm.status()
         digests.setdefault(status["applied"], set()).add(status["digest"])
 
-    monkeypatch.setattr(warden, "applied", applied_and_asked)
+    monkeypatch.setattr(supervisor, "applied", applied_and_asked)
     for _ in range(40):
         cluster.run(0.05)
         status = manager(cluster, "b").status()

@@ -20,7 +20,7 @@ def told(records: list[logging.LogRecord], node: str) -> list[tuple[str, str]]:
     ]
 
 
-def test_the_other_nodes_tell_the_story_of_a_kill(caplog: pytest.LogCaptureFixture):
+def test_the_other_nodes_tell_the_move_log_of_a_kill(caplog: pytest.LogCaptureFixture):
     cluster = holding(9)
     killed = next(name for name in cluster.nodes if name != leader(cluster))
     caplog.set_level(logging.INFO)
@@ -54,7 +54,9 @@ def test_a_node_that_stops_tells_who_has_its_resources(caplog: pytest.LogCapture
     assert record.resource == resource  # type: ignore[attr-defined]
 
 
-def test_a_node_that_is_started_again_does_not_tell_the_story_of_its_former_process(caplog: pytest.LogCaptureFixture):
+def test_a_node_that_is_started_again_does_not_tell_the_move_log_of_its_former_process(
+    caplog: pytest.LogCaptureFixture,
+):
     cluster = holding(9)
     cluster.kill("a")
     cluster.run(TTL_S + 1)

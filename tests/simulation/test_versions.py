@@ -259,7 +259,7 @@ def test_what_is_new_is_not_proposed_before_its_protocol_is_in_force():
 def test_one_that_is_proposed_all_the_same_stops_the_old_node_and_it_says_so(monkeypatch: pytest.MonkeyPatch):
     """It lets go of what it held, and does not guess."""
     cluster = partly_upgraded()
-    monkeypatch.setattr(module("engine.engine"), "objection", lambda *_: None)
+    monkeypatch.setattr(module("engine.engine"), "rejection_reason", lambda *_: None)
 
     refused = ask(cluster, "a", "annotate", "r1", "too early")
     cluster.run(3.0)

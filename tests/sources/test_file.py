@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from pydrm import Hold, Permanent, Resource
-from pydrm.agent.handles.secret_policy import Readable
+from pydrm.agent.handles.secret_policy import SecretPolicy
 from pydrm.core.state.records.assignments import Condition
 from pydrm.handlers.custom import FunctionKind
 from pydrm.sources.file import FileOrigin
@@ -155,7 +155,7 @@ def test_a_file_that_goes_between_two_looks_is_noticed_at_the_second_one_without
 
     async def scene() -> None:
         async def fetch_and_wait(hold: Hold) -> None:
-            fetcher = FileOrigin(Clock(), Readable()).fetcher(hold)
+            fetcher = FileOrigin(Clock(), SecretPolicy()).fetcher(hold)
             await fetcher.fetch({})
             hold.ready()
             await fetcher.wait(1.0)

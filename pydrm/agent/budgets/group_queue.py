@@ -28,7 +28,7 @@ import attrs
 import msgspec
 
 from pydrm.agent.budgets.slow_start import SlowStart
-from pydrm.agent.budgets.token_bucket import Allowance
+from pydrm.agent.budgets.token_bucket import TokenBucket
 from pydrm.core.commands.budgets import Take
 from pydrm.core.state.records.assignments import AssignmentKey
 from pydrm.core.state.records.budgets import Budget
@@ -135,7 +135,7 @@ class GroupQueue:
         self._permitted: list[QueuedHandle] = []
         self._waiting: list[QueuedHandle] = []
         self._unreported: deque[QueuedHandle] = deque()
-        self._connects = Allowance()
+        self._connects = TokenBucket()
         self._slow_start = SlowStart()
         self._blocked_since: float | None = None
         self._woken = asyncio.Event()

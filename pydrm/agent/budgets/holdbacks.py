@@ -28,7 +28,7 @@ from pydrm.errors import DrmError
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import event, get_logger
 
-__all__ = ["UNTOLD_FIRST_S", "UNTOLD_LONGEST_S", "Holdbacks", "untold_s"]
+__all__ = ["UNTOLD_FIRST_S", "UNTOLD_LONGEST_S", "Holdbacks", "default_backoff_s"]
 
 logger = get_logger("pydrm.agent.holdbacks")
 
@@ -43,7 +43,7 @@ _SPREAD = 0.25
 _FORGET_AT = 1000
 
 
-def untold_s(refusals: int, random: Random) -> float:
+def default_backoff_s(refusals: int, random: Random) -> float:
     """Return for how long to leave a third party alone that names no time, after *refusals* earlier ones in a row."""
     return min(UNTOLD_FIRST_S * 2.0 ** min(refusals, 32), UNTOLD_LONGEST_S) * (1 + _SPREAD * random.random())
 
@@ -121,9 +121,9 @@ class Holdbacks:
         if self.runs(group) or (last is not None and now < last.until):
             return
         # As much time without a refusal as the last holdback took, and the next one begins anew.
-        again = last is not None and now < last.until + max(untold_s(last.refusals, self._random), 10.0)
+        again = last is not None and now < last.until + max(default_backoff_s(last.refusals, self._random), 10.0)
         refusals = last.refusals + 1 if last is not None and again else 0
-        self.begin(group, untold_s(refusals, self._random), reason)
+        self.begin(group, default_backoff_s(refusals, self._random), reason)
 
     def heard(self, group: str, seconds: float, number: int = 0) -> None:
         """Note that *group* is held back for *seconds* from now, by any node. *number* is noted once."""

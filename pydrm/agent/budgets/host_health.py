@@ -1,5 +1,5 @@
 """
-`Neighbours`: finds out whether anything else at a third party is open on any node.
+`HostHealth`: finds out whether anything else at a third party is open on any node.
 
 Behind one host there may be many services. A 503 of one of them must not stop the others, whichever nodes hold them.
 """
@@ -15,7 +15,7 @@ from pydrm.core.state.records.budgets import host_of
 from pydrm.core.state.records.definitions import Definition
 from pydrm.system.clock import Clock
 
-__all__ = ["Neighbours"]
+__all__ = ["HostHealth"]
 
 # An answer counts for this long, because thousands of resources may be refused at once.
 _KNOWN_S = 1.0
@@ -30,7 +30,7 @@ _PART = 0.1
 _AHEAD_S = 0.5
 
 
-class Neighbours:
+class HostHealth:
     """
     Args:
         third_party_of: Returns the name of the third party of a definition; "" if it has none.

@@ -26,15 +26,15 @@ from math import inf
 
 from pydrm.agent.budgets.gate import Gate
 from pydrm.agent.budgets.group_queue import GroupQueue, PermitSource, QueuedHandle, poll_s
-from pydrm.agent.budgets.holdbacks import Holdbacks, untold_s
+from pydrm.agent.budgets.holdbacks import Holdbacks, default_backoff_s
 from pydrm.agent.budgets.holdbacks_only import HoldbacksOnly
-from pydrm.agent.budgets.host_health import Neighbours
+from pydrm.agent.budgets.host_health import HostHealth
 from pydrm.agent.budgets.outages import Outages
 from pydrm.agent.budgets.permits import Permits
-from pydrm.agent.budgets.reconnect_spread import Losses
-from pydrm.agent.budgets.request_queues import Lanes
+from pydrm.agent.budgets.reconnect_spread import ReconnectSpread
+from pydrm.agent.budgets.request_queues import RequestQueues
 from pydrm.agent.budgets.shares import Shares
-from pydrm.agent.budgets.token_bucket import Allowance
+from pydrm.agent.budgets.token_bucket import TokenBucket
 from pydrm.agent.cluster import Cluster
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.commands.budgets import Take
@@ -92,13 +92,13 @@ class Limiter:
         self._tasks: asyncio.TaskGroup | None = None
         self._queues: dict[str, GroupQueue] = {}
         self._held_back_queues: dict[str, GroupQueue] = {}
-        self._lanes = Lanes(self.held_back, clock)
-        self._losses = Losses(random)
+        self._lanes = RequestQueues(self.held_back, clock)
+        self._losses = ReconnectSpread(random)
         self._outages = Outages(cluster, clock, third_party_of)
-        self._neighbours = Neighbours(cluster, clock, third_party_of)
+        self._neighbours = HostHealth(cluster, clock, third_party_of)
         self.reconnects = Tally()
         self.refusals = Tally()
-        self._requests: dict[str, tuple[asyncio.Lock, Allowance]] = {}
+        self._requests: dict[str, tuple[asyncio.Lock, TokenBucket]] = {}
         self._gates: dict[int, Gate] = {}
         self._of_group: dict[str, dict[int, Gate]] = {}
         self._working: Counter[str] = Counter()  # by the name under which a third party is held back
@@ -327,7 +327,7 @@ class Limiter:
     async def _within_rate(self, group: str) -> None:
         if self.permits.state_of(group) is None:
             return
-        lock, allowance = self._requests.setdefault(group, (asyncio.Lock(), Allowance()))
+        lock, allowance = self._requests.setdefault(group, (asyncio.Lock(), TokenBucket()))
         async with lock:
             since = self._clock.now()
             while (state := self.permits.state_of(group)) is not None:
@@ -366,7 +366,7 @@ class Limiter:
         if not self.held_back(name):
             if spares_others and (self._working[name] > gate.works or self._neighbours.work(name, gate.key[0])):
                 gate.refusals += 1
-                return untold_s(gate.refusals - 1, self._random)
+                return default_backoff_s(gate.refusals - 1, self._random)
             self.holdbacks.begin_untold(name, reason)
         left_s = self.holdbacks.left_s(name)
         if gate.own_group and not self.held_back(gate.own_group):

@@ -1,5 +1,6 @@
 """
-`Losses`: spreads out the return of many connections that one third party has lost at about the same time. Sans I/O.
+`ReconnectSpread`: spreads out the return of many connections that one third party has lost at about the same time. Sans
+I/O.
 
 A third party that restarts loses all its connections at once. If all came back within a tenth of a second, that could
 bring it down again (RFC 6455, section 7.2.3). The first few come back as soon as a single one would. Where thousands
@@ -12,7 +13,7 @@ import msgspec
 
 from pydrm.system.clock import Random
 
-__all__ = ["Losses"]
+__all__ = ["ReconnectSpread"]
 
 FEW = 10
 FEW_PART = 0.05
@@ -40,7 +41,7 @@ class _Series(msgspec.Struct):
         return now - self.begun > (SPREAD_S if self.count > self.few else WITHIN_S)
 
 
-class Losses:
+class ReconnectSpread:
     def __init__(self, random: Random) -> None:
         self._random = random
         self._series: dict[str, _Series] = {}  # by third party

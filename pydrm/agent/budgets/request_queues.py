@@ -1,5 +1,5 @@
 """
-`Lanes`: the requests that wait until their third party is not held back, in a lane for each.
+`RequestQueues`: the requests that wait until their third party is not held back, in a lane for each.
 
 Handles that wait to connect are in a `GroupQueue`.
 """
@@ -15,7 +15,7 @@ from pydrm.agent.budgets.group_queue import poll_s
 from pydrm.agent.budgets.slow_start import SlowStart
 from pydrm.system.clock import Clock
 
-__all__ = ["Lanes"]
+__all__ = ["RequestQueues"]
 
 
 class _Lane(msgspec.Struct, eq=False):
@@ -33,7 +33,7 @@ class _Lane(msgspec.Struct, eq=False):
     passed: bool = False
 
 
-class Lanes:
+class RequestQueues:
     """
     Args:
         held_back: Returns whether the third party with this name is held back.

@@ -1,5 +1,5 @@
 """
-`Allowance`: a token bucket that holds one token, for a rate that may change at any time. Sans I/O.
+`TokenBucket`: a token bucket that holds one token, for a rate that may change at any time. Sans I/O.
 
 It holds one, because each node has a bucket of its own. So in any time all nodes together stay within their common
 rate, plus at most one for each node.
@@ -7,12 +7,12 @@ rate, plus at most one for each node.
 
 from __future__ import annotations
 
-__all__ = ["Allowance"]
+__all__ = ["TokenBucket"]
 
 _NEARLY = 1 - 1e-9
 
 
-class Allowance:
+class TokenBucket:
     """A bucket that is full at first."""
 
     __slots__ = ("_filled_at", "_level")

@@ -1,4 +1,4 @@
-"""`KindsInUse`: has the kinds of the cluster's resources imported before this node joins. On the engine's thread."""
+"""`KindPreloader`: has the kinds of the cluster's resources imported before this node joins. On the engine's thread."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from pydrm.core.state.state import State
 from pydrm.engine import Mailbox
 from pydrm.errors import ConfigurationError
 
-__all__ = ["KindsInUse"]
+__all__ = ["KindPreloader"]
 
 # The kinds of more resources than these are not looked up.
 _LOOKED_AT_MAX = 1000
 
 
-class KindsInUse:
+class KindPreloader:
     """Otherwise the first resources that the node is given would wait for the imports."""
 
     def __init__(self, kinds: Kinds, app: Mailbox) -> None:

@@ -1,5 +1,5 @@
 """
-`Readable`: the variables and files of this node that definitions may refer to.
+`SecretPolicy`: the variables and files of this node that definitions may refer to.
 
 A definition refers to secrets as `{env:NAME}` and `{file:PATH}`, and also names the host to which they are sent. So
 without a limit, everyone who may add resources could have any variable or file of the holder's process sent to a host
@@ -21,7 +21,7 @@ from pydrm.agent.handles.kind import Kind, is_guarded
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Temporary
 
-__all__ = ["REFERENCE", "SECRET_SOURCES", "Guarded", "Readable"]
+__all__ = ["REFERENCE", "SECRET_SOURCES", "Guarded", "SecretPolicy"]
 
 # Where a secret may be: in a variable of the environment, or in a file.
 SECRET_SOURCES = ("env", "file")
@@ -31,7 +31,7 @@ SECRET_SOURCES = ("env", "file")
 REFERENCE = re.compile(rf"\{{({'|'.join(SECRET_SOURCES)}):([^{{}}]*)\}}")
 
 
-class Readable(msgspec.Struct, frozen=True):
+class SecretPolicy(msgspec.Struct, frozen=True):
     """
     Attributes:
         variables: The prefixes of the variables that may be read; None: any variable.
@@ -79,7 +79,7 @@ class Readable(msgspec.Struct, frozen=True):
 class Guarded:
     """A kind that runs only if the resource refers to nothing but readable variables and files."""
 
-    def __init__(self, kind: Kind, readable: Readable) -> None:
+    def __init__(self, kind: Kind, readable: SecretPolicy) -> None:
         self._kind = kind
         self._readable = readable
         self.only_guarded_sockets = is_guarded(kind)

@@ -1,5 +1,6 @@
 """
-`EvennessWatch`: tells when nodes get their share of the resources. Sans I/O; `core.decide.placement.rebalance_delay` has the rules.
+`EvennessWatch`: tells when nodes get their share of the resources. Sans I/O; `core.decide.placement.rebalance_delay`
+has the rules.
 
 One time rules all: `even_after`, 60 s by default.
 

@@ -1,5 +1,5 @@
 """
-`Resuming`: tells when a node can work out how long the timers in the state have already run. Sans I/O.
+`TimerRecovery`: tells when a node can work out how long the timers in the state have already run. Sans I/O.
 
 A node counts each timer on its monotonic clock, from when it applied the change. After a restart or a snapshot that is
 too late. So it shortens its timers once, by the ages in `core.decide.timeline`. It waits until each living node has
@@ -11,10 +11,10 @@ from __future__ import annotations
 from pydrm.core.decide.timeline import Ages
 from pydrm.core.state.state import State
 
-__all__ = ["Resuming"]
+__all__ = ["TimerRecovery"]
 
 
-class Resuming:
+class TimerRecovery:
     def __init__(self) -> None:
         self._is_done = False
         # (incarnation, count) of each lease when the wait began.

@@ -4,7 +4,8 @@
 Until then a node can go back to its former version, so a bad deploy can be undone.
 
 An older node must not meet anything new, so the state cannot say since when the day runs. Each node counts for itself,
-in `Counted`, which `manager.api.upgrade` keeps in its data directory. A node that was restarted counts on. So does one that
+in `Counted`, which `manager.api.upgrade` keeps in its data directory. A node that was restarted counts on. So does one
+that
 was cut off. It can do that because the state shows who has joined meanwhile, and with which version: see `seen_since`.
 
     Rule 1.  Time counts only while this node knows the newest state, and every node can apply the protocol.

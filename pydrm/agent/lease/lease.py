@@ -77,7 +77,7 @@ class Lease:
         deadline: When the lease is over, in seconds of the node's clock.
         length_s: For how long the newest renewal is good on this node.
         margin_s: How much earlier the lease is over on this node than for the cluster.
-        cut_at: When `LeaseEnd` last found the lease over and cut connections. Written by its threads.
+        cut_at: When `Watchdog` last found the lease over and cut connections. Written by its threads.
     """
 
     def __init__(self) -> None:

@@ -1,5 +1,5 @@
 """
-`LeaseEnd`: cuts all connections of this node when its lease is over, and ends the process if that is not enough.
+`Watchdog`: cuts all connections of this node when its lease is over, and ends the process if that is not enough.
 
 It runs on threads of its own and does nothing else. It takes no lock, logs nothing and waits for no other thread. So
 whatever stops the engine's thread or the app's (a terminal, a disk, a finalizer, a debugger) costs the lease, and
@@ -21,7 +21,7 @@ from pydrm.agent.lease.lease import Lease
 from pydrm.system.clock import Clock
 from pydrm.text.doc_pages import see
 
-__all__ = ["EXIT_UNFENCED", "LeaseEnd"]
+__all__ = ["EXIT_UNFENCED", "Watchdog"]
 
 EXIT_UNFENCED = 70  # EX_SOFTWARE, sysexits.h
 
@@ -30,7 +30,7 @@ _AGAIN_S = 0.005
 _AGAIN_MAX_S = 0.05
 
 
-class LeaseEnd:
+class Watchdog:
     """
     To be used by one thread; each thread has one of its own.
 

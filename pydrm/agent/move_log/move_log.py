@@ -1,5 +1,5 @@
 """
-`Story`: logs which resources this node takes over or hands over, from whom, to whom and why.
+`MoveLog`: logs which resources this node takes over or hands over, from whom, to whom and why.
 
 An event of many resources at once is one line with their number. So it is logged a moment later.
 """
@@ -12,7 +12,7 @@ import msgspec
 
 from pydrm.system.log import event, get_logger
 
-__all__ = ["Story"]
+__all__ = ["MoveLog"]
 
 _log = get_logger("pydrm.agent.story")
 
@@ -61,7 +61,7 @@ class _Line(msgspec.Struct, frozen=True):
 _OPENED = _Line("resource.opened", "%s is open", "%d resources are open: %s")
 
 
-class Story:
+class MoveLog:
     """`opened` is for the app's loop. All else is for the engine's thread."""
 
     def __init__(self, node: str) -> None:
@@ -75,7 +75,7 @@ class Story:
         self._opened.append((resource, token))
 
     def taken_over(self, resource: str, token: int, former: str, reason: str) -> None:
-        """Note that this node has a resource that the node *former* had. `Moves` has the reasons."""
+        """Note that this node has a resource that the node *former* had. `MoveTracker` has the reasons."""
         why = _WHY_LOST[reason]
         one, many = f"took %s over from {former}, {why}", f"took %d resources over from {former}, {why}: %s"
         self._note(_Line("resource.taken_over", one, many, former), resource, token)

@@ -1,5 +1,5 @@
 """
-`Moves`: which resources come to another node, from which one and why, as the applied changes tell. Sans I/O.
+`MoveTracker`: which resources come to another node, from which one and why, as the applied changes tell. Sans I/O.
 
 A move is complete only some changes after it has begun, and the last one no longer has its reason. So every node notes
 the moves that are under way.
@@ -11,14 +11,14 @@ from collections.abc import Iterable
 
 import msgspec
 
-from pydrm.agent.move_log.move_log import Story
+from pydrm.agent.move_log.move_log import MoveLog
 from pydrm.core.commands.nodes import Expire, Join, Resign
 from pydrm.core.commands.request import Command
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Holder, Phase
 from pydrm.monitoring.instruments import Tally
 
-__all__ = ["Moves"]
+__all__ = ["MoveTracker"]
 
 _REASONS = {
     Cause.BALANCED: "balance",
@@ -39,7 +39,7 @@ class _Origin(msgspec.Struct, frozen=True):
     reason: str
 
 
-class Moves:
+class MoveTracker:
     """
     On the engine's thread; other threads may read.
 
@@ -51,8 +51,8 @@ class Moves:
         joined: Whether this process has joined. What it applies before has happened to former ones.
     """
 
-    def __init__(self, node: str, story: Story) -> None:
-        self._story = story
+    def __init__(self, node: str, move_log: MoveLog) -> None:
+        self._move_log = move_log
         self.taken = Tally()
         self.joined = False
         self._node = node
@@ -107,6 +107,6 @@ class Moves:
             return
         if holder.node == self._node:
             self.taken.note(origin.reason)
-            self._story.taken_over(resource, holder.token, origin.node, origin.reason)
+            self._move_log.taken_over(resource, holder.token, origin.node, origin.reason)
         elif origin.node == self._node:
-            self._story.handed_over(resource, holder.token, holder.node, origin.reason)
+            self._move_log.handed_over(resource, holder.token, holder.node, origin.reason)

@@ -1,5 +1,5 @@
 """
-`Turns`: which handle is opened or closed next, and how many at once. Sans I/O.
+`HandleScheduler`: which handle is opened or closed next, and how many at once. Sans I/O.
 
     Rule 1.  At most `open_concurrency` handles are in their first try to open. One that takes long loses its slot,
              because a handler that never reports ready must not keep others from being opened.
@@ -26,7 +26,7 @@ from pydrm.agent.pacing.handoffs import Handoffs, part_of
 from pydrm.core.state.records.assignments import AssignmentKey
 from pydrm.core.state.state import State
 
-__all__ = ["Turns"]
+__all__ = ["HandleScheduler"]
 
 OPEN_SLOT_S = 1.0
 FEW = 4
@@ -41,7 +41,7 @@ Turn = tuple[AssignmentKey, int]
 _Queue = OrderedDict[int, AssignmentKey]
 
 
-class Turns:
+class HandleScheduler:
     def __init__(
         self,
         *,

@@ -21,7 +21,7 @@ from pydrm.agent.leader.timetable import Timetable
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.records.assignments import Assignment, Condition, Phase
 from pydrm.core.state.records.definitions import Record
-from pydrm.core.state.records.requirements import needs_of
+from pydrm.core.state.records.requirements import requirements_of
 
 __all__ = ["Staggering"]
 
@@ -62,7 +62,7 @@ class Staggering:
             return True
         if record.parked is not None or record.revision != holder.revision:
             return True
-        group = needs_of(record.definition).apart
+        group = requirements_of(record.definition).apart
         return not group or (self._noted.get(resource) == holder.token and resource not in self._waiting.get(group, ()))
 
     def note(self, assignment: Assignment, record: Record | None, cause: Cause, now: float) -> None:
@@ -72,7 +72,7 @@ class Staggering:
             self.drop(resource, now)
         elif assignment.phase is Phase.RELEASING:
             assert holder is not None
-            if self._noted.get(resource) != holder.token and (group := needs_of(record.definition).apart):
+            if self._noted.get(resource) != holder.token and (group := requirements_of(record.definition).apart):
                 self._note_release(assignment, group, cause, now)
                 self._noted[resource] = holder.token
         elif holder is not None and holder.condition in (Condition.OPEN, Condition.FAILED):
@@ -80,7 +80,7 @@ class Staggering:
         elif self._noted.pop(resource, None) is not None:
             if resource in self._group_of:
                 self._begin_transit(resource, self._group_of[resource], now)
-        elif cause in (Cause.EXPIRED, Cause.FORCED) and (group := needs_of(record.definition).apart):
+        elif cause in (Cause.EXPIRED, Cause.FORCED) and (group := requirements_of(record.definition).apart):
             self._begin_transit(resource, group, now)
 
     def redefined(self, record: Record, now: float) -> None:

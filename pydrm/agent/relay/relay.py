@@ -19,7 +19,7 @@ from typing import Protocol
 from pydrm.agent.agent import Agent
 from pydrm.agent.relay.messages import Order, OrderAnswer, answer_of, encoded, order_of
 from pydrm.agent.relay.reconnects import Reconnects, reconnect
-from pydrm.agent.relay.send_queue import SendLines
+from pydrm.agent.relay.send_queue import SendQueues
 from pydrm.core.codec import UNREADABLE
 from pydrm.core.state.records.assignments import Condition, Holder, Phase
 from pydrm.core.state.state import State
@@ -71,7 +71,7 @@ class Relay:
         self._node = node
         self._messenger = messenger
         self._agent = agent
-        self._lines = SendLines()
+        self._lines = SendQueues()
         self.reconnects = Reconnects(lambda: messenger.state, self._ask)
 
     async def send(self, resource: str, data: str | bytes, *, timeout: float) -> Delivered:

@@ -1,5 +1,5 @@
 """
-`SendLines`: keeps data for one resource in the order of the calls while some of it waits for the next holder.
+`SendQueues`: keeps data for one resource in the order of the calls while some of it waits for the next holder.
 
     Rule 1.  Data goes to the holder at once while nothing waits; its answer is not awaited before the next data goes.
     Rule 2.  Data that a holder refused waits until no answer is outstanding. Later data waits behind it.
@@ -14,18 +14,18 @@ import itertools
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 
-__all__ = ["SendLine", "SendLines"]
+__all__ = ["SendQueue", "SendQueues"]
 
 
-class SendLines:
+class SendQueues:
     """The lines of a node, one for each resource for which there is data. Use it on one event loop."""
 
     def __init__(self) -> None:
-        self._lines: dict[str, SendLine] = {}
+        self._lines: dict[str, SendQueue] = {}
 
     @contextmanager
-    def line(self, resource: str) -> Iterator[SendLine]:
-        line = self._lines.setdefault(resource, SendLine())
+    def line(self, resource: str) -> Iterator[SendQueue]:
+        line = self._lines.setdefault(resource, SendQueue())
         line.users += 1
         try:
             yield line
@@ -35,7 +35,7 @@ class SendLines:
                 del self._lines[resource]
 
 
-class SendLine:
+class SendQueue:
     """
     The data for one resource. A call takes a place, and asks the holder in its turn.
 

@@ -1,5 +1,5 @@
 """
-`Describing`: tells the cluster the kinds, callbacks and labels of this node, after each join and whenever that changes.
+`NodeTraits`: tells the cluster the kinds, callbacks and labels of this node, after each join and whenever that changes.
 
 An app may register a callback after the start, and nothing announces that. So the names are compared once a second.
 """
@@ -20,7 +20,7 @@ from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
-__all__ = ["Abilities", "Describing"]
+__all__ = ["Abilities", "NodeTraits"]
 
 logger = get_logger("pydrm.agent.describing")
 
@@ -44,7 +44,7 @@ class Abilities(msgspec.Struct, frozen=True):
     capacity: float = 1.0
 
 
-class Describing:
+class NodeTraits:
     """
     Args:
         incarnation: Returns this node's incarnation; 0 before it has joined.

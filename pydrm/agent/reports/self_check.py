@@ -1,7 +1,8 @@
 """
 `SelfCheck`: finds out whether this node is the reason why it gave resources up, and when it has recovered.
 
-`core.decide.placement.impairments` has the consequences. A resource that this node gave up is evidence against the node once it
+`core.decide.placement.impairments` has the consequences. A resource that this node gave up is evidence against the node
+once it
 works on another one, unless the third party has recovered meanwhile:
 
 - If the node could not connect, it probes the same address again. The evidence counts only if the probe fails, too.

@@ -1,5 +1,5 @@
 """
-`Proofs`: decides when the cluster may forget which nodes gave a resource up.
+`Stability`: decides when the cluster may forget which nodes gave a resource up.
 
 Balancing leaves a resource where it is for as long as a failure of another node is remembered. Once it is forgotten,
 the resource may be moved to that node again. A node that lacks a callback gives up everything that it is given, so each
@@ -20,14 +20,14 @@ from pydrm.agent.handles.handle import STABLE_S, Handle
 from pydrm.agent.handles.reconcile import HandleStage
 from pydrm.system.clock import Clock
 
-__all__ = ["REMEMBERED_S", "Proofs"]
+__all__ = ["REMEMBERED_S", "Stability"]
 
 # Longer than most rolling deploys. A resource is closed for an attempt on another node at most once in this time, and a
 # node whose fault is over gets the resources that it gave up back at the latest then.
 REMEMBERED_S = 600.0
 
 
-class Proofs:
+class Stability:
     """On the app's loop. It has the open handles of resources that some node gave up, which are few."""
 
     def __init__(self, cluster: Cluster, clock: Clock) -> None:

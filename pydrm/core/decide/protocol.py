@@ -30,7 +30,7 @@ from pydrm.core.state.answers import Reason, Refused
 from pydrm.core.state.records.settings import Settings
 from pydrm.core.state.state import State
 
-__all__ = ["PROTOCOL", "SINCE", "exceeds", "in_force", "objection", "raisable", "seen_since", "speaks"]
+__all__ = ["PROTOCOL", "SINCE", "exceeds", "in_force", "raisable", "rejection_reason", "seen_since", "speaks"]
 
 PROTOCOL = 3
 
@@ -59,7 +59,7 @@ def speaks(settings: Settings | None, command: type) -> bool:
     return SINCE.get(command, 1) <= (settings.protocol if settings is not None else 1)
 
 
-def objection(settings: Settings | None, command: type) -> Refused | None:
+def rejection_reason(settings: Settings | None, command: type) -> Refused | None:
     """The refusal of a command whose type is newer than the protocol in force; None if it is not."""
     if speaks(settings, command):
         return None

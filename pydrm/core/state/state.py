@@ -59,7 +59,7 @@ from pydrm.core.state.records.cordons import Cordon
 from pydrm.core.state.records.definitions import Definition, ParkedCause, Record
 from pydrm.core.state.records.nodes import Incarnation, Node
 from pydrm.core.state.records.rebalancing import Evenness, Impairment
-from pydrm.core.state.records.requirements import Needs, needs_of
+from pydrm.core.state.records.requirements import Requirements, requirements_of
 from pydrm.core.state.records.settings import Settings
 from pydrm.core.state.records.tables import AssignmentTable, CheckpointTable, RecordTable
 from pydrm.core.state.records.traits import TraitsTable
@@ -235,15 +235,15 @@ class State:
         others = {name: one for name, one in self.impairments.items() if name != node}
         self.impairments = others if impairment is None else dict(sorted({**others, node: impairment}.items()))
 
-    def needs(self, resource: str) -> Needs:
+    def needs(self, resource: str) -> Requirements:
         """The needs of *resource*, which is defined: a node must have all of them to hold it."""
         record = self.records.get(resource)
         assert record is not None
-        return needs_of(record.definition)
+        return requirements_of(record.definition)
 
     def sort_anew(self, before: Definition, definition: Definition) -> None:
         """Update the index for a resource that is defined anew. For `evolve`."""
-        old, new = needs_of(before), needs_of(definition)
+        old, new = requirements_of(before), requirements_of(definition)
         if old != new:
             self.index.sort_anew(self.assignments[definition.id, 0], old, new)
 

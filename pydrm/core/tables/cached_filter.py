@@ -1,16 +1,18 @@
-"""`Sieve`: finds the keys of a table that pass a test, and tests each of them once and not after each command."""
+"""
+`CachedFilter`: finds the keys of a table that pass a test, and tests each of them once and not after each command.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Iterable
 from typing import Generic, TypeVar
 
-__all__ = ["Sieve"]
+__all__ = ["CachedFilter"]
 
 K = TypeVar("K", bound=Hashable)
 
 
-class Sieve(Generic[K]):
+class CachedFilter(Generic[K]):
     """
     Follows the keys of one table, and has one test. For the thread that writes the state.
 

@@ -22,7 +22,7 @@ import msgspec
 
 from pydrm.core.codec import UNREADABLE
 from pydrm.core.sections import Section
-from pydrm.core.snapshot import Head, Picture
+from pydrm.core.snapshot import Head, StateSnapshot
 from pydrm.engine.disk.disk import Files, MemoryFiles, NewFile
 from pydrm.errors import ConfigurationError
 
@@ -143,7 +143,7 @@ def _by_index(snapshot: Snapshot) -> int:
     return snapshot.index
 
 
-def encoded(heading: Heading, picture: Picture) -> Iterator[bytes]:
+def encoded(heading: Heading, picture: StateSnapshot) -> Iterator[bytes]:
     """Yield the content of a snapshot's file, in pieces that each take a few milliseconds."""
     yield _HEADER.pack(_MAGIC, _VERSION) + _block(0, _encoder.encode(heading))
     number = 0

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 
 from pydrm.engine.links.link import Link
 from pydrm.engine.links.link_problems import LinkProblems
-from pydrm.engine.links.pending import Lobby
+from pydrm.engine.links.pending import PendingConnections
 from pydrm.engine.links.tls_policy import TlsPolicy
 from pydrm.system.address import split_address
 from pydrm.system.clock import Clock, Random
@@ -37,7 +37,7 @@ class Dialler:
         node: str,
         addresses: Mapping[str, str],
         links: Mapping[str, Link],
-        lobby: Lobby,
+        lobby: PendingConnections,
         problems: LinkProblems,
         *,
         link: Callable[[str], Link],

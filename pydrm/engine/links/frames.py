@@ -15,13 +15,13 @@ __all__ = [
     "Forward",
     "Frame",
     "Hello",
-    "LetterPiece",
     "NextIndex",
     "Ping",
     "PreVote",
     "PreVoteAnswer",
     "Refusal",
     "RequestVote",
+    "RpcChunk",
     "SnapshotDone",
     "SnapshotOffer",
     "SnapshotPiece",
@@ -193,7 +193,7 @@ class StateDigest(msgspec.Struct, frozen=True, array_like=True, tag=22):
     digest: str
 
 
-class LetterPiece(msgspec.Struct, frozen=True, array_like=True, tag=30):
+class RpcChunk(msgspec.Struct, frozen=True, array_like=True, tag=30):
     """
     A piece of a letter from node *origin* to node *to*. A third node may pass it on. See `questions`.
 
@@ -231,7 +231,7 @@ Frame = (
     | SnapshotDone
     | TimeoutNow
     | StateDigest
-    | LetterPiece
+    | RpcChunk
 )
 
 _frame_decoder: msgspec.msgpack.Decoder[Frame] = msgspec.msgpack.Decoder(Frame)

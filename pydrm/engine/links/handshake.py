@@ -22,7 +22,7 @@ import msgspec
 
 from pydrm.engine.links.frames import Hello
 
-__all__ = ["WIRE_FORMAT", "WIRE_FORMAT_OLDEST", "Formation", "common_format", "formation", "objection"]
+__all__ = ["WIRE_FORMAT", "WIRE_FORMAT_OLDEST", "Formation", "common_format", "formation", "rejection_reason"]
 
 WIRE_FORMAT = 1
 WIRE_FORMAT_OLDEST = 1
@@ -35,7 +35,7 @@ class Formation(msgspec.Struct, frozen=True):
     members: dict[str, str]
 
 
-def objection(mine: Hello, theirs: Hello, newest_boot: tuple[int, str] | None) -> str:
+def rejection_reason(mine: Hello, theirs: Hello, newest_boot: tuple[int, str] | None) -> str:
     """
     Return why the node that sent *theirs* is refused, in words for people; "" if it is accepted.
 

@@ -1,5 +1,6 @@
 """
-`Lobby`: connections whose node is not known yet. Limits their number and duration, and how often one host connects.
+`PendingConnections`: connections whose node is not known yet. Limits their number and duration, and how often one host
+connects.
 
     Rule 1.  Each connection has one deadline for both handshakes. Sending something does not extend it.
     Rule 2.  Their number is limited. A new connection is admitted all the same, and the host that has the most of them
@@ -16,7 +17,7 @@ from collections import Counter
 
 from pydrm.engine.links.link import Link
 
-__all__ = ["Lobby"]
+__all__ = ["PendingConnections"]
 
 _STRANGERS_MAX = 64
 _HANDSHAKE_TIMEOUT_S = 2.0
@@ -25,7 +26,7 @@ _KNOCKS_PER_S = 32.0
 _HOSTS_MAX = 1024
 
 
-class Lobby:
+class PendingConnections:
     def __init__(self) -> None:
         self._deadlines: dict[Link, asyncio.TimerHandle] = {}
         self._full_at: dict[str, float] = {}  # when each host's bucket will be full again

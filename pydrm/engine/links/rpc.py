@@ -1,5 +1,5 @@
 """
-`Questions`: asks other nodes questions and receives their answers, beside the log, on the links that exist anyway.
+`Rpc`: asks other nodes questions and receives their answers, beside the log, on the links that exist anyway.
 
 A question goes to a linked node directly, and to another through the leader or any other peer, which passes question
 and answer on. Two workers are never linked, and two voters may be cut off from each other for a moment.
@@ -18,12 +18,12 @@ from typing import Protocol
 
 import msgspec
 
-from pydrm.engine.links.frames import Frame, LetterPiece
-from pydrm.engine.links.rpc_messages import LETTER_BYTES_MAX, Assembly, Letter, check_piece, pieces
+from pydrm.engine.links.frames import Frame, RpcChunk
+from pydrm.engine.links.rpc_messages import LETTER_BYTES_MAX, Assembly, RpcMessage, check_piece, pieces
 from pydrm.errors import Unavailable
 from pydrm.system.clock import Clock
 
-__all__ = ["Network", "Question", "Questions"]
+__all__ = ["Network", "Rpc", "RpcRequest"]
 
 _ROOM_BYTES = 128 * 1024
 _PAUSE_S = 0.002
@@ -44,9 +44,9 @@ class Network(Protocol):
         """How many bytes wait to be written to *peer*."""
 
 
-class Question(msgspec.Struct, frozen=True):
+class RpcRequest(msgspec.Struct, frozen=True):
     """
-    A question of another node, to be answered once with `Questions.answer`.
+    A question of another node, to be answered once with `Rpc.answer`.
 
     Attributes:
         via: The peer that it came from. The answer goes there.
@@ -68,13 +68,13 @@ class _Asked(msgspec.Struct):
 class _Outgoing(msgspec.Struct):
     """The pieces that wait to be sent over one link."""
 
-    waiting: deque[Iterator[LetterPiece]] = msgspec.field(default_factory=deque)
+    waiting: deque[Iterator[RpcChunk]] = msgspec.field(default_factory=deque)
     sizes: deque[int] = msgspec.field(default_factory=deque)
     size: int = 0
     pumping: bool = False
 
 
-class Questions:
+class Rpc:
     """Belongs to the engine's loop."""
 
     def __init__(
@@ -87,7 +87,7 @@ class Questions:
         is_linked: Callable[[str], bool],
         leader: Callable[[], str | None],
         clock: Clock,
-        deliver: Callable[[Question], None],
+        deliver: Callable[[RpcRequest], None],
     ) -> None:
         """
         Args:
@@ -128,7 +128,7 @@ class Questions:
             resolve(_unsent(f"{to} cannot be reached"))
             return
         self._number += 1
-        letter = Letter(self._node, to, self._number, False, payload)
+        letter = RpcMessage(self._node, to, self._number, False, payload)
         if not self._enqueue(via, len(payload), pieces(letter)):
             resolve(_unsent(f"too much waits to be sent to {via}"))
             return
@@ -136,14 +136,14 @@ class Questions:
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(_LOOK_S, self._look)
 
-    def answer(self, question: Question, payload: bytes) -> None:
+    def answer(self, question: RpcRequest, payload: bytes) -> None:
         """Answer *question*, once. The answer may be lost if the link is gone."""
         if self._unanswered.pop((question.origin, question.number), None) is not None:
             self._reply(question.via, question.origin, question.number, payload)
 
     # --- the network's side ------------------------------------------------------------------------------------------
 
-    def receive(self, peer: str, piece: LetterPiece) -> None:
+    def receive(self, peer: str, piece: RpcChunk) -> None:
         """Raises ValueError if *peer* sends something that no node sends."""
         check_piece(piece)
         if piece.to != self._node:
@@ -190,7 +190,7 @@ class Questions:
             return leader
         return min(self._linked(), default=None)
 
-    def _pass_on(self, peer: str, piece: LetterPiece) -> None:
+    def _pass_on(self, peer: str, piece: RpcChunk) -> None:
         # Only from the sending node itself, so a piece is passed on once and cannot go in circles.
         if piece.origin != peer:
             return
@@ -199,7 +199,7 @@ class Questions:
         elif not self._enqueue(piece.to, len(piece.data), iter((piece,))):
             self._refuse(peer, piece, f"too much waits at {self._node} to be sent to {piece.to}")
 
-    def _refuse(self, peer: str, piece: LetterPiece, problem: str) -> None:
+    def _refuse(self, peer: str, piece: RpcChunk, problem: str) -> None:
         """Refuse a question at its first piece. Later it is too late to say that it was not delivered."""
         if piece.offset == 0 and not piece.answers:
             self._reply(peer, piece.origin, piece.number, b"", problem)
@@ -210,9 +210,9 @@ class Questions:
             if found is None:
                 return
             peer = found
-        self._enqueue(peer, len(payload), pieces(Letter(self._node, to, number, True, payload, problem[:200])))
+        self._enqueue(peer, len(payload), pieces(RpcMessage(self._node, to, number, True, payload, problem[:200])))
 
-    def _take(self, peer: str, letter: Letter) -> None:
+    def _take(self, peer: str, letter: RpcMessage) -> None:
         taken = sum(self._unanswered.values())
         too_many = len(self._unanswered) >= _UNANSWERED_MAX or taken + len(letter.payload) > _UNANSWERED_BYTES_MAX
         key = (letter.origin, letter.number)
@@ -220,9 +220,9 @@ class Questions:
             self._reply(peer, letter.origin, letter.number, b"", f"{self._node} has too many questions to answer")
         elif key not in self._unanswered:
             self._unanswered[key] = len(letter.payload)
-            self._deliver(Question(letter.origin, letter.number, peer, letter.payload))
+            self._deliver(RpcRequest(letter.origin, letter.number, peer, letter.payload))
 
-    def _answered(self, peer: str, letter: Letter) -> None:
+    def _answered(self, peer: str, letter: RpcMessage) -> None:
         asked = self._asked.get(letter.number)
         # An answer comes from the node that was asked. A problem may also come from the node that was to pass it on.
         if asked is None or letter.origin not in ((asked.to, asked.via) if letter.problem else (asked.to,)):
@@ -239,7 +239,7 @@ class Questions:
 
     # --- sending -----------------------------------------------------------------------------------------------------
 
-    def _enqueue(self, peer: str, size: int, frames: Iterator[LetterPiece]) -> bool:
+    def _enqueue(self, peer: str, size: int, frames: Iterator[RpcChunk]) -> bool:
         outgoing = self._outgoing.setdefault(peer, _Outgoing())
         if outgoing.size + size > _QUEUE_BYTES_MAX:
             return False

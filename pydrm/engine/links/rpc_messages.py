@@ -1,5 +1,5 @@
 """
-`Letter`: a question or an answer from one node to another. It is cut into pieces, and put together again.
+`RpcMessage`: a question or an answer from one node to another. It is cut into pieces, and put together again.
 
     Rule 1.  A piece is small, so that Raft's messages never wait long behind one.
     Rule 2.  The pieces of a letter come in order over one link, or the letter is dropped.
@@ -12,9 +12,9 @@ from collections.abc import Iterator
 
 import msgspec
 
-from pydrm.engine.links.frames import LetterPiece
+from pydrm.engine.links.frames import RpcChunk
 
-__all__ = ["LETTER_BYTES_MAX", "PIECE_BYTES_MAX", "Assembly", "Letter", "check_piece", "pieces"]
+__all__ = ["LETTER_BYTES_MAX", "PIECE_BYTES_MAX", "Assembly", "RpcMessage", "check_piece", "pieces"]
 
 LETTER_BYTES_MAX = 1024 * 1024 + 4096  # a payload of 1 MiB, and fields about it
 PIECE_BYTES_MAX = 64 * 1024
@@ -22,7 +22,7 @@ _NAME_BYTES_MAX = 64
 _PARTIAL_BYTES_MAX = 8 * LETTER_BYTES_MAX
 
 
-class Letter(msgspec.Struct, frozen=True):
+class RpcMessage(msgspec.Struct, frozen=True):
     """
     Attributes:
         origin, to: The names of the sending and the receiving node.
@@ -38,15 +38,15 @@ class Letter(msgspec.Struct, frozen=True):
     problem: str = ""
 
 
-def pieces(letter: Letter) -> Iterator[LetterPiece]:
+def pieces(letter: RpcMessage) -> Iterator[RpcChunk]:
     """Cut *letter* into frames."""
     size = len(letter.payload)
     for offset in range(0, size or 1, PIECE_BYTES_MAX):
         data = letter.payload[offset : offset + PIECE_BYTES_MAX]
-        yield LetterPiece(letter.origin, letter.to, letter.number, letter.answers, size, offset, data, letter.problem)
+        yield RpcChunk(letter.origin, letter.to, letter.number, letter.answers, size, offset, data, letter.problem)
 
 
-def check_piece(piece: LetterPiece) -> None:
+def check_piece(piece: RpcChunk) -> None:
     """Raises ValueError for a piece that no node sends."""
     if not 0 <= piece.size <= LETTER_BYTES_MAX:
         raise ValueError(f"a letter of {piece.size} bytes")
@@ -72,7 +72,7 @@ class Assembly:
     def __init__(self) -> None:
         self._partial: dict[tuple[str, bool, int], _Partial] = {}
 
-    def add(self, link: str, piece: LetterPiece) -> Letter | None:
+    def add(self, link: str, piece: RpcChunk) -> RpcMessage | None:
         """
         Return the letter that *piece* completes; None if it completes none. The piece came from the peer *link*.
 
@@ -107,5 +107,5 @@ class Assembly:
             del self._partial[key]
 
 
-def _letter(piece: LetterPiece, payload: bytes) -> Letter:
-    return Letter(piece.origin, piece.to, piece.number, piece.answers, payload, piece.problem)
+def _letter(piece: RpcChunk, payload: bytes) -> RpcMessage:
+    return RpcMessage(piece.origin, piece.to, piece.number, piece.answers, payload, piece.problem)

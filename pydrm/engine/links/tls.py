@@ -111,7 +111,7 @@ class Tls:
         assert self._credentials is not None
         return Channel(self._credentials.dialling if dials else self._credentials.answering, dials=dials)
 
-    def objection(self, theirs: Certificate, expected: str) -> str:
+    def rejection_reason(self, theirs: Certificate, expected: str) -> str:
         """
         Return why the certificate *theirs* is refused, in words for people; "" if it is accepted.
 
@@ -161,9 +161,9 @@ class Tls:
             mine = proven(Channel(dialling, dials=True), Channel(answering, dials=False))
         except TlsFailed as failure:
             return _Credentials(dialling, answering, None, failure.fault or f"cannot be used: {failure}")
-        if objection := self.objection(mine, self._node):
+        if rejection_reason := self.rejection_reason(mine, self._node):
             raise ConfigurationError(
-                f"{files.cert}: {objection}. Make one with `pydrm certs node {self._node}`", field="tls_cert"
+                f"{files.cert}: {rejection_reason}. Make one with `pydrm certs node {self._node}`", field="tls_cert"
             )
         return _Credentials(dialling, answering, mine, "")
 

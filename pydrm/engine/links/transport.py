@@ -30,11 +30,11 @@ from pydrm.engine.links.frames import (
     Ping,
     Refusal,
 )
-from pydrm.engine.links.handshake import objection
+from pydrm.engine.links.handshake import rejection_reason
 from pydrm.engine.links.link import Link
 from pydrm.engine.links.link_problems import LinkProblems, printable
 from pydrm.engine.links.other_clusters import OtherClusters
-from pydrm.engine.links.pending import Lobby
+from pydrm.engine.links.pending import PendingConnections
 from pydrm.engine.links.tls import Security, Tls
 from pydrm.engine.links.tls_policy import TlsPolicy
 from pydrm.errors import ConfigurationError
@@ -71,7 +71,7 @@ class Transport:
         linked: Callable[[str, Hello], None],
         unlinked: Callable[[str], None],
         receive: Callable[[str, Frame], None],
-        objection: Callable[[Hello], str] = _no_objection,
+        rejection_reason: Callable[[Hello], str] = _no_objection,
         knows_voters: Callable[[], bool] = lambda: True,
         clock: Clock,
         random: Random,
@@ -95,11 +95,11 @@ class Transport:
         self._linked = linked
         self._unlinked = unlinked
         self._receive = receive
-        self._objection = objection
+        self._objection = rejection_reason
         self._knows_voters = knows_voters
         self._clock = clock
         self._links: dict[str, Link] = {}
-        self._strangers = Lobby()
+        self._strangers = PendingConnections()
         self._problems = LinkProblems(clock)
         self._newest_boot: dict[str, tuple[int, str]] = {}
         self._tls = Tls(security.tls, hello().cluster, hello().node) if security.tls is not None else None
@@ -231,7 +231,7 @@ class Transport:
         theirs = _certificate(link)
         assert self._tls is not None
         assert theirs is not None
-        if reason := self._tls.objection(theirs, link.dialled):
+        if reason := self._tls.rejection_reason(theirs, link.dialled):
             self._refuse(link, link.dialled or theirs.node, reason)
             return
         link.lasts_until = self._tls.lasts_until(theirs)
@@ -299,7 +299,7 @@ class Transport:
             raise CodecError(f"{link.hello.node!r} calls itself {theirs.node!r} now")
         mine = self._hello()
         if self._knows_voters():
-            reason = self._objection(theirs) or objection(mine, theirs, self._newest_boot.get(theirs.replica_id))
+            reason = self._objection(theirs) or rejection_reason(mine, theirs, self._newest_boot.get(theirs.replica_id))
         elif link.hello is not None and link.hello.cluster_id == theirs.cluster_id:
             reason = ""  # the link is checked again when the list is current
         else:

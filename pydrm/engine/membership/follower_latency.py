@@ -1,5 +1,5 @@
 """
-`Echoes`: how long the other voters take to put entries on disk, as their leader sees it. Sans I/O.
+`FollowerLatency`: how long the other voters take to put entries on disk, as their leader sees it. Sans I/O.
 
 An acknowledgement comes when the entry is on the follower's disk, so it tells how quick that disk is.
 """
@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections import deque
 
-__all__ = ["Echoes"]
+__all__ = ["FollowerLatency"]
 
 _KEPT = 5
 
 
-class Echoes:
+class FollowerLatency:
     """Times are in seconds of one clock."""
 
     def __init__(self) -> None:

@@ -21,7 +21,7 @@ from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.state import State
 from pydrm.engine.disk.data_directory import DataDirectory
 from pydrm.engine.links.frames import Hello
-from pydrm.engine.links.handshake import objection
+from pydrm.engine.links.handshake import rejection_reason
 from pydrm.engine.links.transport import Transport
 from pydrm.engine.membership.members import Members
 from pydrm.engine.raft.raft import Raft
@@ -142,7 +142,7 @@ class RaftMember:
         self._transport.announce()
         mine = self._members.hello()
         for peer, hello in self._transport.hellos().items():
-            if objection(mine, hello, None):
+            if rejection_reason(mine, hello, None):
                 self._transport.link_anew(peer)
 
     def _find_impostors(self, raft: Raft) -> None:

@@ -1,5 +1,5 @@
 """
-`OldCopies`: finds voters that were started from an old copy of their data directory, such as a backup.
+`StaleDisks`: finds voters that were started from an old copy of their data directory, such as a backup.
 
 Such a voter has forgotten entries that it acknowledged. With its vote, nodes that lack these entries could have a
 majority, and changes that clients were told are safe would be lost.
@@ -32,12 +32,12 @@ from pydrm.engine.links.frames import Hello
 from pydrm.engine.raft.guards import LogDiverged
 from pydrm.errors import DiskFailed
 
-__all__ = ["OldCopies", "diverged"]
+__all__ = ["StaleDisks", "diverged"]
 
 _CONFIRM_AGAIN_S = 2.0
 
 
-class OldCopies:
+class StaleDisks:
     """Sans I/O; *now* in seconds of one clock."""
 
     def __init__(self, me: Hello, state: State) -> None:
@@ -81,7 +81,7 @@ class OldCopies:
         self._confirmed_at = now
         return ConfirmLog(me.node, me.replica_id, me.nonce, applied)
 
-    def objection(self, theirs: Hello) -> str:
+    def rejection_reason(self, theirs: Hello) -> str:
         """Return why the node that sent *theirs* is refused, in words for people; "" if it is accepted."""
         settings = self._state.settings
         voter = settings.voter(theirs.node) if settings is not None else None
@@ -118,7 +118,7 @@ class OldCopies:
         if settings is self._judged:
             return []
         self._judged = settings
-        return [peer for peer, hello in hellos.items() if self.objection(hello)]
+        return [peer for peer, hello in hellos.items() if self.rejection_reason(hello)]
 
 
 def diverged(node: str, error: LogDiverged) -> DiskFailed:

@@ -25,7 +25,7 @@ import threading
 import time
 from typing import Any
 
-__all__ = ["keep_short", "let_be"]
+__all__ = ["restore_gc", "tune_gc"]
 
 SWITCH_INTERVAL_S = 0.0005
 LOOK_AT_ALL_S = 600.0
@@ -49,7 +49,7 @@ class _Pauses:
         self._thresholds = self._own_thresholds = gc.get_threshold()
         self._looked_at_all_s = 0.0
 
-    def keep_short(self) -> None:
+    def tune_gc(self) -> None:
         with self._lock:
             self._nodes += 1
             if self._nodes > 1:
@@ -66,7 +66,7 @@ class _Pauses:
                 self._own_thresholds = _rarer(*self._thresholds)
                 gc.set_threshold(*self._own_thresholds)
 
-    def let_be(self) -> None:
+    def restore_gc(self) -> None:
         with self._lock:
             self._nodes -= 1
             if self._nodes:
@@ -102,11 +102,11 @@ def _rarer(youngest: int, middle: int, full: int) -> tuple[int, int, int]:
 _pauses = _Pauses()
 
 
-def keep_short() -> None:
-    """Keep pauses short until `let_be` was called as often."""
-    _pauses.keep_short()
+def tune_gc() -> None:
+    """Keep pauses short until `restore_gc` was called as often."""
+    _pauses.tune_gc()
 
 
-def let_be() -> None:
-    """Undo one `keep_short`; the last one restores the settings that the process had."""
-    _pauses.let_be()
+def restore_gc() -> None:
+    """Undo one `tune_gc`; the last one restores the settings that the process had."""
+    _pauses.restore_gc()

@@ -1,5 +1,5 @@
 """
-`RightOfWay`: has a busy app's loop let the node's threads run.
+`GilYield`: has a busy app's loop let the node's threads run.
 
 A thread that waits for the interpreter's lock demands it only after a whole switch interval in which the lock was never
 released (`take_gil` in CPython's ceval_gil). A busy loop releases the lock at each system call, and has it back before
@@ -19,7 +19,7 @@ import selectors
 import time
 from queue import Empty, SimpleQueue
 
-__all__ = ["RightOfWay"]
+__all__ = ["GilYield"]
 
 EVERY_S = 0.01
 # Long enough for another core to wake up.
@@ -31,7 +31,7 @@ BUSY_PART = 0.2
 BUSY_FOR_S = 0.05
 
 
-class RightOfWay(selectors.DefaultSelector):
+class GilYield(selectors.DefaultSelector):
     """The selector of the engine's loop, which knows when that loop has work."""
 
     def __init__(self, app: asyncio.AbstractEventLoop) -> None:

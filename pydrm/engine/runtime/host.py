@@ -20,10 +20,10 @@ from typing import Any, Protocol
 from pydrm.engine.disk.disk import Disk
 from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.engine.runtime.descriptors import reserve_descriptors
-from pydrm.engine.runtime.gc_tuning import keep_short, let_be
-from pydrm.engine.runtime.gil_yield import RightOfWay
+from pydrm.engine.runtime.gc_tuning import restore_gc, tune_gc
+from pydrm.engine.runtime.gil_yield import GilYield
 from pydrm.system.clock import Clock, Random, SystemClock
-from pydrm.system.debuggers import run_through
+from pydrm.system.debuggers import hide_from_debugger
 from pydrm.system.log import begin_queueing, end_queueing, never_wait, write_last_words
 
 __all__ = ["Check", "Host", "LoopThread", "RepeatedCalls", "SystemHost"]
@@ -117,14 +117,14 @@ class _Thread:
         self._app = asyncio.get_running_loop()
         # A daemon: an app that ends without stopping its manager must not hang for ever.
         self._thread = threading.Thread(target=self._run, args=(main,), name=name, daemon=True)
-        run_through(self._thread)
+        hide_from_debugger(self._thread)
         begin_queueing()
-        keep_short()
+        tune_gc()
         self._thread.start()
 
     def _run(self, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
         never_wait()
-        with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(RightOfWay(self._app))) as runner:
+        with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(GilYield(self._app))) as runner:
             runner.run(main())
 
     async def ended(self) -> None:
@@ -132,7 +132,7 @@ class _Thread:
 
     def _join(self) -> None:
         self._thread.join()
-        let_be()
+        restore_gc()
         end_queueing()
 
 
@@ -148,7 +148,7 @@ class _Threads:
         self._stopped = False
         for number in (1, 2):
             thread = threading.Thread(target=self._run, args=(new_check(),), name=f"{name}-{number}", daemon=True)
-            run_through(thread)
+            hide_from_debugger(thread)
             thread.start()
 
     def stop(self) -> None:

@@ -30,7 +30,7 @@ from pydrm.engine.links.frames import (
 from pydrm.engine.raft.raft import Raft
 from pydrm.engine.snapshots.transfer import Send, SnapshotReceiver, SnapshotSender
 from pydrm.errors import Outdated
-from pydrm.system.debuggers import run_through
+from pydrm.system.debuggers import hide_from_debugger
 from pydrm.system.log import event, get_logger
 
 __all__ = ["SnapshotFrame", "Snapshotter"]
@@ -74,7 +74,7 @@ class Snapshotter:
         self._snapshots = snapshots
         self._journal = journal
         self._journal_disk = journal_disk
-        self._disk = ThreadPoolExecutor(1, thread_name_prefix="pydrm-snapshots", initializer=run_through)
+        self._disk = ThreadPoolExecutor(1, thread_name_prefix="pydrm-snapshots", initializer=hide_from_debugger)
         self._send = send
         self._log_bytes_min = log_bytes_min
         self._tail_bytes = tail_bytes

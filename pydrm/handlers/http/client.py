@@ -34,7 +34,7 @@ from yarl import URL
 from pydrm.agent.handles.hold import Hold
 from pydrm.errors import Fenced
 from pydrm.handlers.fields.route import DIRECT, Route
-from pydrm.handlers.http.decompression import Unpacker
+from pydrm.handlers.http.decompression import Decompressor
 from pydrm.handlers.http.response import BodyTooLong, HttpResponse, RequestFailed, read_head
 from pydrm.handlers.net.abort import stop_sending
 from pydrm.handlers.net.connect import (
@@ -402,7 +402,7 @@ async def _read(response: aiohttp.ClientResponse, bytes_max: int, *, unpacks: bo
     if length is not None and length > bytes_max:
         response.close()
         raise BodyTooLong(f"the body has {length} bytes, more than {bytes_max}")
-    unpacker = Unpacker(response.headers.get("Content-Encoding", "") if unpacks else "")
+    unpacker = Decompressor(response.headers.get("Content-Encoding", "") if unpacks else "")
     chunks, size = [], 0
     # Unpacked as it is read, so a small response that unpacks to a huge one is cut off as well.
     async for chunk in response.content.iter_chunked(READ_BYTES):
@@ -415,7 +415,7 @@ async def _read(response: aiohttp.ClientResponse, bytes_max: int, *, unpacks: bo
 
 
 def _wants_other_codings(headers: Mapping[str, str]) -> bool:
-    """Whether a request with *headers* asks for a packed body that `Unpacker` does not know, and aiohttp may."""
+    """Whether a request with *headers* asks for a packed body that `Decompressor` does not know, and aiohttp may."""
     asked = "".join(value.lower() for name, value in headers.items() if name.lower() == "accept-encoding")
     return "br" in asked or "zstd" in asked
 

@@ -1,5 +1,5 @@
 """
-`Unpacker`: unpacks the body of an HTTP response while it is read. Pure.
+`Decompressor`: unpacks the body of an HTTP response while it is read. Pure.
 
     gzip, x-gzip   several members are one body (RFC 1952, section 2.2)
     deflate        with the header that RFC 9110, section 8.4.1.2, has, and without it, as some servers send it
@@ -12,13 +12,13 @@ from __future__ import annotations
 
 import zlib
 
-__all__ = ["Unpacker"]
+__all__ = ["Decompressor"]
 
 _GZIP_BEGINS = b"\x1f\x8b"
 _GZIP, _ZLIB, _RAW = zlib.MAX_WBITS | 16, zlib.MAX_WBITS, -zlib.MAX_WBITS
 
 
-class Unpacker:
+class Decompressor:
     """
     Args:
         coding: The header Content-Encoding; "" if there is none.

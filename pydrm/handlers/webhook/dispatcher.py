@@ -1,5 +1,5 @@
 """
-`Courier`: delivers the events of one subscription to its receiver, under one hold.
+`Dispatcher`: delivers the events of one subscription to its receiver, under one hold.
 
     Rule 1.  Before a request is sent, the delivery is claimed, and the claim is committed. Then the hold is checked
              again.
@@ -41,7 +41,7 @@ from pydrm.handlers.webhook.signature import signature
 from pydrm.handlers.webhook.subscription import WebhookSubscription
 from pydrm.system.clock import Clock, Random
 
-__all__ = ["LEAVE_TIMEOUT_S", "Courier", "Envelope"]
+__all__ = ["LEAVE_TIMEOUT_S", "Dispatcher", "Envelope"]
 
 LEAVE_TIMEOUT_S = 1.0
 CONCURRENCY = 16
@@ -91,7 +91,7 @@ class _Outcome:
     gone: bool = False
 
 
-class Courier:
+class Dispatcher:
     """Call `work` once."""
 
     def __init__(

@@ -2,7 +2,7 @@
 `Webhook`: the kind "webhook", a subscription whose holder sends each event of its topics to a url.
 
 The ledger (`core.decide.ledger`) has the deliveries that are due, and their results. One run of the handler is one
-`Courier`, which delivers until the hold ends.
+`Dispatcher`, which delivers until the hold ends.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from pydrm.handlers.fields.rate_limit_key import held_back_as
 from pydrm.handlers.fields.reader import FieldReader, names_read
 from pydrm.handlers.fields.route import ROUTE_FIELDS, Route, route_fields, route_problems
 from pydrm.handlers.fields.warnings import remark
-from pydrm.handlers.webhook.dispatcher import Courier, Envelope
+from pydrm.handlers.webhook.dispatcher import Dispatcher, Envelope
 from pydrm.handlers.webhook.poster import Poster
 from pydrm.handlers.webhook.signature import key_of
 from pydrm.handlers.webhook.subscription import WebhookSubscription, read_secret
@@ -77,7 +77,7 @@ class WebhookKind:
         try:
             envelope = await _envelope(hold, subscription)
             poster = await self._shared_poster()
-            await Courier(
+            await Dispatcher(
                 hold, subscription, envelope, access, poster, room=self._room, clock=self._clock, random=self._random
             ).work()
         finally:

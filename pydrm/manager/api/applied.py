@@ -25,7 +25,7 @@ from pydrm.core.state.state import State
 from pydrm.engine import definition_of
 from pydrm.errors import ClusterRefused, Unavailable
 from pydrm.manager.definitions import PART_DEFINITIONS_MAX, DefinitionBuilder, checked_id, parts
-from pydrm.manager.dispatch import Timeout, on_its_loop, seconds_of
+from pydrm.manager.dispatch import Timeout, on_node_loop, seconds_of
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.proposer import CallersProposer
 from pydrm.manager.views.rows import defined_resource
@@ -51,7 +51,7 @@ class Applied:
         self._builder = builder
         self._clock = clock
 
-    @on_its_loop
+    @on_node_loop
     async def add(self, *resources: Resource | Iterable[Resource], timeout: Timeout = 10) -> None:
         """
         Add *resources*, or replace their definitions.
@@ -71,7 +71,7 @@ class Applied:
         if theirs:
             await self._proposer.add(theirs, deadline - self._clock.now())
 
-    @on_its_loop
+    @on_node_loop
     async def remove(self, *ids: str | Resource, timeout: Timeout = 10) -> list[str]:
         """
         Remove those resources among *ids* that `pydrm apply --prune` may remove (rule 3); return their ids.
@@ -92,7 +92,7 @@ class Applied:
             left.update(done.missing, done.foreign)
         return [id for id in wanted if id not in left]
 
-    @on_its_loop
+    @on_node_loop
     async def configured(self) -> list[str]:
         """Return the ids of the resources that nodes added from their configuration, and nobody else since; sorted."""
         state = self._running().engine.state

@@ -16,7 +16,7 @@ from pydrm.core.state.records.budgets import CONNECTIONS_MAX, Budget
 from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused
 from pydrm.manager.api.budget_groups import groups_limited_by, groups_named, is_used
-from pydrm.manager.dispatch import Timeout, on_its_loop, seconds_of, what_its_node_knows
+from pydrm.manager.dispatch import Timeout, forward_to_node, on_node_loop, seconds_of
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.proposer import CallersProposer
 from pydrm.results import BudgetRow
@@ -41,7 +41,7 @@ class Budgets:
         self._running = running
         self._proposer = proposer
 
-    @on_its_loop
+    @on_node_loop
     async def set(
         self,
         group: str,
@@ -93,7 +93,7 @@ class Budgets:
         log_groups(group, groups, self._running().engine.state)
         return groups
 
-    @on_its_loop
+    @on_node_loop
     async def remove(self, group: str, *, timeout: Timeout = 10) -> bool:
         """
         Remove all limits of *group*; return whether it had any. If the group is held back, it stays so: see `resume`.
@@ -108,7 +108,7 @@ class Budgets:
         done = [await self._proposer.propose(SetBudget(name), seconds_of(timeout)) for name in groups]
         return any(answer.updated for answer in done)
 
-    @on_its_loop
+    @on_node_loop
     async def resume(self, group: str, *, timeout: Timeout = 10) -> bool:
         """
         End the time for which all nodes leave *group* alone; return whether they did.
@@ -129,7 +129,7 @@ class Budgets:
                     raise
         return budget is not None and bool(budget.holdbacks)
 
-    @what_its_node_knows
+    @forward_to_node
     def list(self) -> list[BudgetRow]:
         """Return the groups that have a limit or are held back, sorted by name, as this node knows them."""
         state = self._running().engine.state

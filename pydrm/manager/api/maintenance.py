@@ -12,7 +12,7 @@ from pydrm.core.decide.placement.stop_plan import goes_on
 from pydrm.errors import ClusterRefused
 from pydrm.manager.api.upgrade import finish_upgrade
 from pydrm.manager.definitions import checked_id
-from pydrm.manager.dispatch import Timeout, on_its_loop, seconds_of, what_its_node_knows
+from pydrm.manager.dispatch import Timeout, forward_to_node, on_node_loop, seconds_of
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.proposer import CallersProposer
 from pydrm.manager.views.drain import left_at
@@ -32,7 +32,7 @@ class Planned:
     # Raises Unavailable if no node runs.
     _running: Callable[[], RunningNode]
 
-    @on_its_loop
+    @on_node_loop
     async def cordon(self, node: str, *, timeout: Timeout = 10) -> None:
         """
         Have the node *node* get nothing new until `uncordon`. It keeps its resources. Safe to repeat.
@@ -45,7 +45,7 @@ class Planned:
         """
         await self._proposer.propose(Cordon(node), seconds_of(timeout))
 
-    @on_its_loop
+    @on_node_loop
     async def uncordon(self, node: str, *, timeout: Timeout = 10) -> None:
         """
         Let the node *node* get resources again. Safe to repeat.
@@ -58,7 +58,7 @@ class Planned:
         """
         await self._proposer.propose(Uncordon(node), seconds_of(timeout))
 
-    @on_its_loop
+    @on_node_loop
     async def drain(self, node: str, *, timeout: Timeout = 10) -> list[LeftRow]:
         """
         Cordon the node *node*, and have it hand over its resources, while its process goes on. Safe to repeat.
@@ -80,7 +80,7 @@ class Planned:
         # With 100,000 resources that takes a second.
         return await asyncio.to_thread(self.left_at, node)
 
-    @what_its_node_knows
+    @forward_to_node
     def left_at(self, node: str) -> list[LeftRow]:
         """
         Return the resources that the drained node *node* still holds, and why, as this node knows it.
@@ -90,7 +90,7 @@ class Planned:
         """
         return left_at(self._running().engine.state, node)
 
-    @on_its_loop
+    @on_node_loop
     async def move(self, id: str, node: str, *, timeout: Timeout = 10) -> None:
         """
         Have the node *node* hold the resource *id*. Safe to repeat.
@@ -108,7 +108,7 @@ class Planned:
         command = Move(checked_id(id), node)
         await self._propose_anew(lambda: command, seconds_of(timeout))
 
-    @what_its_node_knows
+    @forward_to_node
     def plan(self, *, without: str) -> Plan:
         """
         Tell which resources the node *without* hands over when it stops, how long that takes, and whether it is safe.
@@ -122,7 +122,7 @@ class Planned:
         node = self._running()
         return plan_of(node.engine.state, without, node.quorum)
 
-    @on_its_loop
+    @on_node_loop
     async def balance(self, *, timeout: Timeout = 10) -> None:
         """
         Give each node its share of the resources now.
@@ -137,7 +137,7 @@ class Planned:
         # A node may have joined meanwhile.
         await self._propose_anew(lambda: Even(self._running().engine.state.next_incarnation - 1), seconds_of(timeout))
 
-    @on_its_loop
+    @on_node_loop
     async def forget_node(self, name: str, *, timeout: Timeout = 10) -> None:
         """
         Drop a node without a vote that has left from the list of nodes. It may come back.
@@ -153,7 +153,7 @@ class Planned:
         incarnation = known.incarnation if known is not None else 0
         await self._proposer.propose(ForgetNode(name, incarnation), seconds_of(timeout))
 
-    @on_its_loop
+    @on_node_loop
     async def finish_upgrade(self, *, timeout: Timeout = 10) -> int:
         """
         Put the newest protocol that all nodes can apply in force now, and return its number. Safe to repeat.

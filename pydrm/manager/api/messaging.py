@@ -9,7 +9,7 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.agent.relay.relay import Delivered
 from pydrm.core.state.records.resource import Json
 from pydrm.manager.definitions import checked_id
-from pydrm.manager.dispatch import Timeout, on_its_loop, seconds_of
+from pydrm.manager.dispatch import Timeout, on_node_loop, seconds_of
 from pydrm.manager.lifecycle.node import RunningNode
 
 __all__ = ["Sending"]
@@ -20,7 +20,7 @@ class Sending:
     # Raises Unavailable if no node runs.
     _running: Callable[[], RunningNode]
 
-    @on_its_loop
+    @on_node_loop
     async def publish(
         self,
         topic: str,
@@ -56,7 +56,7 @@ class Sending:
         publishing = self._running().publishing
         return await publishing.publish(topic, payload, event_id=event_id, by=None, timeout=seconds_of(timeout))
 
-    @on_its_loop
+    @on_node_loop
     async def send(self, id: str, data: str | bytes, *, timeout: Timeout = 10) -> Delivered:
         """
         Send *data* over the connection that the holder of a resource has open; return the holder and its token.

@@ -1,4 +1,4 @@
-"""`Known`: the methods of `ResourceManager` that answer from the node's own state, without asking other nodes."""
+"""`Queries`: the methods of `ResourceManager` that answer from the node's own state, without asking other nodes."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pydrm.config.config import Config
 from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.built_in import BuiltIn
 from pydrm.manager.definitions import checked_id
-from pydrm.manager.dispatch import RunsElsewhere, what_its_node_knows
+from pydrm.manager.dispatch import RunsElsewhere, forward_to_node
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.views.history import history_of, watch
 from pydrm.manager.views.rows import AssignmentView, assignment_views, audit_rows, defined_resource, resource_rows
@@ -17,13 +17,13 @@ from pydrm.manager.views.why import why_of
 from pydrm.results import ClusterStatus, Explanation, HistoryEntry, ReleaseRow, ResourceRow
 from pydrm.system.clock import Clock
 
-__all__ = ["Known"]
+__all__ = ["Queries"]
 
 # How often a worker of a web server asks the one that is the node for news.
 _LOOK_AGAIN_S = 0.25
 
 
-class Known:
+class Queries:
     """The answers are as new as this node's state, which may lag behind the cluster."""
 
     _part = ""
@@ -34,12 +34,12 @@ class Known:
     # Raises Unavailable if no node runs.
     _running: Callable[[], RunningNode]
 
-    @what_its_node_knows
+    @forward_to_node
     def get(self, id: str) -> Resource | None:
         """Return the definition of a resource; None if there is none, or it is being removed."""
         return defined_resource(self._node.engine.state, checked_id(id)) if self._node is not None else None
 
-    @what_its_node_knows
+    @forward_to_node
     def assignments(self) -> list[AssignmentView]:
         """Return the assignment of each resource: its holder, state and token."""
         return assignment_views(self._node.engine.state, fenced=self._fenced()) if self._node is not None else []
@@ -49,12 +49,12 @@ class Known:
         id = id.id if isinstance(id, Resource) else id
         return self._node is not None and self._node.agent.holds(id)
 
-    @what_its_node_knows
+    @forward_to_node
     def resources(self) -> list[ResourceRow]:
         """Return all resources, sorted by id, as this node knows them."""
         return resource_rows(self._node.engine.state, fenced=self._fenced()) if self._node is not None else []
 
-    @what_its_node_knows
+    @forward_to_node
     def history(
         self, id: str | None = None, *, after: int | None = None, since: float | None = None
     ) -> list[HistoryEntry]:
@@ -92,7 +92,7 @@ class Known:
         async for entry in watch(lambda: node.engine.state, id, after=after, clock=self._clock):
             yield entry
 
-    @what_its_node_knows
+    @forward_to_node
     def why(self, id: str) -> Explanation:
         """
         Explain which node holds the resource *id* and why, why it is not open, and how to change that.
@@ -103,12 +103,12 @@ class Known:
         """
         return why_of(self._running().engine.state, id, fenced=self._fenced())
 
-    @what_its_node_knows
+    @forward_to_node
     def audit(self) -> list[ReleaseRow]:
         """Return the releases by force, the oldest first. The cluster keeps the newest 1,000."""
         return audit_rows(self._node.engine.state) if self._node is not None else []
 
-    @what_its_node_knows
+    @forward_to_node
     def status(self) -> ClusterStatus:
         """Return how this node sees its cluster, as JSON values; `pydrm status --json` prints them."""
         return status_of(self._config, self._node, self._built_in.counts, now=self._clock.now())

@@ -8,7 +8,7 @@ from datetime import timedelta
 from pydrm.config.values import RawSettings
 from pydrm.core.commands.settings import ChangeSettings
 from pydrm.core.decide.settings import LEASE_TTL_MAX_MS, LEASE_TTL_MIN_MS
-from pydrm.manager.dispatch import Timeout, on_its_loop, seconds_of, what_its_node_knows
+from pydrm.manager.dispatch import Timeout, forward_to_node, on_node_loop, seconds_of
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.proposer import CallersProposer
 from pydrm.results import SharedSettings
@@ -29,13 +29,13 @@ class Settings:
         self._running = running
         self._proposer = proposer
 
-    @what_its_node_knows
+    @forward_to_node
     def get(self) -> SharedSettings:
         """Return the settings by name, as this node knows them."""
         settings = self._running().engine.state.settings
         return {"lease_ttl": settings.lease_ttl_ms / 1000 if settings is not None else None}
 
-    @on_its_loop
+    @on_node_loop
     async def set(self, *, lease_ttl: float | timedelta | str, timeout: Timeout = 10) -> None:
         """
         Change settings. No resource is closed or moved for it. Safe to repeat.

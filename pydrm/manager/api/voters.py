@@ -14,7 +14,7 @@ from pydrm.agent.reports.refusal import error_of
 from pydrm.core.state.answers import Answer, Reason, Refused
 from pydrm.core.state.records.nodes import Role
 from pydrm.errors import ClusterRefused, Unavailable
-from pydrm.manager.dispatch import Timeout, on_its_loop, seconds_of, what_its_node_knows
+from pydrm.manager.dispatch import Timeout, forward_to_node, on_node_loop, seconds_of
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.system.clock import Clock
 
@@ -38,12 +38,12 @@ class Voters:
         self._running = running
         self._clock = clock
 
-    @what_its_node_knows
+    @forward_to_node
     def names(self) -> list[str]:
         """Return the names of the voters, sorted, as this node knows them."""
         return sorted(self._running().engine.status().voters)
 
-    @on_its_loop
+    @on_node_loop
     async def add(self, name: str, *, timeout: Timeout = 10) -> None:
         """
         Give the node *name* a vote. Safe to repeat.
@@ -63,7 +63,7 @@ class Voters:
             done=lambda voters: name in voters,
         )
 
-    @on_its_loop
+    @on_node_loop
     async def remove(self, name: str, *, timeout: Timeout = 10) -> None:
         """
         Take the vote of the node *name* away. If the node runs, it goes on without a vote until you stop it.
@@ -92,7 +92,7 @@ class Voters:
             )
         return await node.engine.remove_voter(name, timeout=max(deadline - self._clock.now(), 0.0))
 
-    @on_its_loop
+    @on_node_loop
     async def replace(self, name: str, *, timeout: Timeout = 60) -> None:
         """
         Give a node that lost its data directory a new vote under its old name.

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from pydrm.core.commands.ledger import ReplayDeliveries
 from pydrm.core.state.records.events import DeliveryKey
 from pydrm.core.state.state import State
-from pydrm.manager.dispatch import Timeout, on_its_loop, seconds_of
+from pydrm.manager.dispatch import Timeout, on_node_loop, seconds_of
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.proposer import CallersProposer
 from pydrm.results import FailedDelivery
@@ -30,12 +30,12 @@ class Webhooks:
         self._proposer = proposer
         self._clock = clock
 
-    @on_its_loop
+    @on_node_loop
     async def failed(self, resource: str | None = None) -> list[FailedDelivery]:
         """Return the failed deliveries of the webhook *resource*, or of all; the newest is the last."""
         return await self._running().engine.read(lambda state: _failed(state, resource))
 
-    @on_its_loop
+    @on_node_loop
     async def replay(
         self, resource: str | None = None, *, event_ids: Sequence[str] | None = None, timeout: Timeout = 10
     ) -> int:

@@ -25,16 +25,16 @@ from pydrm.agent.events.due import DueDeliveries
 from pydrm.agent.events.publishing import Publishing
 from pydrm.agent.handles.hooks import HoldHooks
 from pydrm.agent.handles.kind import Kinds
-from pydrm.agent.handles.secret_policy import Readable
+from pydrm.agent.handles.secret_policy import SecretPolicy
 from pydrm.agent.handles.services import LedgerAccess
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
-from pydrm.agent.lease.watchdog import LeaseEnd
-from pydrm.agent.move_log.move_log import Story
+from pydrm.agent.lease.watchdog import Watchdog
+from pydrm.agent.move_log.move_log import MoveLog
 from pydrm.agent.relay.relay import Relay
 from pydrm.agent.reports.backoff import Backoff
-from pydrm.agent.reports.node_traits import Abilities, Describing
-from pydrm.agent.supervisor import Warden
+from pydrm.agent.reports.node_traits import Abilities, NodeTraits
+from pydrm.agent.supervisor import Supervisor
 from pydrm.config.config import Config
 from pydrm.core.commands.nodes import Resign
 from pydrm.core.state.records.assignments import AssignmentKey
@@ -87,8 +87,8 @@ class RunningNode:
         fence = Fence()
         watch = DueDeliveries()
         shares = Shares(config.node)
-        story = Story(config.node)
-        self.warden = Warden(
+        move_log = MoveLog(config.node)
+        self.supervisor = Supervisor(
             config.node,
             self.lease,
             fence,
@@ -105,12 +105,12 @@ class RunningNode:
             new_nonce=host.new_id,
             deliveries=watch,
             shares=shares,
-            story=story,
+            move_log=move_log,
             drain_timeout_s=config.drain_timeout,
         )
-        self._upgrade_file = UpgradeFile(config.data_dir, host, self.warden.upgrade_wait)
+        self._upgrade_file = UpgradeFile(config.data_dir, host, self.supervisor.upgrade_wait)
         self._new_lease_end = partial(
-            LeaseEnd,
+            Watchdog,
             self.lease,
             fence,
             clock=self._clock,
@@ -120,7 +120,7 @@ class RunningNode:
         )
         self.engine = Engine(
             _engine_config(config, host.new_id()),
-            self.warden,
+            self.supervisor,
             host=host,
             on_failure=lambda error: app.post(self.fail, error),
         )
@@ -143,16 +143,16 @@ class RunningNode:
             random=host.random,
             close_timeout_s=config.close_timeout,
             ledger=LedgerAccess(self.deliveries, self.publishing),
-            readable=Readable(config.readable_variables, config.readable_directories),
+            readable=SecretPolicy(config.readable_variables, config.readable_directories),
             hooks=hooks,
-            staggering=self.warden.staggering,
+            staggering=self.supervisor.staggering,
             shares=shares,
             give_up_after=config.give_up_after,
             quarantine_s=config.quarantine,
             checkpoint_interval_s=config.checkpoint_interval,
-            story=story,
+            move_log=move_log,
         )
-        self.describing = Describing(
+        self.describing = NodeTraits(
             config.node, lambda: self.agent.incarnation, self.engine, abilities, clock=self._clock
         )
         self.relay = Relay(config.node, self.engine, self.agent)
@@ -319,7 +319,7 @@ class RunningNode:
             return "the cluster is not formed yet"
         if not status.has_majority:
             return "no leader is elected"
-        return self.warden.waits_for or "its request to join is not applied yet"
+        return self.supervisor.waits_for or "its request to join is not applied yet"
 
     # --- leaving -----------------------------------------------------------------------------------------------------
 
@@ -331,7 +331,7 @@ class RunningNode:
         left = await self.agent.close()
         if left:
             logger.error("%d resources do not close", left, extra=event("node.not_closed", node=self._config.node))
-        self.warden.resign()
+        self.supervisor.resign()
         # While a resource may still be open here, the lease must run out: no other node may open it earlier.
         if is_member and not left and self.failure is None:
             with contextlib.suppress(DrmError):

@@ -141,7 +141,7 @@ async def _wait_for_protocol(node: RunningNode, clock: Clock) -> None:
 async def _wait_for_newest_protocol(node: RunningNode, clock: Clock) -> None:
     """Wait briefly if a new cluster is about to raise its protocol: only then does it record who added a resource."""
     deadline = clock.now() + COMPANY_TIMEOUT_S
-    while node.warden.upgrade_wait.is_over and raisable(node.engine.state) is not None and clock.now() < deadline:
+    while node.supervisor.upgrade_wait.is_over and raisable(node.engine.state) is not None and clock.now() < deadline:
         await clock.sleep(POLL_S)
 
 

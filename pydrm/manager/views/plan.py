@@ -6,7 +6,7 @@ import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from pydrm.core.decide.placement.stop_plan import Departure, Objections, departure
+from pydrm.core.decide.placement.stop_plan import Objections, StopPlan, departure
 from pydrm.core.state.records.assignments import Assignment
 from pydrm.core.state.records.budgets import Budget
 from pydrm.core.state.state import State
@@ -70,7 +70,7 @@ def _sessions_missing(budgets: dict[str, Budget], groups: Counter[str]) -> Itera
             yield f"{group} allows {max(left, 0)} more connections in these 24 hours, and {groups[group]} are needed"
 
 
-def _room_missing(state: State, leaving: Sequence[Departure]) -> Iterator[str]:
+def _room_missing(state: State, leaving: Sequence[StopPlan]) -> Iterator[str]:
     crowded = [one for one in leaving if one.taker is not None and one.taker not in state.cordons and not one.is_good]
     without = Counter(one.assignment.group for one in crowded)
     for group, count in sorted(without.items()):

@@ -22,7 +22,7 @@ from pydrm.core.state.records.nodes import Node
 from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.state import State
 from pydrm.engine import resource_of
-from pydrm.manager.views.unassigned import Unheld
+from pydrm.manager.views.unassigned import Unassigned
 from pydrm.results import AssignmentView, NodeRow, ReleaseRow, ResourceCounts, ResourceRow
 
 __all__ = [
@@ -61,7 +61,7 @@ def assignment_views(
             and cannot know what is open elsewhere.
     """
     found = state.assignments.values() if keys is None else [state.assignments.get(key) for key in keys]
-    unheld = Unheld(state)
+    unheld = Unassigned(state)
     return [_view(assignment, state, fenced, unheld) for assignment in found if assignment is not None]
 
 
@@ -223,7 +223,7 @@ def recovery_problem(state: State, leader: str | None) -> str:
     return f"recovered as a new cluster: no resource gets a holder or is moved until {until}; that ends by itself"
 
 
-def _view(assignment: Assignment, state: State, fenced: str, unheld: Unheld) -> AssignmentView:
+def _view(assignment: Assignment, state: State, fenced: str, unheld: Unassigned) -> AssignmentView:
     holder = assignment.holder
     if holder is None:
         shown, reason = Phase.WAITING.value, ""

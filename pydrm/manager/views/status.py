@@ -76,7 +76,7 @@ def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: 
             "protocol": {
                 "in_force": state.settings.protocol if state.settings is not None else 0,
                 "newest": PROTOCOL,
-                "waits_for": node.warden.upgrade_wait.waits_for,
+                "waits_for": node.supervisor.upgrade_wait.waits_for,
             },
             "lease": {"valid": has_lease, "incarnation": node.lease.incarnation},
             "problem": "; ".join(filter(None, problems)),

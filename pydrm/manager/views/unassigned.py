@@ -1,4 +1,4 @@
-"""`Unheld`: why no node can hold a resource that waits for a holder."""
+"""`Unassigned`: why no node can hold a resource that waits for a holder."""
 
 from __future__ import annotations
 
@@ -6,22 +6,22 @@ from functools import cached_property
 
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.placement.isolation import kept_from, suspected
-from pydrm.core.state.records.requirements import Needs, needs_of
+from pydrm.core.state.records.requirements import Requirements, requirements_of
 from pydrm.core.state.state import State
 from pydrm.core.suspects import listed
 
-__all__ = ["Unheld"]
+__all__ = ["Unassigned"]
 
 _NODES_NAMED = 10
 
 
-class Unheld:
+class Unassigned:
     """Answers for one state, for many resources. Call it on any thread."""
 
     def __init__(self, state: State) -> None:
         self._state = state
         self._candidates: Candidates | None = None
-        self._known: dict[Needs, str] = {}
+        self._known: dict[Requirements, str] = {}
 
     def why(self, resource: str) -> str:
         """Name what *resource* requires, and what each node has, or what it is feared for; "" if a node can hold it."""
@@ -30,7 +30,7 @@ class Unheld:
             return ""
         if resource in self._feared:
             return self._feared[resource]
-        needs = needs_of(record.definition)
+        needs = requirements_of(record.definition)
         if needs not in self._known:
             self._known[needs] = self._why(needs)
         return self._known[needs]
@@ -45,7 +45,7 @@ class Unheld:
             if kept_from(self._state, suspect)
         }
 
-    def _why(self, needs: Needs) -> str:
+    def _why(self, needs: Requirements) -> str:
         if self._candidates is None:
             self._candidates = Candidates(self._state)
         candidates = self._candidates

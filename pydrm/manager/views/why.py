@@ -12,7 +12,7 @@ from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused
 from pydrm.manager.views.history import history_of
 from pydrm.manager.views.rows import CLOSED, UNKNOWN, assignment_views
-from pydrm.manager.views.unassigned import Unheld
+from pydrm.manager.views.unassigned import Unassigned
 from pydrm.results import Explanation, HistoryEntry
 
 __all__ = ["why_of"]
@@ -90,7 +90,7 @@ def _without_holder(state: State, assignment: Assignment) -> tuple[str, str]:
         return "the cluster was recovered, and nothing gets a holder for one lease_ttl", ""
     if not candidates.nodes:
         return "no node can take it: none has joined, or all are stopping", "start a node"
-    if unfit := Unheld(state).why(assignment.resource):
+    if unfit := Unassigned(state).why(assignment.resource):
         labels = ", ".join(f'{label} = "{value}"' for label, value in state.needs(assignment.resource).labels)
         remedy = f"start a node with labels = {{{labels}}}" if labels else "register it on a node, before its start"
         return unfit, remedy

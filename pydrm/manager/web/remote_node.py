@@ -1,5 +1,5 @@
 """
-`OtherWorker`: the node of a web server, as its other workers have it; see `pydrm.manager.web.workers`.
+`RemoteNode`: the node of a web server, as its other workers have it; see `pydrm.manager.web.workers`.
 
 A manager in such a worker passes its calls on. If `Client` has a method of that name, that one is called.
 """
@@ -23,7 +23,7 @@ from pydrm.monitoring.probes import ProbeAnswer
 from pydrm.results import AssignmentView, HistoryEntry
 from pydrm.text.timeouts import seconds_of
 
-__all__ = ["OtherWorker"]
+__all__ = ["RemoteNode"]
 
 # A call may wait for the cluster, and must not keep other calls waiting.
 _THREADS = 32
@@ -36,7 +36,7 @@ _AGAIN_S = 0.1
 _READINGS = ("history",)
 
 
-class OtherWorker:
+class RemoteNode:
     def __init__(self, socket: Path) -> None:
         address = f"unix:{socket}"
         self._address = Address.read(address)

@@ -1,4 +1,4 @@
-"""`LentDirectory`: a temporary directory that exists for as long as one of several processes uses it."""
+"""`SharedTempDir`: a temporary directory that exists for as long as one of several processes uses it."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from pathlib import Path
 from pydrm.errors import ConfigurationError
 from pydrm.system.forks import keep_from_children
 
-__all__ = ["LentDirectory"]
+__all__ = ["SharedTempDir"]
 
 _USERS = "users"
 
 
-class LentDirectory:
+class SharedTempDir:
     """
     The processes that name the same *name* share it. The first one finds it empty, whatever a crash has left there.
 

@@ -25,7 +25,7 @@ from pathlib import Path
 from pydrm.engine.disk.disk import LockedDirectory
 from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.errors import ConfigurationError, Unavailable
-from pydrm.manager.web.shared_temp_dir import LentDirectory
+from pydrm.manager.web.shared_temp_dir import SharedTempDir
 from pydrm.system.log import event, get_logger
 
 __all__ = ["Workers", "is_web_worker"]
@@ -58,11 +58,11 @@ class Workers:
         Raises:
             ConfigurationError: There is no directory in which the workers can meet.
         """
-        self._lent: LentDirectory | None = None
+        self._lent: SharedTempDir | None = None
         if data_dir is None:
             # All workers of a server have the same parent.
             name = blake2b(f"{os.getppid()} {cluster} {node}".encode(), digest_size=8).hexdigest()
-            self._lent = LentDirectory(name)
+            self._lent = SharedTempDir(name)
             data_dir = self._lent.path / "data"
         self.data_dir = data_dir
         self.is_node = False

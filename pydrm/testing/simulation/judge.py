@@ -155,7 +155,8 @@ def _can_be_evened_out(state: State, loads: Mapping[str, int]) -> bool:
     """
     Whether a resource should move to a node with less load.
 
-    A resource stays where it is while a living node that gave it up is remembered: see `pydrm.agent.reports.stability`. So
+    A resource stays where it is while a living node that gave it up is remembered: see `pydrm.agent.reports.stability`.
+    So
     does one that an operator has moved there. Where nodes differ in traits or capacity, `invariants.check`
     decides.
     """

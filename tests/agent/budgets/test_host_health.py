@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any
 
-from pydrm.agent.budgets.host_health import Neighbours
+from pydrm.agent.budgets.host_health import HostHealth
 from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
 from pydrm.core.state.records.definitions import Definition, Record
 
@@ -29,7 +29,7 @@ class SlowToRead(dict[Any, Assignment]):
         return iter(list(super().values()))
 
 
-def neighbours(*open_at: str) -> tuple[Neighbours, SlowToRead]:
+def neighbours(*open_at: str) -> tuple[HostHealth, SlowToRead]:
     """One resource is open at each of these hosts, and has its name."""
     assignments, records = SlowToRead(), {}
     for number, host in enumerate(open_at, 1):
@@ -38,7 +38,7 @@ def neighbours(*open_at: str) -> tuple[Neighbours, SlowToRead]:
         records[host] = Record(Definition(host, "http_poll", host.encode(), group=host), number)
     cluster: Any = SimpleNamespace(state=SimpleNamespace(assignments=assignments, records=records))
     clock: Any = assignments
-    return Neighbours(cluster, clock, lambda definition: definition.group), assignments
+    return HostHealth(cluster, clock, lambda definition: definition.group), assignments
 
 
 def test_when_thousands_of_third_parties_refuse_at_once_the_loop_has_time_for_other_work() -> None:

@@ -1,10 +1,10 @@
-"""`Losses`: many connections that are lost at once come back over some seconds, and all others at once."""
+"""`ReconnectSpread`: many connections that are lost at once come back over some seconds, and all others at once."""
 
 from __future__ import annotations
 
 import random
 
-from pydrm.agent.budgets.reconnect_spread import SPREAD_S, Losses
+from pydrm.agent.budgets.reconnect_spread import SPREAD_S, ReconnectSpread
 
 API = "api.example.com"
 
@@ -12,7 +12,7 @@ API = "api.example.com"
 def test_a_few_losses_a_second_among_thousands_delay_none() -> None:
     """Five a second among 3,000, for an hour, at random moments."""
     dice = random.Random(7)
-    losses, now = Losses(dice), 0.0
+    losses, now = ReconnectSpread(dice), 0.0
 
     pauses = []
     while now < 3600:
@@ -23,7 +23,7 @@ def test_a_few_losses_a_second_among_thousands_delay_none() -> None:
 
 
 def test_when_all_are_lost_all_but_the_first_few_are_spread_out() -> None:
-    losses = Losses(random.Random(7))
+    losses = ReconnectSpread(random.Random(7))
 
     pauses = [losses.pause_s(API, number / 10_000, 1000 - number) for number in range(1000)]
 
@@ -33,7 +33,7 @@ def test_when_all_are_lost_all_but_the_first_few_are_spread_out() -> None:
 
 def test_a_series_ends_after_its_spread_time() -> None:
     """Also if single connections are lost all the while."""
-    losses = Losses(random.Random(7))
+    losses = ReconnectSpread(random.Random(7))
     for _ in range(100):
         losses.pause_s(API, 0.0, 100)
 

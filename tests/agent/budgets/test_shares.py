@@ -1,5 +1,5 @@
 """
-`Shares`, the parts of a group's rates, which never add up to more than one; and `Allowance`, which keeps to one of
+`Shares`, the parts of a group's rates, which never add up to more than one; and `TokenBucket`, which keeps to one of
 them.
 """
 
@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from pydrm.agent.budgets.shares import Shares
-from pydrm.agent.budgets.token_bucket import Allowance
+from pydrm.agent.budgets.token_bucket import TokenBucket
 from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.commands.nodes import Expire
 from pydrm.core.commands.request import Command, Request
@@ -135,7 +135,7 @@ def test_the_share_of_a_resource_that_was_removed_and_added_again_is_not_used_at
 
 
 def test_a_budget_that_is_new_begins_with_nothing() -> None:
-    """Earlier shares are unknown. Each node has one request at once in its `Allowance`."""
+    """Earlier shares are unknown. Each node has one request at once in its `TokenBucket`."""
     house = cluster("a", resources=numbered(2), group="g")
     shares = Shares("a")
     outcome = house.apply(SetBudget("g", connects_per_s=10))
@@ -187,7 +187,7 @@ def test_groups_without_a_budget_are_not_noted() -> None:
 
 def test_an_allowance_gives_one_at_once_and_then_its_rate() -> None:
     """Never two at once, however long it was not used."""
-    allowance = Allowance()
+    allowance = TokenBucket()
     assert allowance.wait_s(100.0, 10.0) == 0.0
     allowance.take()
     assert allowance.wait_s(100.0, 10.0) == pytest.approx(0.1)
@@ -198,7 +198,7 @@ def test_an_allowance_gives_one_at_once_and_then_its_rate() -> None:
 
 def test_an_allowance_without_a_rate_gives_no_second_one() -> None:
     """Until this node has a share."""
-    allowance = Allowance()
+    allowance = TokenBucket()
     allowance.wait_s(100.0, 0.0)
     allowance.take()
 

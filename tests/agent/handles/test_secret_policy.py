@@ -12,7 +12,7 @@ import pytest
 from aiohttp import web
 
 from pydrm import Hold, Resource, ResourceManager
-from pydrm.agent.handles.secret_policy import REFERENCE, Readable
+from pydrm.agent.handles.secret_policy import REFERENCE, SecretPolicy
 from pydrm.handlers.fields.secrets import SecretMissing, references
 from pydrm.handlers.fields.template import TemplateError
 from pydrm.sources.http.secret import revealed
@@ -39,12 +39,12 @@ def secrets(tmp_path: Path) -> Path:
 
 
 def test_without_limits_everything_may_be_read() -> None:
-    assert not Readable().is_limited
-    assert Readable().problem(about(url="{env:HOME}{file:/etc/passwd}")) == ""
+    assert not SecretPolicy().is_limited
+    assert SecretPolicy().problem(about(url="{env:HOME}{file:/etc/passwd}")) == ""
 
 
 def test_a_variable_must_begin_with_what_is_listed() -> None:
-    readable = Readable(variables=["FEED_", "HOOK_KEY"])
+    readable = SecretPolicy(variables=["FEED_", "HOOK_KEY"])
 
     assert readable.problem(about(url="wss://x/?key={env:FEED_KEY}&hook={env:HOOK_KEY}")) == ""
     assert readable.problem(about(url="{env:AWS_FEED_KEY}")) == (
@@ -54,7 +54,7 @@ def test_a_variable_must_begin_with_what_is_listed() -> None:
 
 
 def test_a_file_must_be_in_a_directory_that_is_listed_wherever_links_lead(secrets: Path) -> None:
-    readable = Readable(directories=[secrets.parent / "alias"])
+    readable = SecretPolicy(directories=[secrets.parent / "alias"])
 
     def problem(path: str) -> str:
         return readable.problem(about(secret=f"{{file:{path}}}"))
@@ -73,7 +73,7 @@ def test_a_file_must_be_in_a_directory_that_is_listed_wherever_links_lead(secret
 
 @pytest.mark.parametrize("value", [["x{env:HOME}"], {"b": {"c": "{env:HOME}"}}, {"{env:HOME}": 1}])
 def test_they_are_found_wherever_they_stand_in_a_definition(value: Any) -> None:
-    assert "{env:HOME}" in Readable(variables=[]).problem(about(field=value))
+    assert "{env:HOME}" in SecretPolicy(variables=[]).problem(about(field=value))
 
 
 def play(scene: Callable[[ResourceManager], Any], **limits: Any) -> None:

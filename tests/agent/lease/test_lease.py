@@ -51,7 +51,7 @@ class Holder:
 
 
 def steps(keeper: LeaseKeeper, command: Command, outcome: Outcome, now: float) -> list[Step]:
-    """Pass one command and its changes to the keeper, in the order in which `Warden` does."""
+    """Pass one command and its changes to the keeper, in the order in which `Supervisor` does."""
     told = []
     if isinstance(command, Join):
         told.append(keeper.applied_join(command, outcome.answer, now))

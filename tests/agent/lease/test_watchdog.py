@@ -1,5 +1,5 @@
 """
-`LeaseEnd`: what is cut when the lease is over, and when the process ends. On a clock that stands still.
+`Watchdog`: what is cut when the lease is over, and when the process ends. On a clock that stands still.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import pytest
 
 from pydrm.agent.lease.fence import SHARED, Fence
 from pydrm.agent.lease.lease import Lease
-from pydrm.agent.lease.watchdog import EXIT_UNFENCED, LeaseEnd
+from pydrm.agent.lease.watchdog import EXIT_UNFENCED, Watchdog
 from pydrm.engine import SystemHost
 
 START = 1000.0
@@ -37,7 +37,7 @@ class Scene:
         self.fence = Fence()
         self.exits: list[tuple[int, str]] = []
         self.woken = 0
-        self.end = LeaseEnd(
+        self.end = Watchdog(
             self.lease,
             self.fence,
             clock=self,

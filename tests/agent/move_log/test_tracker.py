@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from pydrm.agent.move_log.move_log import Story
-from pydrm.agent.move_log.tracker import Moves
+from pydrm.agent.move_log.move_log import MoveLog
+from pydrm.agent.move_log.tracker import MoveTracker
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 
 
 def test_the_resource_that_has_waited_the_longest_counts():
-    moves = Moves("a", Story("a"))
+    moves = MoveTracker("a", MoveLog("a"))
     held = Holder("a", 1, token=7, revision=1)
     assert moves.unheld_s(100.0) == 0
 
@@ -26,7 +26,7 @@ def test_the_resource_that_has_waited_the_longest_counts():
 
 
 def test_a_snapshot_does_not_begin_the_time_anew():
-    moves = Moves("a", Story("a"))
+    moves = MoveTracker("a", MoveLog("a"))
     moves.note(Assignment("r1", 0, Phase.WAITING), Cause.ADDED, 100.0)
 
     moves.restored([("r1", 0), ("r2", 0)], 110.0)

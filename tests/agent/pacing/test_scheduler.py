@@ -6,18 +6,26 @@ from __future__ import annotations
 
 import pytest
 
-from pydrm.agent.pacing.scheduler import FEW, OPEN_SLOT_S, ORDERED_MOST_S, ORDERED_S, TAKEOVER_MOST_S, Turn, Turns
+from pydrm.agent.pacing.scheduler import (
+    FEW,
+    OPEN_SLOT_S,
+    ORDERED_MOST_S,
+    ORDERED_S,
+    TAKEOVER_MOST_S,
+    HandleScheduler,
+    Turn,
+)
 from pydrm.core.commands.resources import Place
 from pydrm.core.decide.placement.placement import STEP_ASSIGNMENTS_MAX
 from pydrm.core.state.state import State
 from tests.core.build import cluster, numbered
 
 
-def turns() -> Turns:
-    return Turns(open_concurrency=2, close_concurrency=2, handoff_window=1)
+def turns() -> HandleScheduler:
+    return HandleScheduler(open_concurrency=2, close_concurrency=2, handoff_window=1)
 
 
-def opened(these: Turns, now: float) -> list[str]:
+def opened(these: HandleScheduler, now: float) -> list[str]:
     names = []
     while (turn := these.next_to_open()) is not None:
         (name, _), token = turn
@@ -26,7 +34,7 @@ def opened(these: Turns, now: float) -> list[str]:
     return names
 
 
-def closed(these: Turns, now: float) -> list[Turn]:
+def closed(these: HandleScheduler, now: float) -> list[Turn]:
     found = []
     while (turn := these.next_to_close(now)) is not None:
         found.append(turn)
@@ -94,7 +102,7 @@ def test_a_resource_for_another_node_is_closed_only_while_few_are_on_their_way()
 
 def test_the_first_of_many_are_handed_over_once_all_are_known() -> None:
     """The cluster decides in steps that keep every node busy, and each would make a gap longer."""
-    these, state = Turns(open_concurrency=64, close_concurrency=64, handoff_window=2), State()
+    these, state = HandleScheduler(open_concurrency=64, close_concurrency=64, handoff_window=2), State()
     found = []
     for now in (100.0, 100.0 + ORDERED_S / 2, 100.0 + ORDERED_S, 100.0 + 1.5 * ORDERED_S):
         if now < 100.0 + ORDERED_S:
@@ -107,7 +115,7 @@ def test_the_first_of_many_are_handed_over_once_all_are_known() -> None:
 
 
 def test_orders_that_never_end_do_not_put_handoffs_off_for_ever() -> None:
-    these, began = Turns(open_concurrency=64, close_concurrency=64, handoff_window=2), 0
+    these, began = HandleScheduler(open_concurrency=64, close_concurrency=64, handoff_window=2), 0
     now = 100.0
     while now < 100.0 + ORDERED_MOST_S + ORDERED_S and not began:
         for number in range(3):
@@ -131,7 +139,7 @@ def test_one_that_is_stuck_does_not_keep_others_from_being_closed() -> None:
 
 def test_few_are_opened_and_handed_over_while_the_lease_runs_short() -> None:
     """Some are, so that a cluster whose renewals always come late opens everything in the end."""
-    these = Turns(open_concurrency=64, close_concurrency=64, handoff_window=16)
+    these = HandleScheduler(open_concurrency=64, close_concurrency=64, handoff_window=16)
     for token in range(20):
         these.queue_to_open((f"r{token}", 0), token)
         these.queue_to_close((f"s{token}", 0), 100 + token, moves=True)

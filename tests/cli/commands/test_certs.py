@@ -90,7 +90,7 @@ def test_the_certificate_of_a_client_is_not_that_of_a_node(directory: Path, caps
     assert shown(capsys, directory / "a.pem")["names"] == ["pydrm-client://orders/a"]
     a, b = loaded(directory, "a"), loaded(directory, "b")
     assert "is not for TLS clients and servers" in a.problem
-    assert "does not name one node" in b.objection(proven(a.channel(dials=True), b.channel(dials=False)), "")
+    assert "does not name one node" in b.rejection_reason(proven(a.channel(dials=True), b.channel(dials=False)), "")
 
 
 def test_only_the_owner_can_read_a_key(directory: Path):

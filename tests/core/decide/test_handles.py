@@ -164,8 +164,8 @@ def test_a_report_does_not_make_the_nodes_read_the_definition():
     for_an_add = called(house, add("r2"))
     for_a_report = called(house, report("a", 1, "r1", house.claim("r1").token, Condition.OPEN))
 
-    assert "needs_of" in for_an_add
-    assert "needs_of" not in for_a_report
+    assert "requirements_of" in for_an_add
+    assert "requirements_of" not in for_a_report
 
 
 def test_the_same_report_again_changes_nothing():

@@ -18,7 +18,7 @@ from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.sections import Section
 from pydrm.core.snapshot import take
 from pydrm.core.state.answers import Done, Reason
-from pydrm.core.state.indexes.anti_affinity import Companions
+from pydrm.core.state.indexes.anti_affinity import AntiAffinity
 from pydrm.core.state.indexes.assignments import Lot
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.resource import Resource
@@ -462,13 +462,13 @@ class Watched(dict[Lot, Any]):
 def count_companions(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Return a list that gets each name whose companions are counted from now on."""
     counted: list[str] = []
-    by_place = Companions.by_place
+    by_place = AntiAffinity.by_place
 
-    def noted(self: Companions, name: str, places: Mapping[str, str]) -> Counter[str]:
+    def noted(self: AntiAffinity, name: str, places: Mapping[str, str]) -> Counter[str]:
         counted.append(name)
         return by_place(self, name, places)
 
-    monkeypatch.setattr(Companions, "by_place", noted)
+    monkeypatch.setattr(AntiAffinity, "by_place", noted)
     return counted
 
 

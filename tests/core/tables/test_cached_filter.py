@@ -11,7 +11,7 @@ from pydrm.core.machine import apply
 from pydrm.core.state.changes import AssignmentChanged, Cause
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.traits import TraitsTable
-from pydrm.core.tables.cached_filter import Sieve
+from pydrm.core.tables.cached_filter import CachedFilter
 from tests.core.build import Cluster, numbered
 from tests.core.decide.test_traits import add, describe
 from tests.core.house import house
@@ -25,7 +25,7 @@ def test_a_key_is_tested_when_it_is_noted_and_when_the_basis_changes():
         tested.append(key)
         return key % 2 == 0
 
-    sieve: Sieve[int] = Sieve()
+    sieve: CachedFilter[int] = CachedFilter()
     assert sorted(sieve.passing([1, 2, 4], is_even, "a")) == [2, 4]
     assert sorted(sieve.passing([1, 2, 4], is_even, "a")) == [2, 4]
     assert tested == [1, 2, 4]
@@ -41,7 +41,7 @@ def test_a_key_is_tested_when_it_is_noted_and_when_the_basis_changes():
 
 def test_a_key_whose_record_has_changed_may_pass_no_longer():
     passes = {1, 2}
-    sieve: Sieve[int] = Sieve()
+    sieve: CachedFilter[int] = CachedFilter()
     assert sorted(sieve.passing([1, 2], passes.__contains__, "a")) == [1, 2]
 
     passes.remove(1)
@@ -83,8 +83,8 @@ def test_a_command_costs_the_same_however_many_different_needs_there_are(
     assert asked[0] == asked[1]
 
 
-class LooksAtAll(Sieve[Any]):
-    """In place of a `Sieve`: it tests every key each time."""
+class LooksAtAll(CachedFilter[Any]):
+    """In place of a `CachedFilter`: it tests every key each time."""
 
     def passing(self, keys: Iterable[Any], test: Callable[[Any], bool], basis: object) -> Collection[Any]:
         return [key for key in keys if test(key)]

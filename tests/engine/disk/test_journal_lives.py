@@ -46,7 +46,7 @@ steps = st.lists(
 
 
 @attrs.frozen
-class Picture:
+class StateSnapshot:
     """What a journal should hold; *log* begins with its base, as soon as there is a first entry."""
 
     log: tuple[Entry, ...] = ()
@@ -61,7 +61,7 @@ class Picture:
     def at(self, index: int) -> Entry | None:
         return next((entry for entry in self.log if entry[1] == index), None)
 
-    def based_on(self, base: tuple[int, int] | None) -> Picture:
+    def based_on(self, base: tuple[int, int] | None) -> StateSnapshot:
         """Return the log that is left beside the snapshot of entry *base*."""
         if base is None:
             return self
@@ -70,7 +70,7 @@ class Picture:
         after = tuple(entry for entry in self.log if entry[1] > index) if had and had[2] == term else ()
         voted_for = self.voted_for if self.term >= term else None
         committed = max(self.committed, index) if after else index
-        return Picture(((NO_OP, *base), *after), max(self.term, term), voted_for, committed)
+        return StateSnapshot(((NO_OP, *base), *after), max(self.term, term), voted_for, committed)
 
 
 class Life:
@@ -85,7 +85,7 @@ class Life:
     def __init__(self, segment_bytes: int) -> None:
         self.disk = MemoryDisk(segment_bytes=segment_bytes)
         self.journal = opened(self.disk)
-        self.now = Picture()
+        self.now = StateSnapshot()
         self.synced = {0: self.now}
         self.newest: tuple[int, int] | None = None
         self.removed: list[tuple[Path, bytes]] = []
@@ -95,7 +95,7 @@ class Life:
             getattr(self, step)(value)
             self.check(self.journal, self.now)
 
-    def check(self, journal: Journal, picture: Picture) -> None:
+    def check(self, journal: Journal, picture: StateSnapshot) -> None:
         assert contents(journal) == (list(picture.log), picture.term, picture.voted_for)
         assert journal.getRaftCommitIndex() == picture.committed
         assert journal.base == (picture.log[0][1:] if picture.log else (0, 0))
@@ -145,7 +145,7 @@ class Life:
     def install(self, step: int) -> None:
         """A snapshot comes from a leader; what the log had there and after it, nobody else has."""
         self.newest = (self.now.committed + step, self.now.term + 1)
-        self.now = Picture(((NO_OP, *self.newest),), self.newest[1], None, self.newest[0])
+        self.now = StateSnapshot(((NO_OP, *self.newest),), self.newest[1], None, self.newest[0])
         self.journal.reset(*self.newest)
 
     def free(self, _: None) -> None:

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from pydrm.engine.links.frames import Hello
-from pydrm.engine.links.handshake import WIRE_FORMAT, Formation, common_format, formation, objection
+from pydrm.engine.links.handshake import WIRE_FORMAT, Formation, common_format, formation, rejection_reason
 
 VOTERS = ("a", "b", "c")
 MEMBERS = (("a", "replica-a"), ("b", "replica-b"), ("c", "replica-c"))
@@ -65,7 +65,7 @@ A, B, C = (hello(name) for name in VOTERS)
 )
 def test_a_node_that_fits_is_accepted(mine: Hello, theirs: Hello):
     """Formed or not, voter or not. A formed cluster accepts any node that follows it."""
-    assert objection(mine, theirs, None) == ""
+    assert rejection_reason(mine, theirs, None) == ""
 
 
 @pytest.mark.parametrize(
@@ -86,7 +86,7 @@ def test_a_node_that_fits_is_accepted(mine: Hello, theirs: Hello):
 )
 def test_a_node_that_does_not_fit_is_refused_with_the_reason(mine: Hello, theirs: Hello, reason: str):
     """The text tells what to change, and on which node."""
-    assert objection(mine, theirs, None) == reason
+    assert rejection_reason(mine, theirs, None) == reason
 
 
 @pytest.mark.parametrize("of_b", [hello("b", replica_id="new"), formed("b", replica_id="new")])
@@ -98,11 +98,11 @@ def test_a_voter_of_another_replica_is_refused(of_b: Hello):
         "or replace the voter: pydrm nodes replace b"
     )
 
-    assert objection(formed("a"), of_b, None) == reason
+    assert rejection_reason(formed("a"), of_b, None) == reason
 
 
 def test_a_worker_that_takes_the_name_of_a_voter_is_not_wanted():
-    assert "pydrm nodes replace b" in objection(formed("a"), worker("b", replica_id="new"), None)
+    assert "pydrm nodes replace b" in rejection_reason(formed("a"), worker("b", replica_id="new"), None)
 
 
 def test_of_two_hellos_the_newer_list_of_voters_counts():
@@ -111,9 +111,9 @@ def test_of_two_hellos_the_newer_list_of_voters_counts():
     new_b = formed("b", replica_id="new", members=replaced, members_revision=3)
     old_b = formed("b")
 
-    assert objection(formed("a"), new_b, None) == ""
-    assert objection(new_b, formed("a"), None) == ""
-    assert "replica replica-b, known is new" in objection(
+    assert rejection_reason(formed("a"), new_b, None) == ""
+    assert rejection_reason(new_b, formed("a"), None) == ""
+    assert "replica replica-b, known is new" in rejection_reason(
         formed("a", members=replaced, members_revision=3), old_b, None
     )
 
@@ -122,7 +122,7 @@ def test_a_voter_that_lost_its_data_refuses_the_others_too():
     """Both nodes decide for themselves, with the same result."""
     forgetful = hello("b", replica_id="new")
 
-    assert objection(forgetful, formed("a"), None) == objection(formed("a"), forgetful, None)
+    assert rejection_reason(forgetful, formed("a"), None) == rejection_reason(formed("a"), forgetful, None)
 
 
 @pytest.mark.parametrize(
@@ -136,7 +136,7 @@ def test_a_voter_that_lost_its_data_refuses_the_others_too():
 )
 def test_of_two_processes_of_one_node_the_newer_is_wanted(boot: int, nonce: str, wanted: bool):
     """A connection of an old one must not push out that of its successor."""
-    reason = objection(A, hello("b", boot=boot, nonce=nonce), (3, "nonce-b"))
+    reason = rejection_reason(A, hello("b", boot=boot, nonce=nonce), (3, "nonce-b"))
 
     assert reason == ("" if wanted else f"it is an old incarnation of b (boot {boot}; boot 3 was here)")
 
@@ -165,7 +165,7 @@ def speaks(node: str, oldest: int, newest: int) -> Hello:
 def test_two_nodes_use_the_highest_wire_format_that_both_speak(one: Hello, other: Hello, used: int | None):
     """A node that names no oldest format speaks only the newest. One whose oldest is above its newest speaks none."""
     assert common_format(one, other) == common_format(other, one) == used
-    assert (objection(one, other, None) == "") == (used is not None)
+    assert (rejection_reason(one, other, None) == "") == (used is not None)
 
 
 @pytest.mark.parametrize(
@@ -187,8 +187,8 @@ def test_nodes_without_a_wire_format_in_common_are_told_which_of_them_to_upgrade
     older: Hello, newer: Hello, reason: str
 ):
     """In the same words on both sides, before anything else that does not fit."""
-    assert objection(older, newer, None) == objection(newer, older, None) == reason
-    assert objection(newer, msgspec.structs.replace(older, cluster="invoices"), None) == reason
+    assert rejection_reason(older, newer, None) == rejection_reason(newer, older, None) == reason
+    assert rejection_reason(newer, msgspec.structs.replace(older, cluster="invoices"), None) == reason
 
 
 # --- when a cluster is formed ----------------------------------------------------------------------------------------

@@ -1,5 +1,5 @@
 """
-`Lobby`: how many strangers, for how long, and how often from one host.
+`PendingConnections`: how many strangers, for how long, and how often from one host.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ import asyncio
 import pytest
 
 from pydrm.engine.links import pending as lobby
-from pydrm.engine.links.pending import Lobby
+from pydrm.engine.links.pending import PendingConnections
 from tests.engine.loops import on_a_loop
 
 
@@ -25,7 +25,7 @@ class Guest:
         self.aborted = True
 
 
-def arrive(room: Lobby, *hosts: str, now: float = 0.0) -> list[Guest]:
+def arrive(room: PendingConnections, *hosts: str, now: float = 0.0) -> list[Guest]:
     guests = [Guest(host) for host in hosts]
     for guest in guests:
         assert room.admit(guest, now)
@@ -40,7 +40,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
 @on_a_loop
 async def test_when_it_is_full_the_host_with_the_most_loses_its_oldest():
     """So one host with many connections does not put out the one of another."""
-    room = Lobby()
+    room = PendingConnections()
     guests = arrive(room, "peer", "crowd", "crowd", "crowd", "other", "crowd")
 
     assert [guest.aborted for guest in guests] == [False, True, True, False, False, False]
@@ -50,7 +50,7 @@ async def test_when_it_is_full_the_host_with_the_most_loses_its_oldest():
 @on_a_loop
 async def test_of_equals_the_oldest_goes():
     """It has had the most time."""
-    room = Lobby()
+    room = PendingConnections()
     guests = arrive(room, "a", "b", "c", "d", "e")
 
     assert [guest.aborted for guest in guests] == [True, False, False, False, False]
@@ -59,7 +59,7 @@ async def test_of_equals_the_oldest_goes():
 @on_a_loop
 async def test_dialled_connections_are_not_counted_and_never_closed_for_others():
     """This node has dialled them itself."""
-    room = Lobby()
+    room = PendingConnections()
     dialled = [Guest("peer", dialled=name) for name in "abcdefgh"]
     for guest in dialled:
         assert room.admit(guest, 0.0)
@@ -73,7 +73,7 @@ async def test_dialled_connections_are_not_counted_and_never_closed_for_others()
 async def test_each_has_one_deadline_for_everything(monkeypatch: pytest.MonkeyPatch):
     """A connection that leaves before its deadline is not aborted."""
     monkeypatch.setattr(lobby, "_HANDSHAKE_TIMEOUT_S", 0.01)
-    room = Lobby()
+    room = PendingConnections()
     stays, leaves = arrive(room, "a", "b")
     room.leave(leaves)
     room.leave(leaves)
@@ -85,7 +85,7 @@ async def test_each_has_one_deadline_for_everything(monkeypatch: pytest.MonkeyPa
 @on_a_loop
 async def test_a_host_that_knocks_again_and_again_is_turned_away_and_no_other():
     """64 at once, 32 a second."""
-    room = Lobby()
+    room = PendingConnections()
     admitted = [room.admit(Guest("crowd"), 0.0) for _ in range(100)]
     arrive(room, "peer")
     later = [room.admit(Guest("crowd"), 10.0) for _ in range(100)]
@@ -99,7 +99,7 @@ async def test_a_host_that_knocks_again_and_again_is_turned_away_and_no_other():
 @on_a_loop
 async def test_hosts_without_end_do_not_fill_the_memory():
     """An address of version 6 is one of very many."""
-    room = Lobby()
+    room = PendingConnections()
     for number in range(5000):
         room.admit(Guest(f"host {number}"), number / 1000)
     for _ in range(100):

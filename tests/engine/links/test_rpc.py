@@ -9,8 +9,8 @@ from itertools import combinations
 import pytest
 
 from pydrm.engine.links import rpc as post_module
-from pydrm.engine.links.frames import Append, Frame, LetterPiece
-from pydrm.engine.links.rpc import Question, Questions
+from pydrm.engine.links.frames import Append, Frame, RpcChunk
+from pydrm.engine.links.rpc import Rpc, RpcRequest
 from pydrm.engine.links.rpc_messages import LETTER_BYTES_MAX, PIECE_BYTES_MAX
 from pydrm.errors import Unavailable
 from tests.engine.loops import on_a_loop
@@ -59,9 +59,9 @@ class Office:
     def __init__(self, name: str, wires: Wires) -> None:
         self.name = name
         self.silent = False
-        self.questions: list[Question] = []
+        self.questions: list[RpcRequest] = []
         self._wires = wires
-        self.post = Questions(
+        self.post = Rpc(
             name,
             f"nonce-{name}",
             self,
@@ -83,7 +83,7 @@ class Office:
     def backlog(self, peer: str) -> int:
         return 10**9 if peer in self._wires.full else 0
 
-    def _asked(self, question: Question) -> None:
+    def _asked(self, question: RpcRequest) -> None:
         self.questions.append(question)
         if not self.silent:
             self.post.answer(question, b"re: " + question.payload)
@@ -208,7 +208,7 @@ async def test_only_the_node_that_was_asked_can_answer():
     await until(lambda: wires.offices["b"].questions)
     number = wires.offices["b"].questions[0].number
 
-    wires.offices["a"].post.receive("c", LetterPiece("c", "a", number, True, 2, 0, b"no"))
+    wires.offices["a"].post.receive("c", RpcChunk("c", "a", number, True, 2, 0, b"no"))
 
     assert not await unsent(answer)
 
@@ -221,7 +221,7 @@ async def test_an_answer_to_an_earlier_process_is_none_to_this_one():
     await until(lambda: wires.offices["b"].questions)
     old = wires.offices["b"].questions[0].number
 
-    restarted = Questions(
+    restarted = Rpc(
         "a",
         "another-nonce",
         wires.offices["a"],
@@ -246,7 +246,7 @@ async def test_large_letters_go_in_pieces_and_something_else_comes_between():
     assert len(await answer) == LETTER_BYTES_MAX
     sent = [frame for source, _, frame in wires.carried if source == "a"]
     assert sent.index(heartbeat) == 1
-    assert max(len(frame.data) for frame in sent if isinstance(frame, LetterPiece)) == PIECE_BYTES_MAX
+    assert max(len(frame.data) for frame in sent if isinstance(frame, RpcChunk)) == PIECE_BYTES_MAX
 
 
 @on_a_loop

@@ -7,12 +7,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pydrm.engine.links.frames import LetterPiece
+from pydrm.engine.links.frames import RpcChunk
 from pydrm.engine.links.rpc_messages import (
     LETTER_BYTES_MAX,
     PIECE_BYTES_MAX,
     Assembly,
-    Letter,
+    RpcMessage,
     check_piece,
     pieces,
 )
@@ -20,8 +20,10 @@ from pydrm.engine.links.rpc_messages import (
 SIZES = [0, 1, PIECE_BYTES_MAX - 1, PIECE_BYTES_MAX, PIECE_BYTES_MAX + 1, LETTER_BYTES_MAX]
 
 
-def letter(size: int, number: int = 1, **fields: object) -> Letter:
-    return Letter(**{"origin": "a", "to": "b", "number": number, "answers": False, "payload": b"x" * size, **fields})
+def letter(size: int, number: int = 1, **fields: object) -> RpcMessage:
+    return RpcMessage(
+        **{"origin": "a", "to": "b", "number": number, "answers": False, "payload": b"x" * size, **fields}
+    )
 
 
 @pytest.mark.parametrize("size", SIZES)
@@ -101,7 +103,7 @@ def test_letters_that_never_end_fill_their_senders_room_only():
     ],
 )
 def test_a_piece_that_no_node_sends_is_refused(changed: dict[str, object]):
-    piece = LetterPiece("a", "b", 1, False, 4, 0, b"abcd")
+    piece = RpcChunk("a", "b", 1, False, 4, 0, b"abcd")
     check_piece(piece)
 
     with pytest.raises(ValueError, match=r"letter|problem"):
@@ -111,7 +113,7 @@ def test_a_piece_that_no_node_sends_is_refused(changed: dict[str, object]):
 @given(
     st.lists(
         st.builds(
-            LetterPiece,
+            RpcChunk,
             st.sampled_from("ab"),
             st.just("b"),
             st.integers(0, 2),
@@ -122,7 +124,7 @@ def test_a_piece_that_no_node_sends_is_refused(changed: dict[str, object]):
         )
     )
 )
-def test_whatever_comes_a_letter_is_as_long_as_it_said(sent: list[LetterPiece]):
+def test_whatever_comes_a_letter_is_as_long_as_it_said(sent: list[RpcChunk]):
     assembly = Assembly()
     for piece in sent:
         try:

@@ -372,7 +372,7 @@ def test_a_link_ends_with_the_certificate_that_ends_first(certificates: Certific
 
 
 @pytest.mark.parametrize(
-    ("cluster", "node", "expected", "objection"),
+    ("cluster", "node", "expected", "rejection_reason"),
     [
         (CLUSTER, "b", "b", ""),
         (CLUSTER, "b", "", ""),
@@ -382,9 +382,9 @@ def test_a_link_ends_with_the_certificate_that_ends_first(certificates: Certific
     ],
 )
 def test_only_a_certificate_of_the_right_cluster_and_node_is_accepted(
-    certificates: Certificates, cluster: str, node: str, expected: str, objection: str
+    certificates: Certificates, cluster: str, node: str, expected: str, rejection_reason: str
 ):
     """Whichever CA has signed it."""
     theirs = Certificate(cluster, node, "0B", 0, 1)
 
-    assert loaded(certificates).objection(theirs, expected) == objection
+    assert loaded(certificates).rejection_reason(theirs, expected) == rejection_reason

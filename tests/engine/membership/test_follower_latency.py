@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from pydrm.engine.membership.follower_latency import Echoes
+from pydrm.engine.membership.follower_latency import FollowerLatency
 
 
-def answer(echoes: Echoes, peer: str, took_s: float, times: int = 5) -> None:
+def answer(echoes: FollowerLatency, peer: str, took_s: float, times: int = 5) -> None:
     for index in range(1, times + 1):
         echoes.sent(peer, index, now=10.0 * index)
         echoes.acknowledged(peer, index, now=10.0 * index + took_s)
 
 
 def test_a_voter_whose_last_answers_were_all_quick_has_a_quick_disk():
-    echoes = Echoes()
+    echoes = FollowerLatency()
     answer(echoes, "b", took_s=0.01)
     answer(echoes, "c", took_s=0.2)
     answer(echoes, "d", took_s=0.01, times=4)  # too few to tell
@@ -24,7 +24,7 @@ def test_a_voter_whose_last_answers_were_all_quick_has_a_quick_disk():
 
 
 def test_an_answer_counts_from_the_first_entry_that_is_under_way():
-    echoes = Echoes()
+    echoes = FollowerLatency()
     answer(echoes, "b", took_s=0.01, times=4)
     echoes.sent("b", 7, now=100.0)
     echoes.sent("b", 8, now=100.5)
@@ -38,7 +38,7 @@ def test_an_answer_counts_from_the_first_entry_that_is_under_way():
 
 def test_a_voter_whose_link_is_lost_has_to_show_anew_that_it_is_quick():
     """A leader with a slow disk would wait for it again and again, and append nothing meanwhile."""
-    echoes = Echoes()
+    echoes = FollowerLatency()
     answer(echoes, "b", took_s=0.01)
     echoes.sent("b", 9, now=100.0)
 

@@ -1,4 +1,4 @@
-"""`OldCopies`: which Hellos show that a voter runs on an old copy of its data directory."""
+"""`StaleDisks`: which Hellos show that a voter runs on an old copy of its data directory."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pydrm.core.commands.settings import ConfirmLog, RaiseProtocol
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.state.state import State
 from pydrm.engine.links.frames import Hello
-from pydrm.engine.membership.stale_disks import OldCopies
+from pydrm.engine.membership.stale_disks import StaleDisks
 from tests.core.build import VOTERS, cluster, join
 
 
@@ -35,10 +35,10 @@ def hello(state: State, node: str, **more: int | str) -> Hello:
 def test_a_voter_whose_log_ends_before_what_it_has_confirmed_is_refused(log_end: int, refused: bool):
     state = a_confirmed(7)
 
-    objection = OldCopies(hello(state, "b"), state).objection(hello(state, "a", log_end=log_end))
+    rejection_reason = StaleDisks(hello(state, "b"), state).rejection_reason(hello(state, "a", log_end=log_end))
 
-    assert objection.startswith("a runs on an old copy of its data directory") is refused
-    assert bool(objection) is refused
+    assert rejection_reason.startswith("a runs on an old copy of its data directory") is refused
+    assert bool(rejection_reason) is refused
 
 
 def test_what_the_same_process_has_confirmed_proves_nothing():
@@ -47,4 +47,4 @@ def test_what_the_same_process_has_confirmed_proves_nothing():
 
     theirs = hello(state, "a", log_end=6, nonce="former process")
 
-    assert OldCopies(hello(state, "b"), state).objection(theirs) == ""
+    assert StaleDisks(hello(state, "b"), state).rejection_reason(theirs) == ""

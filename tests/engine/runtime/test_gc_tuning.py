@@ -18,8 +18,8 @@ from pydrm.engine.runtime.gc_tuning import (
     MIDDLE_RUN_AFTER,
     RUN_AFTER,
     SWITCH_INTERVAL_S,
-    keep_short,
-    let_be,
+    restore_gc,
+    tune_gc,
 )
 
 
@@ -39,12 +39,12 @@ def _as_before() -> Iterator[None]:
 
 
 def test_threads_wait_less_for_the_interpreter_until_the_last_node_has_stopped():
-    keep_short()
-    keep_short()
+    tune_gc()
+    tune_gc()
     during = sys.getswitchinterval()
-    let_be()
+    restore_gc()
     still = sys.getswitchinterval()
-    let_be()
+    restore_gc()
 
     assert during == still == pytest.approx(SWITCH_INTERVAL_S)
     assert sys.getswitchinterval() == pytest.approx(0.005)
@@ -52,23 +52,23 @@ def test_threads_wait_less_for_the_interpreter_until_the_last_node_has_stopped()
 
 def test_an_interval_that_is_shorter_already_stays():
     sys.setswitchinterval(0.0001)
-    keep_short()
+    tune_gc()
     during = sys.getswitchinterval()
-    let_be()
+    restore_gc()
 
     assert during == sys.getswitchinterval() == pytest.approx(0.0001, rel=0.02)
 
 
 def test_what_survives_a_full_run_of_the_collector_is_left_out_of_the_next_one():
     """Until it is time to look at everything, or the last node has stopped."""
-    keep_short()
+    tune_gc()
     ring = Ring()
     seen = weakref.ref(ring)
     gc.collect()
     del ring
     gc.collect()
     left_out = seen() is not None
-    let_be()
+    restore_gc()
     gc.collect()
 
     assert left_out
@@ -78,14 +78,14 @@ def test_what_survives_a_full_run_of_the_collector_is_left_out_of_the_next_one()
 
 def test_now_and_then_the_collector_looks_at_everything(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(pauses, "LOOK_AT_ALL_S", 0.0)
-    keep_short()
+    tune_gc()
     ring = Ring()
     seen = weakref.ref(ring)
     gc.collect()
     del ring
     gc.collect()
     gone = seen() is None
-    let_be()
+    restore_gc()
 
     assert gone
 
@@ -93,9 +93,9 @@ def test_now_and_then_the_collector_looks_at_everything(monkeypatch: pytest.Monk
 def test_an_app_that_freezes_objects_itself_is_left_alone():
     gc.freeze()
     callbacks = len(gc.callbacks)
-    keep_short()
+    tune_gc()
     during = len(gc.callbacks)
-    let_be()
+    restore_gc()
     frozen = gc.get_freeze_count()
     gc.unfreeze()
 
@@ -105,9 +105,9 @@ def test_an_app_that_freezes_objects_itself_is_left_alone():
 
 def test_the_collector_runs_less_often_and_full_runs_come_sooner_so_that_each_is_short():
     before = gc.get_threshold()
-    keep_short()
+    tune_gc()
     during = gc.get_threshold()
-    let_be()
+    restore_gc()
 
     assert during == (RUN_AFTER, MIDDLE_RUN_AFTER, FULL_RUN_AFTER)
     assert gc.get_threshold() == before
@@ -126,9 +126,9 @@ def test_thresholds_of_the_app_that_mean_something_else_stay(
 ):
     before = gc.get_threshold()
     gc.set_threshold(*the_apps)
-    keep_short()
+    tune_gc()
     found = gc.get_threshold()
-    let_be()
+    restore_gc()
     after = gc.get_threshold()
     gc.set_threshold(*before)
 
@@ -138,9 +138,9 @@ def test_thresholds_of_the_app_that_mean_something_else_stay(
 
 def test_a_threshold_that_the_app_changes_while_a_node_runs_stays():
     before = gc.get_threshold()
-    keep_short()
+    tune_gc()
     gc.set_threshold(9000, *gc.get_threshold()[1:])
-    let_be()
+    restore_gc()
     after = gc.get_threshold()
     gc.set_threshold(*before)
 

@@ -1,5 +1,5 @@
 """
-`RightOfWay`: when the app's loop lets the engine's thread run, and for how long.
+`GilYield`: when the app's loop lets the engine's thread run, and for how long.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from pydrm.engine.runtime import gil_yield as right_of_way
-from pydrm.engine.runtime.gil_yield import BUSY_FOR_S, RightOfWay
+from pydrm.engine.runtime.gil_yield import BUSY_FOR_S, GilYield
 from pydrm.engine.runtime.host import SystemHost
 from tests.engine.loops import on_a_loop
 from tests.waiting import PATIENCE_S, until
@@ -56,12 +56,12 @@ def process(monkeypatch: pytest.MonkeyPatch) -> Process:
 
 
 @pytest.fixture
-def selector(process: Process) -> Iterator[RightOfWay]:
-    with RightOfWay(process) as selector:
+def selector(process: Process) -> Iterator[GilYield]:
+    with GilYield(process) as selector:
         yield selector
 
 
-def test_the_loop_of_an_idle_app_is_not_woken(process: Process, selector: RightOfWay):
+def test_the_loop_of_an_idle_app_is_not_woken(process: Process, selector: GilYield):
     process.uses(0.05)
 
     selector.select(0)
@@ -69,7 +69,7 @@ def test_the_loop_of_an_idle_app_is_not_woken(process: Process, selector: RightO
     assert process.calls == []
 
 
-def test_the_loop_gives_way_for_as_long_as_the_process_is_busy(process: Process, selector: RightOfWay):
+def test_the_loop_gives_way_for_as_long_as_the_process_is_busy(process: Process, selector: GilYield):
     """Also if the engine does not come to ask again, and although it stays at work."""
     process.uses(1.0)
     selector.select(0)
@@ -83,7 +83,7 @@ def test_the_loop_gives_way_for_as_long_as_the_process_is_busy(process: Process,
     assert (process.sleeps, process.calls) == (2, [])
 
 
-def test_it_gives_way_again_when_the_process_is_busy_again(process: Process, selector: RightOfWay):
+def test_it_gives_way_again_when_the_process_is_busy_again(process: Process, selector: GilYield):
     for _ in range(2):
         process.uses(1.0)
         selector.select(0)
@@ -94,7 +94,7 @@ def test_it_gives_way_again_when_the_process_is_busy_again(process: Process, sel
     assert process.sleeps == 2
 
 
-def test_it_gives_no_way_to_an_engine_that_has_ended(process: Process, selector: RightOfWay):
+def test_it_gives_no_way_to_an_engine_that_has_ended(process: Process, selector: GilYield):
     process.uses(1.0)
     selector.select(0)
 
@@ -107,7 +107,7 @@ def test_it_gives_no_way_to_an_engine_that_has_ended(process: Process, selector:
 def test_the_engine_goes_on_when_the_loop_of_the_app_is_closed(process: Process):
     app = asyncio.new_event_loop()
     app.close()
-    with RightOfWay(app) as selector:
+    with GilYield(app) as selector:
         process.uses(1.0)
 
         assert selector.select(0) == []
@@ -116,7 +116,7 @@ def test_the_engine_goes_on_when_the_loop_of_the_app_is_closed(process: Process)
 @on_a_loop
 async def test_the_loop_waits_until_the_engine_has_done_its_work(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(right_of_way, "WAIT_MOST_S", PATIENCE_S)
-    monkeypatch.setattr(RightOfWay, "_is_busy", lambda self: True)
+    monkeypatch.setattr(GilYield, "_is_busy", lambda self: True)
     turns, seen, over = 0, [], threading.Event()
 
     async def work() -> None:

@@ -7,7 +7,7 @@ import zlib
 
 import pytest
 
-from pydrm.handlers.http.decompression import Unpacker
+from pydrm.handlers.http.decompression import Decompressor
 
 TEXT = bytes(range(256)) * 20
 
@@ -18,7 +18,7 @@ def raw(data: bytes) -> bytes:
 
 
 def unpacked(body: bytes, coding: str, size: int, bytes_max: int = 10**6) -> bytes:
-    unpacker = Unpacker(coding)
+    unpacker = Decompressor(coding)
     chunks = [unpacker.feed(body[at : at + size], bytes_max) for at in range(0, len(body), size)]
     return b"".join([*chunks, unpacker.end()])
 
@@ -58,4 +58,4 @@ def test_a_part_of_a_body_is_never_the_whole(coding: str) -> None:
 def test_no_more_is_unpacked_than_one_byte_too_many() -> None:
     bomb = gzip.compress(bytes(10**7))
 
-    assert len(Unpacker("gzip").feed(bomb + bomb, 1000)) == 1001
+    assert len(Decompressor("gzip").feed(bomb + bomb, 1000)) == 1001

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from pydrm import ConfigurationError
-from pydrm.manager.web.shared_temp_dir import LentDirectory
+from pydrm.manager.web.shared_temp_dir import SharedTempDir
 from pydrm.system.unix_socket import connected, listening
 
 
@@ -20,7 +20,7 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_it_is_shared_and_goes_with_the_last_of_its_users():
-    first, second = LentDirectory("x"), LentDirectory("x")
+    first, second = SharedTempDir("x"), SharedTempDir("x")
     (first.path / "note").write_text("hello")
 
     first.leave()
@@ -36,7 +36,7 @@ def test_what_a_crash_has_left_there_is_gone(place: Path):
     (left / "data").mkdir(parents=True)
     (left / "data" / "journal").write_text("old")
 
-    assert [path.name for path in LentDirectory("x").path.iterdir()] == ["users"]
+    assert [path.name for path in SharedTempDir("x").path.iterdir()] == ["users"]
 
 
 def test_a_directory_of_somebody_else_is_refused(place: Path):
@@ -44,7 +44,7 @@ def test_a_directory_of_somebody_else_is_refused(place: Path):
     (place / f"pydrm-{os.geteuid()}-x").symlink_to(place)
 
     with pytest.raises(ConfigurationError, match="belongs to another user"):
-        LentDirectory("x")
+        SharedTempDir("x")
 
 
 def test_a_socket_may_have_a_path_of_any_length(place: Path):

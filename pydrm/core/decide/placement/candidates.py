@@ -18,7 +18,7 @@ from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.records.assignments import Assignment
 from pydrm.core.state.records.budgets import CONNECTIONS_MAX
 from pydrm.core.state.records.nodes import Node, NodeState
-from pydrm.core.state.records.requirements import Needs
+from pydrm.core.state.records.requirements import Requirements
 from pydrm.core.state.records.traits import CAPACITY_ONE
 from pydrm.core.state.state import State
 
@@ -50,7 +50,7 @@ class Candidates:
         needs: Returns the needs of a resource, if a new definition is not in *state* yet.
     """
 
-    def __init__(self, state: State, needs: Callable[[str], Needs] | None = None) -> None:
+    def __init__(self, state: State, needs: Callable[[str], Requirements] | None = None) -> None:
         self.passed_over = passed_over(state)
         self.suspects = {one.resource: one for one in suspected(state)} if state.evenness.suspects else {}
         self._isolated = isolated(state) if self.suspects else ()
@@ -201,7 +201,7 @@ class Candidates:
         if giver is not None:
             counts[self.places[giver]] -= 1
 
-    def may_go(self, needs: Needs, giver: str, receiver: str) -> bool:
+    def may_go(self, needs: Requirements, giver: str, receiver: str) -> bool:
         """Whether *receiver* has all of *needs*, and fewer resources to keep this one apart from than *giver*."""
         if receiver in self.unfit(needs):
             return False
@@ -230,7 +230,7 @@ class Candidates:
         excluded = [(holder.node, holder.incarnation) for holder in assignment.excluded]
         return (*unfit, *[name for name, incarnation in excluded if self._is_current(name, incarnation)])
 
-    def unfit(self, needs: Needs) -> tuple[str, ...]:
+    def unfit(self, needs: Requirements) -> tuple[str, ...]:
         """The nodes that lack some of *needs*, as far as it is known: see `traits`."""
         if not self._state.traits:
             return ()
@@ -238,18 +238,18 @@ class Candidates:
         unknown = self._silent if needs.labels and self._state.traits.counts_labels else ()
         return (*lacking, *unknown) if unknown else lacking
 
-    def fit_nowhere(self, needs: Needs) -> bool:
+    def fit_nowhere(self, needs: Requirements) -> bool:
         """Whether each node that may be given resources lacks some of *needs*."""
         unfit = self.unfit(needs)
         return bool(unfit) and all(name in unfit for name in self.nodes)
 
-    def placeable(self) -> Collection[Needs]:
+    def placeable(self) -> Collection[Requirements]:
         """The needs of the resources that wait, without those that `fit_nowhere`; in no order."""
         basis = (self._state.traits.revision, self._silent, *self.nodes)
         index = self._state.index
         return index.placeable.passing(index.waiting, lambda needs: not self.fit_nowhere(needs), basis)
 
-    def is_left_to_cordoned(self, needs: Needs) -> bool:
+    def is_left_to_cordoned(self, needs: Requirements) -> bool:
         """Whether each node that has all of *needs* is cordoned."""
         unfit = self.unfit(needs)
         return all(name in unfit or name in self.cordoned for name in self.nodes)
@@ -267,7 +267,7 @@ class Candidates:
         full = sum(groups.get(group, {}).get(name, 0) for group in self.full_groups)
         return 0 < full == self._state.held_count(name, self.nodes[name].incarnation) and not self._state.index.dead
 
-    def lacks(self, name: str, needs: Needs) -> str:
+    def lacks(self, name: str, needs: Requirements) -> str:
         """Say in words which of *needs* the node *name* lacks, such as "no label region"; "" if none."""
         if lacks := self._state.traits.lacks(name, needs):
             return lacks

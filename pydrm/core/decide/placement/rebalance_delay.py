@@ -13,7 +13,8 @@ When a node gets its share of the resources. This is the one place that decides 
     Rule 7.  A node that has joined takes no part before it has said what it can hold, if any node has: see `traits`.
     Rule 8.  A node that is impaired is passed over, and one that may be takes no part: see `impairments`.
 
-The state has no clock. The leader counts the time (`agent.leader.rebalancing`), and proposes Even and Trust. Only whether
+The state has no clock. The leader counts the time (`agent.leader.rebalancing`), and proposes Even and Trust. Only
+whether
 losses lie close together follows from the time that nodes tell with their renewals.
 
 All of this counts from protocol 2 on. Before, each node gets its share as soon as it joins.

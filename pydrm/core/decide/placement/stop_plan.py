@@ -13,15 +13,15 @@ from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.placement.loads import Loads
 from pydrm.core.decide.placement.rebalance import loads_of, may_leave, takers
 from pydrm.core.state.records.assignments import Assignment, Phase
-from pydrm.core.state.records.requirements import Needs, needs_of
+from pydrm.core.state.records.requirements import Requirements, requirements_of
 from pydrm.core.state.state import State
 
-__all__ = ["Departure", "Objections", "departure", "goes_on"]
+__all__ = ["Objections", "StopPlan", "departure", "goes_on"]
 
 _NAMED = 10
 
 
-class Departure(NamedTuple):
+class StopPlan(NamedTuple):
     """
     A resource that a node would hand over.
 
@@ -35,17 +35,17 @@ class Departure(NamedTuple):
     is_good: bool
 
 
-def departure(state: State, node: str) -> list[Departure]:
+def departure(state: State, node: str) -> list[StopPlan]:
     """Return the resources that *node* would hand over if it stopped now. Call it on any thread."""
     held = _held(state, node)
     # Those that another thread removes meanwhile have no needs any more.
     records = [(one.resource, state.records.get(one.resource)) for one in held]
-    needs = {resource: needs_of(record.definition) for resource, record in records if record is not None}
+    needs = {resource: requirements_of(record.definition) for resource, record in records if record is not None}
     candidates = Candidates(state, needs.__getitem__)
     candidates.nodes.pop(node, None)
     loads = Loads(loads_of(state, candidates), candidates.capacities)
     leaving = takers(candidates, loads, [one for one in held if one.resource in needs])
-    return [Departure(one, taker, may_leave(candidates, one, taker)) for one, taker in leaving]
+    return [StopPlan(one, taker, may_leave(candidates, one, taker)) for one, taker in leaving]
 
 
 def goes_on(state: State, node: str) -> bool:
@@ -70,10 +70,10 @@ class Objections:
 
     def __init__(self, state: State, node: str) -> None:
         self._state = state
-        self._needs: dict[str, Needs] = {}
+        self._needs: dict[str, Requirements] = {}
         self._candidates = Candidates(state, self._needs.__getitem__)
         self._others = [name for name in self._candidates.nodes if name != node]
-        self._known: dict[tuple[Needs, tuple[str, ...]], str] = {}
+        self._known: dict[tuple[Requirements, tuple[str, ...]], str] = {}
 
     def to(self, assignment: Assignment) -> str:
         """Return what each other node has against *assignment*, in words."""
@@ -82,7 +82,7 @@ class Objections:
         record = self._state.records.get(assignment.resource)
         if record is None:
             return "it has just been removed"
-        needs = self._needs[assignment.resource] = needs_of(record.definition)
+        needs = self._needs[assignment.resource] = requirements_of(record.definition)
         alike = (needs, tuple([holder.node for holder in assignment.excluded]))
         if alike not in self._known:
             whys = (f"{name}: {self._candidates.why_not(assignment, name)}" for name in self._others[:_NAMED])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from pydrm.core.decide.transitions.handoff import Given, Trigger, after
+from pydrm.core.decide.transitions.handoff import HookOverrides, Trigger, after
 from pydrm.core.state.changes import (
     AssignmentChanged,
     AssignmentDropped,
@@ -21,7 +21,7 @@ from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Hold
 from pydrm.core.state.records.checkpoints import Checkpoint
 from pydrm.core.state.records.definitions import Record
 from pydrm.core.state.records.nodes import Incarnation
-from pydrm.core.state.records.requirements import Needs, needs_of
+from pydrm.core.state.records.requirements import Requirements, requirements_of
 from pydrm.core.state.state import State
 
 __all__ = ["Draft"]
@@ -65,11 +65,11 @@ class Draft:
     def record(self, resource: str) -> Record | None:
         return self._records[resource] if resource in self._records else self._state.records.get(resource)
 
-    def needs(self, resource: str) -> Needs:
+    def needs(self, resource: str) -> Requirements:
         """The needs of *resource*, which is defined: a node must have all of them to hold it."""
         record = self.record(resource)
         assert record is not None
-        return needs_of(record.definition)
+        return requirements_of(record.definition)
 
     def checkpoint(self, key: AssignmentKey) -> Checkpoint | None:
         return self._checkpoints[key] if key in self._checkpoints else self._state.checkpoints.get(key)
@@ -103,7 +103,7 @@ class Draft:
         elif trigger is Trigger.TARGET_DIES:
             self.keep_watermark(key, old.target)
         definition = record.following or record.definition
-        given = Given(
+        given = HookOverrides(
             weight=definition.weight,
             revision=record.revision,
             ticket=self._next_number,

@@ -10,7 +10,8 @@ The handoff table: how each trigger changes an assignment in each phase.
     Rule 4.  A handle is opened for one revision of a definition. If the definition has changed by the time a target
              becomes the holder, it has to release the resource too.
 
-Each cell is a pure function of the assignment and of `Given`. It returns the new assignment, or None if the assignment
+Each cell is a pure function of the assignment and of `HookOverrides`. It returns the new assignment, or None if the
+assignment
 and its record are gone. In `IGNORED` cells the trigger changes nothing.
 
     trigger        HELD         OPENING        RELEASING          REMOVING           WAITING    PARKED
@@ -50,7 +51,7 @@ from msgspec.structs import replace
 
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 
-__all__ = ["IGNORED", "TABLE", "Given", "Trigger", "after"]
+__all__ = ["IGNORED", "TABLE", "HookOverrides", "Trigger", "after"]
 
 
 class Trigger(enum.Enum):
@@ -70,7 +71,7 @@ class Trigger(enum.Enum):
     RESUMED = "resumed"
 
 
-class Given(msgspec.Struct, frozen=True, gc=False):
+class HookOverrides(msgspec.Struct, frozen=True, gc=False):
     """
     The values that a cell may need besides the assignment.
 
@@ -92,19 +93,19 @@ class Given(msgspec.Struct, frozen=True, gc=False):
     group: str = ""
 
 
-Cell = Callable[[Assignment, Given], Assignment | None]
+Cell = Callable[[Assignment, HookOverrides], Assignment | None]
 
 
-def after(assignment: Assignment, trigger: Trigger, given: Given) -> Assignment | None:
+def after(assignment: Assignment, trigger: Trigger, given: HookOverrides) -> Assignment | None:
     """The new assignment, or None if it is gone; the same object if *trigger* changes nothing."""
     return TABLE[assignment.phase, trigger](assignment, given)
 
 
-def _ignored(assignment: Assignment, given: Given) -> Assignment:
+def _ignored(assignment: Assignment, given: HookOverrides) -> Assignment:
     return assignment
 
 
-def _wait(assignment: Assignment, given: Given) -> Assignment:
+def _wait(assignment: Assignment, given: HookOverrides) -> Assignment:
     return replace(
         assignment,
         phase=Phase.PARKED if given.parked else Phase.WAITING,
@@ -117,7 +118,7 @@ def _wait(assignment: Assignment, given: Given) -> Assignment:
     )
 
 
-def _start_moving(assignment: Assignment, given: Given) -> Assignment:
+def _start_moving(assignment: Assignment, given: HookOverrides) -> Assignment:
     if given.target is not None:
         # The weight counts for the target. So that of a new definition counts from here on, and so does its group.
         return replace(
@@ -131,22 +132,22 @@ def _start_moving(assignment: Assignment, given: Given) -> Assignment:
     return replace(assignment, phase=Phase.RELEASING)
 
 
-def _release(assignment: Assignment, given: Given) -> Assignment:
+def _release(assignment: Assignment, given: HookOverrides) -> Assignment:
     return replace(assignment, phase=Phase.RELEASING)
 
 
-def _give_up(assignment: Assignment, given: Given) -> Assignment:
+def _give_up(assignment: Assignment, given: HookOverrides) -> Assignment:
     assert assignment.holder is not None
     mine = (assignment.holder.node, assignment.holder.incarnation)
     others = tuple([incarnation for incarnation in assignment.failed if incarnation != mine])
     return replace(assignment, phase=Phase.RELEASING, failed=(*others, mine))
 
 
-def _remove(assignment: Assignment, given: Given) -> Assignment:
+def _remove(assignment: Assignment, given: HookOverrides) -> Assignment:
     return replace(assignment, phase=Phase.REMOVING)
 
 
-def _gone(assignment: Assignment, given: Given) -> Assignment | None:
+def _gone(assignment: Assignment, given: HookOverrides) -> Assignment | None:
     """
     End the assignment.
 
@@ -158,17 +159,17 @@ def _gone(assignment: Assignment, given: Given) -> Assignment | None:
     return replace(assignment, phase=Phase.REMOVING, holder=holder, target=None, excluded=tuple(excluded))
 
 
-def _keep_holder(assignment: Assignment, given: Given) -> Assignment:
+def _keep_holder(assignment: Assignment, given: HookOverrides) -> Assignment:
     """Drop the target. The holder keeps the resource, unless its handle is for an old revision (rule 4)."""
     assert assignment.holder is not None
     return replace(assignment, phase=_held_or_releasing(assignment.holder, given), target=None, previous="")
 
 
-def _without_target(assignment: Assignment, given: Given) -> Assignment:
+def _without_target(assignment: Assignment, given: HookOverrides) -> Assignment:
     return replace(assignment, target=None, previous="")
 
 
-def _next_holder(assignment: Assignment, given: Given) -> Assignment:
+def _next_holder(assignment: Assignment, given: HookOverrides) -> Assignment:
     """Make the target the holder, because the old one has no handle any more. Without a target, wait for placement."""
     target = assignment.target
     if target is None:
@@ -176,18 +177,18 @@ def _next_holder(assignment: Assignment, given: Given) -> Assignment:
     return replace(assignment, phase=_held_or_releasing(target, given), holder=target, target=None)
 
 
-def _held_or_releasing(holder: Holder, given: Given) -> Phase:
+def _held_or_releasing(holder: Holder, given: HookOverrides) -> Phase:
     return Phase.HELD if holder.revision == given.revision and not given.parked else Phase.RELEASING
 
 
-def _next_to_remove(assignment: Assignment, given: Given) -> Assignment | None:
+def _next_to_remove(assignment: Assignment, given: HookOverrides) -> Assignment | None:
     """Go on with a removal, because the holder has no handle any more: wait for the target, or end it."""
     if assignment.target is not None:
         return replace(assignment, holder=assignment.target, target=None)
     return _wait(assignment, given) if given.following else _gone(assignment, given)
 
 
-def _gone_by_force(assignment: Assignment, given: Given) -> Assignment | None:
+def _gone_by_force(assignment: Assignment, given: HookOverrides) -> Assignment | None:
     """As `_next_to_remove`, for a release by force: excluded nodes are not waited for."""
     return _next_to_remove(assignment, given) if assignment.target or given.following else None
 
@@ -195,7 +196,7 @@ def _gone_by_force(assignment: Assignment, given: Given) -> Assignment | None:
 def _forced(cell: Cell) -> Cell:
     """Returns *cell* for a release by force: the holder is excluded until its handle is known to be gone."""
 
-    def forced(assignment: Assignment, given: Given) -> Assignment | None:
+    def forced(assignment: Assignment, given: HookOverrides) -> Assignment | None:
         assert assignment.holder is not None
         excluded = (*assignment.excluded, assignment.holder)
         return cell(replace(assignment, excluded=excluded), given)
@@ -203,7 +204,7 @@ def _forced(cell: Cell) -> Cell:
     return forced
 
 
-def _update_waiting(assignment: Assignment, given: Given) -> Assignment:
+def _update_waiting(assignment: Assignment, given: HookOverrides) -> Assignment:
     return replace(assignment, weight=given.weight, group=given.group)
 
 

@@ -1,16 +1,16 @@
-"""`Companions`: how many resources with the same `apart` each node has, and which of them are crowded together."""
+"""`AntiAffinity`: how many resources with the same `apart` each node has, and which of them are crowded together."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
 
-from pydrm.core.tables.cached_filter import Sieve
+from pydrm.core.tables.cached_filter import CachedFilter
 
-__all__ = ["Companions"]
+__all__ = ["AntiAffinity"]
 
 
-class Companions:
+class AntiAffinity:
     """
     Belongs to the index, and follows from the assignments. For the thread that writes the state.
 
@@ -20,10 +20,10 @@ class Companions:
 
     def __init__(self) -> None:
         self.counts: dict[str, dict[str, int]] = {}
-        self._crowded: Sieve[str] = Sieve()
+        self._crowded: CachedFilter[str] = CachedFilter()
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Companions) and self.counts == other.counts
+        return isinstance(other, AntiAffinity) and self.counts == other.counts
 
     __hash__ = None  # type: ignore[assignment]
 

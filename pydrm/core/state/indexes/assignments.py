@@ -18,11 +18,11 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from pydrm.core.state.indexes.anti_affinity import Companions
+from pydrm.core.state.indexes.anti_affinity import AntiAffinity
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 from pydrm.core.state.records.nodes import Incarnation
-from pydrm.core.state.records.requirements import Needs
-from pydrm.core.tables.cached_filter import Sieve
+from pydrm.core.state.records.requirements import Requirements
+from pydrm.core.tables.cached_filter import CachedFilter
 from pydrm.core.tables.queue import Queue
 
 __all__ = ["Index", "Lot", "is_movable", "settled_on"]
@@ -30,7 +30,7 @@ __all__ = ["Index", "Lot", "is_movable", "settled_on"]
 K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")
 
-Lot = tuple[int, Needs]  # (weight, needs)
+Lot = tuple[int, Requirements]  # (weight, needs)
 
 
 class Index:
@@ -64,15 +64,15 @@ class Index:
         self.movable_pools: dict[str, dict[Lot, int]] = {}
         self.load: dict[str, int] = {}
         self.moving: dict[Lot, int] = {}
-        self.waiting: dict[Needs, Queue[Assignment]] = {}
+        self.waiting: dict[Requirements, Queue[Assignment]] = {}
         self.dead: dict[Incarnation, None] = {}
         self.groups: dict[str, dict[str, int]] = {}
         self.permits: dict[str, int] = {}
         self.permits_at: dict[tuple[str, str], int] = {}
         self.touched: dict[str, None] = {}
-        self.companions = Companions()
-        self.placeable: Sieve[Needs] = Sieve()
-        self.misplaced: Sieve[tuple[str, Lot]] = Sieve()
+        self.companions = AntiAffinity()
+        self.placeable: CachedFilter[Requirements] = CachedFilter()
+        self.misplaced: CachedFilter[tuple[str, Lot]] = CachedFilter()
 
     @property
     def numbers_count(self) -> int:
@@ -108,7 +108,7 @@ class Index:
         self._put_handles(new)
         return True
 
-    def update(self, old: Assignment | None, new: Assignment | None, needs: Needs) -> None:
+    def update(self, old: Assignment | None, new: Assignment | None, needs: Requirements) -> None:
         """
         Follow one assignment from *old* to *new*; None is an assignment that does not exist.
 
@@ -131,7 +131,7 @@ class Index:
         if new is not None and _has_part(new):
             self._count_part(new, +1)
 
-    def sort_anew(self, assignment: Assignment, before: Needs, needs: Needs) -> None:
+    def sort_anew(self, assignment: Assignment, before: Requirements, needs: Requirements) -> None:
         """Note that the definition of *assignment* has other needs than *before*."""
         self._update_lots(assignment, None, before)
         self._update_lots(None, assignment, needs)
@@ -187,7 +187,7 @@ class Index:
                 _count(self.permits, holder.permit, difference)
                 _count(self.permits_at, (holder.permit, holder.node), difference)
 
-    def _update_lots(self, old: Assignment | None, new: Assignment | None, needs: Needs) -> None:
+    def _update_lots(self, old: Assignment | None, new: Assignment | None, needs: Requirements) -> None:
         left = settled_on(old) if old is not None else None
         taken = settled_on(new) if new is not None else None
         stays = left is not None and taken is not None and left.token == taken.token

@@ -1,5 +1,5 @@
 """
-`Needs` of a resource: its kind, the callbacks that it names, and the labels that it requires of a node.
+`Requirements` of a resource: its kind, the callbacks that it names, and the labels that it requires of a node.
 
 They are in the free fields of a definition, as the first version kept them. So they are read from there, each time:
 that takes less than a microsecond, and a definition keeps its bytes.
@@ -16,13 +16,13 @@ import msgspec
 
 from pydrm.core.state.records.definitions import Definition
 
-__all__ = ["LABELS_MAX", "Needs", "labels_of", "needs_of"]
+__all__ = ["LABELS_MAX", "Requirements", "labels_of", "requirements_of"]
 
 LABELS_MAX = 16
 LABEL_CHARACTERS_MAX = 64
 
 
-class Needs(msgspec.Struct, frozen=True, gc=False, order=True, cache_hash=True):
+class Requirements(msgspec.Struct, frozen=True, gc=False, order=True, cache_hash=True):
     """
     A node must have all of this to hold a resource. Many resources have equal needs.
 
@@ -68,16 +68,16 @@ _READERS = {
 }
 
 # Most resources have the needs of others. Those with labels are not here.
-_known: dict[tuple[str, _Fields], Needs] = {}
+_known: dict[tuple[str, _Fields], Requirements] = {}
 _KNOWN_MAX = 10_000
 
 
-def needs_of(definition: Definition) -> Needs:
+def requirements_of(definition: Definition) -> Requirements:
     kind = definition.kind
     try:
         fields = _READERS.get(kind, _read)(definition.fields)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        return Needs(kind)
+        return Requirements(kind)
     try:
         return _known[kind, fields]
     except KeyError:
@@ -101,10 +101,10 @@ def labels_of(value: object) -> tuple[tuple[str, str], ...] | None:
     return tuple(sorted(value.items()))
 
 
-def _made(kind: str, fields: _Fields) -> Needs:
+def _made(kind: str, fields: _Fields) -> Requirements:
     callbacks = [getattr(fields, name, None) for name in ("on_message", "on_change", "on_response")]
     hook = getattr(fields, "on_connect", None)
-    return Needs(
+    return Requirements(
         kind,
         tuple(sorted({name for name in callbacks if isinstance(name, str) and name})),
         (hook,) if isinstance(hook, str) and hook else (),

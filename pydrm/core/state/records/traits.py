@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
-from pydrm.core.state.records.requirements import Needs
+from pydrm.core.state.records.requirements import Requirements
 from pydrm.core.tables.table import Table
 
 __all__ = ["CAPACITY_ONE", "Traits", "TraitsTable"]
@@ -33,7 +33,7 @@ class Traits(msgspec.Struct, frozen=True, gc=False, array_like=True):
     labels: tuple[tuple[str, str], ...] = ()
     capacity: int = CAPACITY_ONE
 
-    def lacks(self, needs: Needs) -> str:
+    def lacks(self, needs: Requirements) -> str:
         """Say in words which of *needs* the node lacks; "" if none."""
         if needs.kind not in self.kinds:
             return f"no handler for {needs.kind!r}"
@@ -84,7 +84,7 @@ class TraitsTable(Table[str, Traits]):
         self._was_older = was_older
         self._follow()
 
-    def lacking(self, needs: Needs) -> tuple[str, ...]:
+    def lacking(self, needs: Requirements) -> tuple[str, ...]:
         """The nodes that lack some of *needs*. Call it on any thread."""
         # Another thread may have read the table before a change. Then it notes its answer where nobody reads any more.
         known = self._lacking
@@ -93,7 +93,7 @@ class TraitsTable(Table[str, Traits]):
             names = known[needs] = tuple([name for name in sorted(self) if self.lacks(name, needs)])
         return names
 
-    def lacks(self, name: str, needs: Needs) -> str:
+    def lacks(self, name: str, needs: Requirements) -> str:
         """Say in words which of *needs* a node lacks; "" if none, or if it has told no traits."""
         traits = self.get(name)
         if traits is None:
@@ -117,4 +117,4 @@ class TraitsTable(Table[str, Traits]):
         self.are_alike = len({(each.kinds, each.callbacks, each.hooks, each.labels) for each in self.values()}) < 2
         self.zones = {each.node: zone for each in self.values() if (zone := dict(each.labels).get("zone"))}
         self.capacities_differ = any(each.capacity != CAPACITY_ONE for each in self.values())
-        self._lacking: dict[Needs, tuple[str, ...]] = {}
+        self._lacking: dict[Requirements, tuple[str, ...]] = {}

@@ -24,7 +24,7 @@ from pydrm.handlers.websocket.endpoint import Endpoint
 from pydrm.handlers.websocket.transports.connection import LEAVE_TIMEOUT_S, WebsocketConnection, write_limit
 from pydrm.handlers.websocket.transports.handshake import NO_ANSWER, AnswerReader, request_of
 from pydrm.handlers.websocket.transports.pings import PING, Pings, pings_for
-from pydrm.handlers.websocket.transports.receive_buffer import ReadingAhead
+from pydrm.handlers.websocket.transports.receive_buffer import ReceiveBuffer
 from pydrm.handlers.websocket.transports.subprotocols import offer_of
 from pydrm.system.log import get_logger
 
@@ -160,7 +160,7 @@ class _WebsocketsConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(write_limit(self._endpoint))
-        self._queue = ReadingAhead(self._transport, self._endpoint.options.queue)
+        self._queue = ReceiveBuffer(self._transport, self._endpoint.options.queue)
 
     def data_received(self, data: bytes) -> None:
         if self._answer is not None:

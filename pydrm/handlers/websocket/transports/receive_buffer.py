@@ -13,7 +13,7 @@ from collections import deque
 
 from websockets.frames import Frame, Opcode
 
-__all__ = ["AHEAD_BYTES_MAX", "FRAME_BYTES", "ReadingAhead"]
+__all__ = ["AHEAD_BYTES_MAX", "FRAME_BYTES", "ReceiveBuffer"]
 
 AHEAD_BYTES_MAX = 1024 * 1024
 
@@ -21,7 +21,7 @@ AHEAD_BYTES_MAX = 1024 * 1024
 FRAME_BYTES = 200
 
 
-class ReadingAhead:
+class ReceiveBuffer:
     """
     Puts the frames of `websockets` together, and queues the messages. Stops reading while the queue is full.
 

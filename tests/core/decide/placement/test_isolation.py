@@ -9,7 +9,7 @@ from pydrm.core.commands.resources import Move, Place
 from pydrm.core.decide.placement.isolation import suspected
 from pydrm.core.decide.placement.rebalance_delay import passed_over
 from pydrm.core.state.records.rebalancing import Evenness
-from pydrm.manager.views.unassigned import Unheld
+from pydrm.manager.views.unassigned import Unassigned
 from tests.core.build import LEASE_TTL_MS, VOTERS, add
 from tests.core.house import House, house
 
@@ -73,7 +73,9 @@ def test_a_feared_resource_waits_while_a_majority_depends_on_its_holder():
 
     waits = built.state.assignments["deadly", 0]
     assert waits.holder is None
-    assert "ended 5 times right after they were given it. It waits for more voters" in Unheld(built.state).why("deadly")
+    assert "ended 5 times right after they were given it. It waits for more voters" in Unassigned(built.state).why(
+        "deadly"
+    )
     built.settle()
     assert built.counts() == [5, 4]
     built.start(*[name for name in "abc" if not built.state.nodes[name].lives])

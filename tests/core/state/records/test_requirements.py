@@ -6,26 +6,26 @@ import pytest
 
 from pydrm.core.codec import definition_of
 from pydrm.core.state.records.definitions import Definition
-from pydrm.core.state.records.requirements import Needs, needs_of
+from pydrm.core.state.records.requirements import Requirements, requirements_of
 from pydrm.core.state.records.resource import Resource
 
 
-def needs(kind: str, **fields: object) -> Needs:
-    return needs_of(definition_of(Resource("r", kind=kind, **fields)))
+def needs(kind: str, **fields: object) -> Requirements:
+    return requirements_of(definition_of(Resource("r", kind=kind, **fields)))
 
 
 def test_a_websocket_needs_its_callback_and_its_hook():
     wanted = needs("websocket", url="ws://x", on_message="trades", on_connect="login", headers={"on_message": "x"})
 
-    assert wanted == Needs("websocket", callbacks=("trades",), hooks=("login",))
+    assert wanted == Requirements("websocket", callbacks=("trades",), hooks=("login",))
 
 
 def test_a_poll_needs_both_callbacks():
-    assert needs("http_poll", on_response="b", on_change="a", on_message="x") == Needs("http_poll", ("a", "b"))
+    assert needs("http_poll", on_response="b", on_change="a", on_message="x") == Requirements("http_poll", ("a", "b"))
 
 
 def test_the_same_names_mean_nothing_in_kinds_of_the_app():
-    assert needs("mqtt", on_message="trades", on_connect="login") == Needs("mqtt")
+    assert needs("mqtt", on_message="trades", on_connect="login") == Requirements("mqtt")
 
 
 def test_labels_are_needed_by_any_kind():
@@ -35,8 +35,8 @@ def test_labels_are_needed_by_any_kind():
 @pytest.mark.parametrize("value", ["eu", ["region"], {"region": 1}, {"": "eu"}, {"region": ""}, 7, True, {}])
 def test_another_use_of_the_name_requires_nothing(value: object):
     """An app may have had a field of this name before it had a meaning."""
-    assert needs("mqtt", requires=value) == Needs("mqtt")
+    assert needs("mqtt", requires=value) == Requirements("mqtt")
 
 
 def test_fields_that_nobody_can_read_need_nothing():
-    assert needs_of(Definition("r", "websocket", b"\xc1")) == Needs("websocket")
+    assert requirements_of(Definition("r", "websocket", b"\xc1")) == Requirements("websocket")
