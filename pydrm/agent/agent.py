@@ -44,8 +44,6 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import get_logger
 
-__all__ = ["Agent"]
-
 T = TypeVar("T")
 
 logger = get_logger(__name__)

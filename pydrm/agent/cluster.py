@@ -10,8 +10,6 @@ from pydrm.core.commands.request import Command
 from pydrm.core.state.answers import Answer
 from pydrm.core.state.state import State
 
-__all__ = ["Cluster", "Proposer"]
-
 
 class Proposer(Protocol):
     async def propose(self, command: Command, *, timeout: float) -> Answer:

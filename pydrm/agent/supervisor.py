@@ -54,8 +54,6 @@ from pydrm.monitoring.instruments import Histogram
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
-__all__ = ["Listener", "Supervisor"]
-
 _log = get_logger("pydrm.agent.warden")
 
 _ASK_APP_S = 0.5

@@ -12,8 +12,6 @@ from importlib import import_module
 
 from pydrm.cli.parser import Parser
 
-__all__ = ["COMMANDS", "make_parser"]
-
 # By name, in the order in which people need them. docs/cli.md has the same order.
 COMMANDS = {
     "demo": "run three nodes on this machine, kill one, and measure the gap",

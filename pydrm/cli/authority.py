@@ -17,8 +17,6 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-__all__ = ["Authority", "CertificateInfo", "KeyPair", "read_certificates"]
-
 # A host whose clock is a little behind must not refuse a new certificate.
 _BACKDATED = timedelta(hours=1)
 

@@ -8,8 +8,6 @@ from pydrm.cli.exits import Exit, Failed
 from pydrm.client.client import Client
 from pydrm.errors import ConfigurationError
 
-__all__ = ["client_of"]
-
 
 def client_of(arguments: argparse.Namespace) -> Client:
     """Return a client for the nodes in --admin or PYDRM_ADMIN, with the time limit in --timeout."""

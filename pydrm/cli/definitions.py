@@ -21,8 +21,6 @@ from pydrm.errors import InvalidResource
 from pydrm.text.escaping import one_line
 from pydrm.text.parsing import as_utf8, typed_oddity
 
-__all__ = ["Definitions", "read_definitions", "send_definitions"]
-
 _decoder = json.JSONDecoder()
 _WHITE_SPACE = " \t\n"
 

@@ -26,8 +26,6 @@ from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.state.records.resource import FIELDS_BYTES_MAX, Resource
 from pydrm.sources.names import APPLIED, APPLIED_KIND, listed_in
 
-__all__ = ["Differences"]
-
 Limits = Mapping[str, Any]
 
 # The rest of the definition is for the budgets.

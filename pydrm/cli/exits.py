@@ -6,8 +6,6 @@ import enum
 
 from pydrm.errors import ClusterRefused, ConfigurationError, DrmError, Unavailable
 
-__all__ = ["Exit", "Failed", "exit_for"]
-
 
 class Exit(enum.IntEnum):
     OK = 0

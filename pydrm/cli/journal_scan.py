@@ -13,8 +13,6 @@ from pydrm.engine.disk.replay import Replay
 from pydrm.engine.disk.segment_format import JournalDamaged, decode_header, find_batches, is_segment
 from pydrm.errors import ConfigurationError
 
-__all__ = ["EntrySurvey", "JournalSurvey", "SegmentSurvey", "survey"]
-
 _CUT, _COMMITTED = "cut", "committed"
 
 

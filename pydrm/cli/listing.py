@@ -15,8 +15,6 @@ from pydrm.client.client import Client
 from pydrm.errors import DrmError
 from pydrm.text.escaping import one_line
 
-__all__ = ["listed", "repeated"]
-
 WATCH_S = 2.0
 
 # Moves the cursor to the corner, and clears the screen from there.

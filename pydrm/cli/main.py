@@ -16,8 +16,6 @@ from pydrm.cli.exits import Exit, Failed, exit_for
 from pydrm.errors import DrmError
 from pydrm.text.escaping import one_line
 
-__all__ = ["main"]
-
 
 def main(argv: Sequence[str] | None = None) -> int:
     """

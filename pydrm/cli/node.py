@@ -28,8 +28,6 @@ from pydrm.manager.lifecycle.signals import until_signal
 from pydrm.manager.manager import ResourceManager
 from pydrm.system.log import begin_queueing, end_queueing, event, get_logger, is_log_written
 
-__all__ = ["load_app", "run"]
-
 logger = get_logger(__name__)
 
 SetUp = Callable[[ResourceManager], object]

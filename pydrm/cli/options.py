@@ -6,8 +6,6 @@ import argparse
 
 from pydrm.text.parsing import duration_s
 
-__all__ = ["add_client_options", "add_watch", "seconds"]
-
 TIMEOUT_MAX_S = 600
 
 

@@ -7,8 +7,6 @@ import difflib
 from collections.abc import Collection, Iterable
 from typing import Any
 
-__all__ = ["Parser", "meant"]
-
 # What other programs call these commands.
 _ELSEWHERE = {
     "certificates": "certs",

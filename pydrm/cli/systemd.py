@@ -11,8 +11,6 @@ import contextlib
 import os
 import socket
 
-__all__ = ["keep_alive", "notify"]
-
 
 def notify(*states: str) -> None:
     """Send *states*, such as "READY=1", to the service manager that started this process, if there is one."""

@@ -13,8 +13,6 @@ from pydrm.text.timeouts import Timeout
 if TYPE_CHECKING:
     from pydrm.core.state.records.resource import Resource
 
-__all__ = ["Applied"]
-
 
 class Applied:
     """The type of `Client.applied`. The methods are those of `ResourceManager.applied`."""

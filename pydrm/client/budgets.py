@@ -11,8 +11,6 @@ from pydrm.text.timeouts import Timeout
 if TYPE_CHECKING:
     from pydrm.results import BudgetRow
 
-__all__ = ["Budgets"]
-
 
 class Budgets:
     """The type of `Client.budgets`. The methods are those of `ResourceManager.budgets`."""

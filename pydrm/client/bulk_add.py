@@ -14,8 +14,6 @@ from pydrm.results import AssignmentView
 from pydrm.system.log import event, get_logger
 from pydrm.text.timeouts import Timeout
 
-__all__ = ["add_in_parts", "compare_in_parts", "views_in"]
-
 logger = get_logger("pydrm.client")
 
 # The size of one request: a node reads it in some hundredths of a second.

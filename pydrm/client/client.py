@@ -40,7 +40,6 @@ if TYPE_CHECKING:
         ResourceRow,
     )
 
-__all__ = ["Client"]
 
 ADMIN_DEFAULT = "http://127.0.0.1:8001"
 

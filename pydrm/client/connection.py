@@ -18,8 +18,6 @@ from pydrm.client.errors import Unanswered
 from pydrm.errors import ConfigurationError
 from pydrm.system.unix_socket import connected
 
-__all__ = ["Address", "HttpConnection", "HttpRequest"]
-
 _TLS_HINTS = {
     "CERTIFICATE_VERIFY_FAILED": "; PYDRM_TLS_CA must name the file with the CA of its certificate",
     "WRONG_VERSION_NUMBER": "; it has no TLS there, so write http://",

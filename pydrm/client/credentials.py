@@ -11,8 +11,6 @@ from pydrm.errors import ConfigurationError
 from pydrm.system.tls_context import context_of, load_pair, node_named_in
 from pydrm.system.token_file import tokens_in
 
-__all__ = ["Credentials"]
-
 
 class Credentials:
     """

@@ -8,8 +8,6 @@ from typing import Any
 
 from pydrm.errors import ClusterRefused, ConfigurationError, DrmError, InvalidResource, Unavailable
 
-__all__ = ["Unanswered", "failure_of"]
-
 _UNKNOWN = ("no-majority", "timeout", "unsent")
 
 

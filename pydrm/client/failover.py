@@ -23,8 +23,6 @@ from pydrm.client.errors import Unanswered, failure_of
 from pydrm.errors import ClusterRefused, ConfigurationError
 from pydrm.text.timeouts import Timeout, seconds_of
 
-__all__ = ["OF_CLIENT", "NodeAnswer", "Nodes"]
-
 # The default of `timeout` in the calls of a client; `help` shows it.
 OF_CLIENT = "that of the client"
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from pydrm.errors import ConfigurationError
 
-__all__ = ["PART_IDS_MAX", "id_of"]
-
 # How many ids one request has.
 PART_IDS_MAX = 2000
 

@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from pydrm.core.state.records.resource import Resource
     from pydrm.results import LeftRow, Plan
 
-__all__ = ["Planned"]
 
 # A node is asked again and again, so that another one can answer if it dies meanwhile.
 _LOOK_AGAIN_S = 0.2

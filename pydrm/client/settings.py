@@ -11,8 +11,6 @@ from pydrm.text.timeouts import Timeout
 if TYPE_CHECKING:
     from pydrm.results import SharedSettings
 
-__all__ = ["Settings"]
-
 
 class Settings:
     """The type of `Client.settings`. The methods are those of `ResourceManager.settings`."""

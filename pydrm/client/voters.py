@@ -5,8 +5,6 @@ from __future__ import annotations
 from pydrm.client.failover import OF_CLIENT, Nodes
 from pydrm.text.timeouts import Timeout
 
-__all__ = ["Voters"]
-
 
 class Voters:
     """

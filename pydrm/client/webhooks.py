@@ -12,8 +12,6 @@ from pydrm.text.timeouts import Timeout
 if TYPE_CHECKING:
     from pydrm.results import FailedDelivery
 
-__all__ = ["Webhooks"]
-
 
 class Webhooks:
     """The type of `Client.webhooks`. The methods are those of `ResourceManager.webhooks`."""

@@ -13,8 +13,6 @@ from pydrm.core.decide.budgets import GROUP_CHARACTERS_MAX
 from pydrm.errors import ConfigurationError
 from pydrm.text.parsing import whole
 
-__all__ = ["LIMITS", "budget_of", "checked_group", "host_in", "limits_of"]
-
 LIMITS = ("connects_per_second", "connections", "requests_per_second", "sessions_per_day", "connections_per_node")
 
 _LIMIT_MAX = 1_000_000

@@ -24,8 +24,6 @@ from pydrm.system.address import checked_address, is_loopback, is_wildcard
 from pydrm.system.log import event, get_logger
 from pydrm.text.parsing import unquoted
 
-__all__ = ["CLOSE_TIMEOUT_DEFAULT", "LEASE_TTL_DEFAULT", "Applicable", "Config"]
-
 logger = get_logger("pydrm.config")
 
 # A constant, because the signature of `ResourceManager` shows it.

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from pydrm.core.state.records.resource import Resource
 
-__all__ = ["changed_fields"]
-
 
 def changed_fields(before: Resource, after: Resource) -> list[str]:
     """Return the names of the fields that *before* and *after* have with different values, or only one of them has."""

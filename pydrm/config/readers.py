@@ -20,8 +20,6 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.errors import ConfigurationError
 from pydrm.system.address import checked_address
 
-__all__ = ["READERS"]
-
 
 def _peers(raw: RawSettings, field: str) -> dict[str, str]:
     value = raw[field]

@@ -20,8 +20,6 @@ from pydrm.errors import ConfigurationError
 from pydrm.system.log import event, get_logger
 from pydrm.text.parsing import as_utf8, duration_s, parse_problem, unquoted, whole
 
-__all__ = ["RawSettings", "checked_name"]
-
 logger = get_logger("pydrm.config")
 
 _NAME = re.compile(r"[A-Za-z0-9._-]{1,64}")

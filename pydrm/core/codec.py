@@ -59,31 +59,6 @@ from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.resource import FIELDS_BYTES_MAX, Resource
 from pydrm.errors import DrmError, InvalidResource
 
-__all__ = [
-    "UNREADABLE",
-    "CodecError",
-    "UnknownCommand",
-    "changes_voters",
-    "decode_checkpoint",
-    "decode_entry",
-    "decode_json",
-    "definition_of",
-    "encode_checkpoint",
-    "encode_command",
-    "encode_entry",
-    "encode_json",
-    "encode_request",
-    "encoded_bytes",
-    "is_confirmation",
-    "is_participants",
-    "is_renewal",
-    "is_voters_change",
-    "request_of",
-    "resource_of",
-    "split_entry",
-]
-
-
 T = TypeVar("T")
 
 

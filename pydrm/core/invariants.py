@@ -27,8 +27,6 @@ from pydrm.core.state.state import State
 from pydrm.core.tables.queue import Queue
 from pydrm.core.tables.table import MODULUS, fingerprint
 
-__all__ = ["check", "verify"]
-
 _HAS_HOLDER = {phase: phase not in (Phase.WAITING, Phase.PARKED) for phase in Phase}
 
 

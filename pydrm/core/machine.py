@@ -115,8 +115,6 @@ from pydrm.core.state.changes import Answered, Change, FloorRaised
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
 from pydrm.core.state.state import State, evolve
 
-__all__ = ["Outcome", "apply", "decide"]
-
 
 class Outcome(msgspec.Struct, frozen=True):
     """

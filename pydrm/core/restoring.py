@@ -18,8 +18,6 @@ from pydrm.core.state.records.rebalancing import Evenness
 from pydrm.core.state.state import State
 from pydrm.core.tables.sharded_table import ShardedTable
 
-__all__ = ["Restoring"]
-
 
 class Restoring:
     """

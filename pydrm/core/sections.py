@@ -33,8 +33,6 @@ from pydrm.core.state.records.traits import Traits
 from pydrm.core.state.state import State
 from pydrm.core.tables.table import Digestible, Table
 
-__all__ = ["Section"]
-
 K = TypeVar("K", bound=Hashable)
 R = TypeVar("R", bound=Digestible)
 

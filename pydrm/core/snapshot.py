@@ -22,8 +22,6 @@ from pydrm.core.state.records.rebalancing import Evenness, Impairment
 from pydrm.core.state.records.settings import Settings
 from pydrm.core.state.state import State
 
-__all__ = ["CHUNK_ITEMS", "Head", "StateSnapshot", "take"]
-
 CHUNK_ITEMS = 1000
 _CHUNK_BYTES = 256 * 1024
 

@@ -13,8 +13,6 @@ import msgspec
 from pydrm.core.decide.placement.isolation import is_feared, suspected
 from pydrm.core.state.state import State
 
-__all__ = ["Suspicion", "listed", "suspicion"]
-
 
 class Suspicion(msgspec.Struct, frozen=True):
     """

@@ -18,8 +18,6 @@ from pydrm.engine.requests.proposals import Proposals
 from pydrm.errors import Outdated
 from pydrm.system.log import event, get_logger
 
-__all__ = ["Applier"]
-
 _log = get_logger(__name__)
 
 

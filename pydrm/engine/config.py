@@ -11,8 +11,6 @@ import msgspec
 
 from pydrm.engine.links.tls import Security
 
-__all__ = ["EngineConfig", "EngineStatus"]
-
 
 class EngineConfig(msgspec.Struct, frozen=True):
     """

@@ -32,8 +32,6 @@ from pydrm.errors import ClusterRefused, DrmError, Unavailable
 from pydrm.monitoring.instruments import Histogram
 from pydrm.system.log import event, get_logger
 
-__all__ = ["REQUEST_BYTES_MAX", "Engine"]
-
 # The asking node, its question, and a function to call once with the answer, on the app's loop.
 Asked = Callable[[str, bytes, Callable[[bytes], None]], None]
 

@@ -23,8 +23,6 @@ from concurrent.futures import Executor
 from pydrm.engine.disk.journal import Journal
 from pydrm.engine.links.frames import Append, Forward, Frame, NextIndex, TimeoutNow
 
-__all__ = ["Outbox", "true_already"]
-
 Message = tuple[str, Frame]  # (peer, frame)
 
 

@@ -16,8 +16,6 @@ from pydrm.core.state.records.nodes import Incarnation
 from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.state import State
 
-__all__ = ["Membership", "Participant", "Port", "RaftStatus"]
-
 
 class Membership(msgspec.Struct, frozen=True):
     """The members of the cluster when it was formed, as this node's data directory records them."""

@@ -48,8 +48,6 @@ from pydrm.engine.storage import Storage
 from pydrm.monitoring.instruments import Histogram
 from pydrm.system.log import event, get_logger
 
-__all__ = ["IDLE_S", "Replica"]
-
 _log = get_logger(__name__)
 
 # Most ticks of an idle node do nothing, and each costs a lot of time, because the CPU's caches have gone cold.

@@ -24,8 +24,6 @@ from pydrm.errors import DiskFailed
 from pydrm.monitoring.instruments import Histogram
 from pydrm.system.debuggers import hide_from_debugger
 
-__all__ = ["Storage"]
-
 # An idle node writes little, so it may take a minute until its journal needs another block of the disk.
 _CHECK_ROOM_S = 1.0
 

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from pydrm.handlers.webhook.kind import WebhookKind
     from pydrm.handlers.websocket.transports.choice import Transport
 
-__all__ = ["BUILT_IN", "BuiltIn"]
 
 # No app can register a kind under one of these names.
 BUILT_IN = frozenset({"websocket", "http_poll", "redis_pubsub", "redis_stream", "webhook"})

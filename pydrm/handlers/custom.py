@@ -42,8 +42,6 @@ from pydrm.handlers.delivery.log_fields import log_fields
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import event, get_logger
 
-__all__ = ["FunctionKind", "HookKind", "kind_of"]
-
 logger = get_logger(__name__)
 
 Function = Callable[[Hold], Awaitable[None]]

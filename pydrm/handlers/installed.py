@@ -19,8 +19,6 @@ from pydrm.system.clock import Clock, Random
 from pydrm.system.entry_points import entry_points
 from pydrm.system.log import event, get_logger
 
-__all__ = ["GROUP", "installed_kind", "installed_names"]
-
 logger = get_logger(__name__)
 
 GROUP = "pydrm.kinds"

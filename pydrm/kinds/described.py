@@ -9,8 +9,6 @@ from typing import Any, ClassVar, Literal, TypedDict
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import InvalidResource
 
-__all__ = ["CommonFields", "DescribedResource", "Payload", "SecondsOrOff", "Texts", "fields_of"]
-
 SecondsOrOff = float | Literal["off"]
 Texts = str | Sequence[str]
 Payload = str | Mapping[str, Any] | Sequence[Any]

@@ -7,8 +7,6 @@ from typing import Literal, Unpack
 
 from pydrm.kinds.described import CommonFields, DescribedResource, Payload
 
-__all__ = ["HttpPoll"]
-
 
 class HttpPoll(DescribedResource):
     """

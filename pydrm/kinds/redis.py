@@ -6,8 +6,6 @@ from typing import Literal, Unpack
 
 from pydrm.kinds.described import CommonFields, DescribedResource, Texts
 
-__all__ = ["RedisPubsub", "RedisStream"]
-
 
 class RedisStream(DescribedResource):
     """

@@ -8,8 +8,6 @@ from typing import Literal, TypedDict, Unpack
 from pydrm.core.state.records.resource import Json
 from pydrm.kinds.described import DescribedResource, Payload
 
-__all__ = ["FileSource", "HttpSource", "SourceFields"]
-
 
 class SourceFields(TypedDict, total=False):
     """

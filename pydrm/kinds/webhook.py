@@ -7,8 +7,6 @@ from typing import Literal, Unpack
 
 from pydrm.kinds.described import CommonFields, DescribedResource, Texts
 
-__all__ = ["Webhook"]
-
 
 class Webhook(DescribedResource):
     """

@@ -7,8 +7,6 @@ from typing import Literal, Unpack
 
 from pydrm.kinds.described import CommonFields, DescribedResource, Payload, SecondsOrOff
 
-__all__ = ["Websocket"]
-
 
 class Websocket(DescribedResource):
     """

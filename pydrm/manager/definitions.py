@@ -30,15 +30,6 @@ from pydrm.text.confusables import remark_on_id
 from pydrm.text.doc_pages import see
 from pydrm.text.parsing import duration_s, whole
 
-__all__ = [
-    "PART_DEFINITIONS_MAX",
-    "DefinitionBuilder",
-    "Subscriber",
-    "checked_id",
-    "checked_reason",
-    "parts",
-]
-
 logger = get_logger(__name__)
 
 # The bounds of one command. It must fit into an entry of the log, and be applied fast enough not to delay others: on a

@@ -61,7 +61,6 @@ if TYPE_CHECKING:
     from pydrm.monitoring.prometheus import Collector
     from pydrm.monitoring.sample import Reading
 
-__all__ = ["ResourceManager"]
 
 # How many assignments `add` reads before the loop has its next turn: about a millisecond's worth.
 VIEWS_MAX = 100

@@ -16,8 +16,6 @@ from pydrm.manager.definitions import PART_DEFINITIONS_MAX, checked_id, parts
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.system.clock import Clock
 
-__all__ = ["CallersProposer"]
-
 _EARLY_AGAIN_S = 0.05
 
 

@@ -11,8 +11,6 @@ from pydrm.monitoring.sample import Reading
 if TYPE_CHECKING:
     from pydrm.monitoring.prometheus import Collector
 
-__all__ = ["collector", "metrics_text"]
-
 
 def collector(read: Callable[[], Reading]) -> Collector:
     """

@@ -20,8 +20,6 @@ import attrs
 
 from pydrm.errors import ConfigurationError
 
-__all__ = ["PATHS", "Health", "ProbeAnswer", "Probes"]
-
 PATHS = ("/livez", "/readyz", "/metrics")
 
 Message = MutableMapping[str, Any]

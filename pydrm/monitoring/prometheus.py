@@ -12,8 +12,6 @@ from prometheus_client.registry import Collector as AnyCollector
 from pydrm.monitoring.instruments import Histogram
 from pydrm.monitoring.sample import ClusterReading, Reading
 
-__all__ = ["Collector", "exposed"]
-
 
 def exposed(collector: AnyCollector) -> str:
     """Return the metrics of *collector* in Prometheus' text format."""

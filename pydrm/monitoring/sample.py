@@ -8,8 +8,6 @@ import attrs
 
 from pydrm.monitoring.instruments import Histogram
 
-__all__ = ["ClusterReading", "Reading"]
-
 
 @attrs.frozen
 class ClusterReading:

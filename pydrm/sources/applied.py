@@ -16,8 +16,6 @@ from pydrm.handlers.fields.reader import FieldReader
 from pydrm.sources.fetching import Api, FetchedList
 from pydrm.sources.options import SourceOptions
 
-__all__ = ["AppliedOrigin"]
-
 
 class AppliedOrigin:
     def check(self, resource: Resource) -> SourceOptions:

@@ -20,8 +20,6 @@ from pydrm.core.state.state import State
 from pydrm.sources.entries import SourceEntries
 from pydrm.sources.options import SourceOptions
 
-__all__ = ["Comparison", "ImplausibleList", "compare", "kept_definition"]
-
 
 class ImplausibleList(Exception):
     """A list is probably a mistake, by rule 3. The message names the field that would allow it."""

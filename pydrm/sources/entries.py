@@ -21,8 +21,6 @@ from pydrm.sources.formats.yaml_scalars import Readings
 from pydrm.sources.http.secret import names_secret
 from pydrm.sources.options import SourceOptions
 
-__all__ = ["SourceEntries", "list_at", "member_path"]
-
 
 class SourceEntries:
     """

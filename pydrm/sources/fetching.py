@@ -13,8 +13,6 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.sources.options import SourceOptions
 
-__all__ = ["Api", "FetchFailed", "FetchedList", "Fetcher", "Origin", "printable"]
-
 
 class FetchFailed(Exception):
     """

@@ -29,8 +29,6 @@ from pydrm.sources.options import SourceOptions
 from pydrm.system.clock import Clock
 from pydrm.text.parsing import as_utf8, parse_problem
 
-__all__ = ["FileOrigin"]
-
 POLL_S = 1.0
 
 # A few lines of YAML with aliases of aliases can stand for more values than fit into memory.

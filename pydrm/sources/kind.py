@@ -20,8 +20,6 @@ from pydrm.sources.plugin import PluginOrigin
 from pydrm.sources.sync import DefinitionMaker, SourceSync
 from pydrm.system.clock import Clock, Random
 
-__all__ = ["SourceKind"]
-
 BACKOFF_CAP_S = 60.0
 
 

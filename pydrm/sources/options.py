@@ -12,8 +12,6 @@ import attrs
 from pydrm.core.state.records.resource import Json
 from pydrm.handlers.fields.reader import FieldReader, choice, flag, number, table
 
-__all__ = ["SourceOptions"]
-
 DAY_S = 86_400.0
 
 

@@ -28,8 +28,6 @@ from pydrm.sources.fetching import Api, FetchedList, Fetcher, FetchFailed
 from pydrm.sources.options import SourceOptions
 from pydrm.system.clock import Clock
 
-__all__ = ["PluginOrigin"]
-
 POLL_S = 60.0
 
 

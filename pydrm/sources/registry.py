@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from pydrm.sources.fetching import Origin
     from pydrm.sources.sync import DefinitionMaker
 
-__all__ = ["GROUP", "Sources"]
 
 logger = get_logger(__name__)
 

@@ -33,8 +33,6 @@ from pydrm.system.clock import Clock
 from pydrm.system.incremental_free import free_in_parts
 from pydrm.system.log import event, get_logger
 
-__all__ = ["DefinitionMaker", "SourceSync"]
-
 logger = get_logger("pydrm.sources.holding")
 
 REMOVE_IDS_MAX = 500

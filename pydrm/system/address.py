@@ -11,8 +11,6 @@ import re
 
 from pydrm.errors import ConfigurationError
 
-__all__ = ["checked_address", "is_loopback", "is_wildcard", "split_address"]
-
 _LABEL = r"[A-Za-z0-9_](?:[A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"
 _HOST_NAME = re.compile(rf"(?=.{{1,253}}$){_LABEL}(?:\.{_LABEL})*")
 

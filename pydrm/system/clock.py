@@ -11,8 +11,6 @@ import asyncio
 import time
 from typing import Protocol
 
-__all__ = ["Clock", "Random", "SystemClock"]
-
 
 class Clock(Protocol):
     """The time, for leases and for waiting."""

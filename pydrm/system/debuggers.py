@@ -9,8 +9,6 @@ from __future__ import annotations
 
 import threading
 
-__all__ = ["hide_from_debugger"]
-
 
 def hide_from_debugger(thread: threading.Thread | None = None) -> None:
     """

@@ -27,8 +27,6 @@ from typing import Any
 
 from pydrm.system.debuggers import hide_from_debugger
 
-__all__ = ["Address", "Resolver", "numeric_host", "resolve"]
-
 # A family and the address that a socket of that family connects to.
 Address = tuple[socket.AddressFamily, Any]
 

@@ -15,8 +15,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from importlib.metadata import EntryPoint
 
-__all__ = ["entry_points"]
-
 
 def entry_points(group: str) -> tuple[EntryPoint, ...]:
     """Return the entry points of *group* of all packages that can be imported now."""

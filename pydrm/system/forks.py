@@ -10,8 +10,6 @@ from __future__ import annotations
 import contextlib
 import os
 
-__all__ = ["keep_from_children"]
-
 # Device and inode tell whether the number is another file's by now, so nothing has to be taken out when it is closed.
 _files: dict[int, tuple[int, int]] = {}
 

@@ -8,8 +8,6 @@ import asyncio
 from collections.abc import MutableSequence
 from typing import Any
 
-__all__ = ["free_in_parts"]
-
 # Some milliseconds' worth. All at once, 100,000 definitions take a tenth of a second.
 PART_MAX = 2000
 

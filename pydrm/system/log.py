@@ -23,17 +23,6 @@ from queue import SimpleQueue
 
 from pydrm.text.escaping import one_line
 
-__all__ = [
-    "begin_queueing",
-    "end_queueing",
-    "event",
-    "get_logger",
-    "is_log_written",
-    "never_wait",
-    "quoted",
-    "write_last_words",
-]
-
 # The fields that name what a record is about. They stand in its text too.
 _NAMING_FIELDS = ("resource", "token", "node")
 

@@ -16,8 +16,6 @@ from typing import Any
 
 from pydrm.errors import ConfigurationError
 
-__all__ = ["client_named_in", "context_of", "load_pair", "node_named_in", "stamp"]
-
 _NODE = re.compile(r"pydrm://([A-Za-z0-9._-]{1,64})/([A-Za-z0-9._-]{1,64})")
 _CLIENT = re.compile(r"pydrm-client://([A-Za-z0-9._-]{1,64})/([A-Za-z0-9._-]{1,64})")
 _CERTIFICATE = b"BEGIN CERTIFICATE"

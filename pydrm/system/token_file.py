@@ -7,8 +7,6 @@ from pathlib import Path
 from pydrm.errors import ConfigurationError
 from pydrm.text.parsing import as_utf8
 
-__all__ = ["tokens_in"]
-
 
 def tokens_in(path: Path, field: str) -> list[str]:
     """

@@ -8,8 +8,6 @@ import socket
 from collections.abc import Iterator
 from pathlib import Path
 
-__all__ = ["connected", "listening"]
-
 _BYTES_MAX = 100
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from unicodedata import normalize
 
-__all__ = ["remark_on_id"]
-
 _JOINERS = str.maketrans("", "", "\u200c\u200d")
 
 

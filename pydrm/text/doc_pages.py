@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-__all__ = ["names", "see", "text_of"]
-
 _PACKAGE = Path(__file__).parent.parent
 # An installed package has them beside the code, a clone beside the package.
 _PLACES = (_PACKAGE / "docs", _PACKAGE.parent / "docs")

@@ -10,8 +10,6 @@ from __future__ import annotations
 
 import re
 
-__all__ = ["invisible_in", "one_line"]
-
 # Control characters, such as ESC; separators of lines; halves of characters; and the format characters (category Cf of
 # Unicode 16) that hide in a text or reverse what follows. Those that join letters, or make flags, do show.
 _INVISIBLE = re.compile(

@@ -7,8 +7,6 @@ from __future__ import annotations
 import codecs
 import re
 
-__all__ = ["as_utf8", "duration_s", "parse_problem", "typed_oddity", "unquoted", "whole"]
-
 _UTF_16_MARKS = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
 _UNITS_S = {"": 1, "ms": 0.001, "s": 1, "sec": 1, "m": 60, "min": 60, "h": 3600, "d": 86_400}

@@ -8,8 +8,6 @@ from typing import Any, cast
 from pydrm.errors import ConfigurationError
 from pydrm.text.parsing import duration_s
 
-__all__ = ["Timeout", "seconds_of"]
-
 # Seconds, a timedelta, a text such as "5s", or None for no limit, as in asyncio.
 Timeout = float | timedelta | str | None
 

@@ -13,7 +13,6 @@ from pydrm.core.state.records.assignments import AssignmentKey
 if TYPE_CHECKING:
     from pydrm.agent.budgets.limiter import Limiter
 
-__all__ = ["PERMIT_KEPT_S", "Gate"]
 
 # A handle whose next try is no further away keeps its permit.
 PERMIT_KEPT_S = 1.0

@@ -35,8 +35,6 @@ from pydrm.core.state.records.budgets import Budget
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock, Random
 
-__all__ = ["GroupQueue", "GroupState", "QueuedHandle", "poll_s"]
-
 # Permits that other nodes return, and this node's share of a rate, are not announced. So a queue polls for them, the
 # more seldom the longer it has been waiting.
 _POLL_S = 0.05

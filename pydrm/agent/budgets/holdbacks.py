@@ -28,8 +28,6 @@ from pydrm.errors import DrmError
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import event, get_logger
 
-__all__ = ["UNTOLD_FIRST_S", "UNTOLD_LONGEST_S", "Holdbacks", "default_backoff_s"]
-
 logger = get_logger("pydrm.agent.holdbacks")
 
 

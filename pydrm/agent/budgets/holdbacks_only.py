@@ -12,8 +12,6 @@ from pydrm.core.commands.budgets import Take
 from pydrm.core.state.records.assignments import AssignmentKey
 from pydrm.core.state.records.budgets import Budget
 
-__all__ = ["HoldbacksOnly"]
-
 
 class HoldbacksOnly(msgspec.Struct, frozen=True):
     """The `PermitSource` of a third party: it tells whether that is held back, and knows no limits."""

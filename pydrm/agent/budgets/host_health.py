@@ -15,8 +15,6 @@ from pydrm.core.state.records.budgets import host_of
 from pydrm.core.state.records.definitions import Definition
 from pydrm.system.clock import Clock
 
-__all__ = ["HostHealth"]
-
 # An answer counts for this long, because thousands of resources may be refused at once.
 _KNOWN_S = 1.0
 _KNOWN_MAX = 1000

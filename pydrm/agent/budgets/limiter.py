@@ -46,8 +46,6 @@ from pydrm.monitoring.instruments import Tally
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import get_logger
 
-__all__ = ["Limiter"]
-
 logger = get_logger("pydrm.agent.budgets")
 
 # Handles that were refused come back this long before the end of the holdback, and wait in the queue. So they do not

@@ -19,8 +19,6 @@ from pydrm.core.state.records.definitions import Definition
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
 
-__all__ = ["Outages"]
-
 # An outage is over once something at the third party has been open for so long. Some accept each connection, and close
 # it at once.
 WORKS_S = 2.0

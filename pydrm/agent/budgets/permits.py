@@ -27,8 +27,6 @@ from pydrm.errors import Unavailable
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
-__all__ = ["Permits"]
-
 logger = get_logger("pydrm.agent.budgets")
 
 # A node that has no room for a resource, and found no other node for it, asks again after so long.

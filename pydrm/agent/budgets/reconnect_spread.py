@@ -13,8 +13,6 @@ import msgspec
 
 from pydrm.system.clock import Random
 
-__all__ = ["ReconnectSpread"]
-
 FEW = 10
 FEW_PART = 0.05
 WITHIN_S = 1.0

@@ -15,8 +15,6 @@ from pydrm.agent.budgets.group_queue import poll_s
 from pydrm.agent.budgets.slow_start import SlowStart
 from pydrm.system.clock import Clock
 
-__all__ = ["RequestQueues"]
-
 
 class _Lane(msgspec.Struct, eq=False):
     """

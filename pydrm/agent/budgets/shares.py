@@ -21,8 +21,6 @@ from itertools import dropwhile
 from pydrm.core.state.changes import BudgetChanged, BudgetDropped, Change
 from pydrm.core.state.state import State
 
-__all__ = ["Shares"]
-
 # Each share with the time until which it was in force; the newest last, and each larger than the ones before it.
 _Steps = tuple[tuple[float, float], ...]
 

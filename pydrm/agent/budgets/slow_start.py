@@ -6,8 +6,6 @@ The first one learns whether the third party still wants to be left alone. If it
 
 from __future__ import annotations
 
-__all__ = ["SlowStart"]
-
 _FIRST_S = 0.5
 _STEPS = 10
 

@@ -7,8 +7,6 @@ rate, plus at most one for each node.
 
 from __future__ import annotations
 
-__all__ = ["TokenBucket"]
-
 _NEARLY = 1 - 1e-9
 
 

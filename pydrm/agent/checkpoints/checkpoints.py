@@ -32,8 +32,6 @@ from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
-__all__ = ["Checkpoints"]
-
 logger = get_logger("pydrm.agent.checkpoints")
 
 GATHER_S = 0.003

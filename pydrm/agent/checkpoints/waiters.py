@@ -9,8 +9,6 @@ from collections.abc import Iterable
 
 from pydrm.errors import Fenced
 
-__all__ = ["RESOLVED_AT_ONCE", "Waiter", "fail", "resolve"]
-
 Waiter = asyncio.Future[None]
 
 # How many handlers go on in one turn of the loop. If all handlers of an entry did, all objects that they make would

@@ -22,8 +22,6 @@ from pydrm.core.state.answers import Done
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
 
-__all__ = ["RisingWatermark"]
-
 _OVER = "the node that it was held by is another incarnation now"
 
 

@@ -28,8 +28,6 @@ from pydrm.errors import DrmError, Fenced, Unavailable
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
-__all__ = ["Deliveries", "DeliveryAccess"]
-
 logger = get_logger("pydrm.agent.deliveries")
 
 # How many commands of one sort may be under way. Items that come meanwhile go together in the next one.

@@ -14,8 +14,6 @@ from pydrm.core.state.ledger_changes import DeliveryChanged, DeliveryDropped, Su
 from pydrm.core.state.records.events import Delivery, DeliveryState
 from pydrm.core.state.state import State
 
-__all__ = ["DueDeliveries"]
-
 
 class DueDeliveries:
     """

@@ -29,8 +29,6 @@ from pydrm.errors import ConfigurationError, Elsewhere, Fenced, Permanent, Recon
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
-__all__ = ["CUT_TIMEOUT_S", "STABLE_S", "Handle"]
-
 logger = get_logger("pydrm.agent.handle")
 
 # How long a handler may take to end after its sockets were shut and its task was cancelled again.

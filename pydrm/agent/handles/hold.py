@@ -28,14 +28,6 @@ from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Fenced, InvalidResource, Permanent
 from pydrm.system.clock import Clock
 
-__all__ = [
-    "Connection",
-    "Hold",
-    "Probe",
-    "Reconnector",
-    "Sender",
-]
-
 Sender = Callable[[str | bytes], Awaitable[None]]
 Reconnector = Callable[[str], None]
 # Connects to an address and disconnects without sending anything. Raises OSError.

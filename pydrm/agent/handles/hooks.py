@@ -17,8 +17,6 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.errors import ConfigurationError
 from pydrm.system.log import event, get_logger
 
-__all__ = ["HoldHook", "HoldHooks"]
-
 logger = get_logger("pydrm.agent.hold_hooks")
 
 HoldHook = Callable[[Hold], Awaitable[object]]

@@ -15,8 +15,6 @@ from pydrm.agent.reports.truncation import message_of
 from pydrm.core.state.records.resource import KIND_BYTES_MAX, Resource
 from pydrm.errors import ConfigurationError, Elsewhere
 
-__all__ = ["Grouped", "Kind", "Kinds", "Named", "Remarking", "TalksToThirdParty", "is_guarded"]
-
 
 class Kind(Protocol):
     """How resources of one kind are held; one object serves all of them."""

@@ -14,8 +14,6 @@ from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Permanent
 from pydrm.text.timeouts import Timeout, seconds_of
 
-__all__ = ["Message"]
-
 
 @attrs.frozen
 class Message:

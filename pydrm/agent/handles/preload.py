@@ -10,8 +10,6 @@ from pydrm.core.state.state import State
 from pydrm.engine import Mailbox
 from pydrm.errors import ConfigurationError
 
-__all__ = ["KindPreloader"]
-
 # The kinds of more resources than these are not looked up.
 _LOOKED_AT_MAX = 1000
 

@@ -34,8 +34,6 @@ from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 from pydrm.core.state.records.definitions import Record
 from pydrm.core.state.records.nodes import Incarnation
 
-__all__ = ["Action", "ActionType", "Desired", "HandleStage", "desired", "reconcile"]
-
 
 class Desired(enum.Enum):
     """How the state wants one handle of this node: open, closed, or as it is."""

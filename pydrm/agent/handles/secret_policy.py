@@ -21,8 +21,6 @@ from pydrm.agent.handles.kind import Kind, is_guarded
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Temporary
 
-__all__ = ["REFERENCE", "SECRET_SOURCES", "Guarded", "SecretPolicy"]
-
 # Where a secret may be: in a variable of the environment, or in a file.
 SECRET_SOURCES = ("env", "file")
 

@@ -11,8 +11,6 @@ from pydrm.agent.events.deliveries import Deliveries
 from pydrm.agent.events.publishing import Publishing
 from pydrm.core.state.records.assignments import AssignmentKey, Condition
 
-__all__ = ["CheckpointStore", "GroupBudget", "HoldOwner", "LedgerAccess"]
-
 
 class CheckpointStore(Protocol):
     """Saves the checkpoints of all handles and the watermark of this node. The agent's `Checkpoints`."""

@@ -20,8 +20,6 @@ from pydrm.core.state.records.budgets import Budget
 from pydrm.core.state.records.nodes import Node
 from pydrm.core.state.state import State
 
-__all__ = ["BudgetWatch"]
-
 HOUR_S = 3600.0
 
 # How long a holdback runs until it is replaced by what is left of it, if that is long.

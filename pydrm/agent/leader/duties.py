@@ -34,8 +34,6 @@ from pydrm.core.state.state import State
 from pydrm.engine import Membership, RaftStatus
 from pydrm.system.log import event, get_logger
 
-__all__ = ["LeaderDuties"]
-
 _log = get_logger("pydrm.agent.leading")
 
 _FORM_AGAIN_S = 0.5

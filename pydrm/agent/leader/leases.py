@@ -13,8 +13,6 @@ from pydrm.core.state.changes import Change, LeaseEnded, NodeChanged
 from pydrm.core.state.records.nodes import Node
 from pydrm.core.state.state import State
 
-__all__ = ["LeaseWatch"]
-
 _EXPIRE_AGAIN_S = 0.5
 
 

@@ -16,8 +16,6 @@ from pydrm.core.state.changes import Change
 from pydrm.core.state.ledger_changes import IdRemembered
 from pydrm.core.state.state import State
 
-__all__ = ["PUBLISHED_WINDOW_S", "PublishedWatch"]
-
 PUBLISHED_WINDOW_S = 24 * 3600.0
 
 _AGAIN_S = 0.5

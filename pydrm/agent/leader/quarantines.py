@@ -14,8 +14,6 @@ from pydrm.core.state.changes import Change, Defined, Undefined
 from pydrm.core.state.records.definitions import ParkedCause, Record
 from pydrm.core.state.state import State
 
-__all__ = ["QuarantineWatch"]
-
 _AGAIN_S = 0.5
 _ENDS_AT_ONCE_MAX = 100
 

@@ -23,8 +23,6 @@ from pydrm.core.state.changes import Change, EvennessChanged, NodeChanged, Uncor
 from pydrm.core.state.records.rebalancing import Evenness, Unstable
 from pydrm.core.state.state import State
 
-__all__ = ["EvennessWatch"]
-
 _AGAIN_S = 0.5
 _LONGEST = 10
 

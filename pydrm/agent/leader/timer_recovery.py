@@ -11,8 +11,6 @@ from __future__ import annotations
 from pydrm.core.decide.timeline import Ages
 from pydrm.core.state.state import State
 
-__all__ = ["TimerRecovery"]
-
 
 class TimerRecovery:
     def __init__(self) -> None:

@@ -12,8 +12,6 @@ from collections.abc import Hashable
 from itertools import count
 from typing import Generic, TypeVar
 
-__all__ = ["Timetable"]
-
 K = TypeVar("K", bound=Hashable)
 
 _ENTRIES_IDLE_MAX = 64

@@ -31,8 +31,6 @@ from pydrm.core.state.state import State
 from pydrm.engine import RaftStatus
 from pydrm.system.log import event, get_logger
 
-__all__ = ["WAIT_S", "Counted", "UpgradeWait"]
-
 _log = get_logger("pydrm.agent.leading")
 
 WAIT_S = 24 * 3600.0

@@ -18,8 +18,6 @@ from typing import Any, Protocol
 from pydrm.agent.lease.unsent import discard_unsent
 from pydrm.system.forks import keep_from_children
 
-__all__ = ["SHARED", "Fence", "Sock", "cuttable", "shut"]
-
 # The token of connections that several handles share. No handle has it: tokens begin at 1.
 SHARED = 0
 

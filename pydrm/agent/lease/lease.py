@@ -46,8 +46,6 @@ from pydrm.core.state.records.nodes import Node, Role
 from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused, DrmError, Outdated, Superseded
 
-__all__ = ["Lease", "LeaseKeeper", "Step", "margin_s"]
-
 _RENEWALS_PER_TTL = 5
 # A renewal that is due waits for a tick for this part of the ttl. Most often a heartbeat comes meanwhile. Then all
 # nodes renew at that heartbeat, and none wakes up for it.

@@ -16,8 +16,6 @@ import sys
 import termios
 from collections.abc import Callable
 
-__all__ = ["discard_unsent", "unsent_bytes"]
-
 _NO_LINGER = struct.pack("ii", 1, 0)
 _AF_UNSPEC_ADDRESS = bytes(16)
 

@@ -21,8 +21,6 @@ from pydrm.agent.lease.lease import Lease
 from pydrm.system.clock import Clock
 from pydrm.text.doc_pages import see
 
-__all__ = ["EXIT_UNFENCED", "Watchdog"]
-
 EXIT_UNFENCED = 70  # EX_SOFTWARE, sysexits.h
 
 # How soon it looks again at handles that are cut and not gone; each time twice as long.

@@ -12,8 +12,6 @@ import msgspec
 
 from pydrm.system.log import event, get_logger
 
-__all__ = ["MoveLog"]
-
 _log = get_logger("pydrm.agent.story")
 
 # For how long a line waits for others like it.

@@ -9,8 +9,6 @@ from pydrm.core.state.state import State
 from pydrm.core.suspects import suspicion
 from pydrm.system.log import event, get_logger
 
-__all__ = ["warn_of_suspects"]
-
 _log = get_logger("pydrm.agent.suspects")
 
 

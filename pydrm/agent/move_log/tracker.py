@@ -18,8 +18,6 @@ from pydrm.core.state.changes import Cause
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Holder, Phase
 from pydrm.monitoring.instruments import Tally
 
-__all__ = ["MoveTracker"]
-
 _REASONS = {
     Cause.BALANCED: "balance",
     Cause.TRIAL: "balance",

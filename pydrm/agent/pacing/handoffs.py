@@ -19,8 +19,6 @@ from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Phas
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.state import State
 
-__all__ = ["Handoffs", "is_over", "part_of"]
-
 
 class Handoffs:
     """

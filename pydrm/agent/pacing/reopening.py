@@ -10,8 +10,6 @@ from __future__ import annotations
 
 import math
 
-__all__ = ["Reopening"]
-
 # Leases that are lost so soon after each other are lost in a row.
 IN_A_ROW_S = 30.0
 FIRST_PER_S = 8.0

@@ -26,8 +26,6 @@ from pydrm.agent.pacing.handoffs import Handoffs, part_of
 from pydrm.core.state.records.assignments import AssignmentKey
 from pydrm.core.state.state import State
 
-__all__ = ["HandleScheduler"]
-
 OPEN_SLOT_S = 1.0
 FEW = 4
 # After so long without another order to hand something over, all of them are known.

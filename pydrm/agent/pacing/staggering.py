@@ -23,8 +23,6 @@ from pydrm.core.state.records.assignments import Assignment, Condition, Phase
 from pydrm.core.state.records.definitions import Record
 from pydrm.core.state.records.requirements import requirements_of
 
-__all__ = ["Staggering"]
-
 # With OPENED the next holder is ready, after a move by hand or within a budget.
 _PLANNED = (Cause.BALANCED, Cause.STOPPED, Cause.DRAINED, Cause.OPENED)
 _FAILING = (Condition.RETRYING, Condition.FAILED, Condition.STUCK)

@@ -12,8 +12,6 @@ twice as many are queued: several nodes receive them.
 
 from __future__ import annotations
 
-__all__ = ["QUEUED", "Window"]
-
 QUEUED = 6
 
 

@@ -10,8 +10,6 @@ from typing import Literal
 
 import msgspec
 
-__all__ = ["Order", "OrderAnswer", "Outcome", "answer_of", "encoded", "order_of"]
-
 Outcome = Literal["delivered", "not-held", "not-open", "no-send", "no-reconnect", "refused", "unknown"]
 
 

@@ -15,8 +15,6 @@ from pydrm.core.state.records.assignments import Condition, Holder
 from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused, Unavailable
 
-__all__ = ["Reconnects", "reconnect"]
-
 
 class Reconnects:
     """

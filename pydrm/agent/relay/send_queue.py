@@ -14,8 +14,6 @@ import itertools
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 
-__all__ = ["SendQueue", "SendQueues"]
-
 
 class SendQueues:
     """The lines of a node, one for each resource for which there is data. Use it on one event loop."""

@@ -12,8 +12,6 @@ import msgspec
 
 from pydrm.system.clock import Random
 
-__all__ = ["Backoff"]
-
 
 # Each of tens of thousands of handles has one, so Python's collector should not have to look at it.
 class Backoff(msgspec.Struct, gc=False):

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
 
-__all__ = ["Errors"]
-
 # Of different errors, so many are told, the newest.
 _TOLD = 4
 

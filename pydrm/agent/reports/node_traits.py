@@ -20,8 +20,6 @@ from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
-__all__ = ["Abilities", "NodeTraits"]
-
 logger = get_logger("pydrm.agent.describing")
 
 _LOOK_AGAIN_S = 1.0

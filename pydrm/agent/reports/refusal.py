@@ -7,8 +7,6 @@ from __future__ import annotations
 from pydrm.core.state.answers import Reason, Refused
 from pydrm.errors import ClusterRefused, DrmError, Superseded, Unavailable
 
-__all__ = ["error_of"]
-
 
 def error_of(refused: Refused, *, request: str = "the request") -> DrmError:
     """Return the error for *refused*. *request* names in words the request that may have taken effect all the same."""

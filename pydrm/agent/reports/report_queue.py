@@ -23,8 +23,6 @@ from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
-__all__ = ["BATCH_ITEMS_MAX", "ReportQueue", "fitting"]
-
 logger = get_logger("pydrm.agent.outbox")
 
 # Well below the longest request that the engine takes, so that a large command does not keep others waiting.

@@ -17,8 +17,6 @@ from pydrm.core.commands.handles import Failure, GiveUp, HandleRef, HandleReport
 from pydrm.core.state.records.assignments import AssignmentKey, Phase
 from pydrm.system.clock import Clock, Random
 
-__all__ = ["Reporter"]
-
 GATHER_S = 0.003
 # Until a release is applied nobody holds the resource. A report only lets a former holder go on. If nothing moves,
 # nothing waits for reports. Then fewer and larger ones save much processor time while thousands of resources open.

@@ -14,8 +14,6 @@ from pydrm.errors import ClusterRefused, DrmError, Outdated, Superseded, Unavail
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
-__all__ = ["ANSWER_TIMEOUT_S", "Retrier", "ask"]
-
 logger = get_logger("pydrm.agent.cluster")
 
 ANSWER_TIMEOUT_S = 5.0

@@ -39,8 +39,6 @@ from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
-__all__ = ["SelfCheck"]
-
 logger = get_logger(__name__)
 
 CHECK_S = 1.0

@@ -17,8 +17,6 @@ from pydrm.core.state.records.assignments import Condition
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
-__all__ = ["SLOW_CALL_S", "SlowCalls"]
-
 logger = get_logger(__name__)
 
 SLOW_CALL_S = 10.0

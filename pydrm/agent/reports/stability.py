@@ -20,8 +20,6 @@ from pydrm.agent.handles.handle import STABLE_S, Handle
 from pydrm.agent.handles.reconcile import HandleStage
 from pydrm.system.clock import Clock
 
-__all__ = ["REMEMBERED_S", "Stability"]
-
 # Longer than most rolling deploys. A resource is closed for an attempt on another node at most once in this time, and a
 # node whose fault is over gets the resources that it gave up back at the latest then.
 REMEMBERED_S = 600.0

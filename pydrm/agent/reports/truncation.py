@@ -10,8 +10,6 @@ from __future__ import annotations
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
 from pydrm.text.escaping import one_line
 
-__all__ = ["encodable", "message_of", "shown"]
-
 
 def shown(text: str) -> str:
     """Return the beginning of *text* on one line, at most `REASON_CHARACTERS_MAX` characters, all of them harmless."""

@@ -10,8 +10,6 @@ from pydrm.cli.exits import Exit
 from pydrm.cli.options import add_client_options
 from pydrm.cli.output.results import print_count
 
-__all__ = ["add_arguments", "run"]
-
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("file", metavar="FILE", help="JSON or JSON lines; - reads stdin")

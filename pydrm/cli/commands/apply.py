@@ -14,8 +14,6 @@ from pydrm.client.client import Client
 from pydrm.config.config import Applicable
 from pydrm.errors import ConfigurationError
 
-__all__ = ["add_arguments", "run"]
-
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("config", metavar="CONFIG.toml")

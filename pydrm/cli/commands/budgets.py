@@ -16,8 +16,6 @@ from pydrm.cli.options import add_client_options
 from pydrm.cli.output.results import print_json
 from pydrm.cli.output.tables import print_table
 
-__all__ = ["add_arguments", "print_budgets", "run"]
-
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = "List the groups of resources that are limited or held back. With a CHANGE: change one group."

@@ -24,7 +24,6 @@ from pydrm.text.parsing import unquoted
 if TYPE_CHECKING:
     from pydrm.cli.authority import Authority, CertificateInfo, KeyPair
 
-__all__ = ["add_arguments", "run"]
 
 CA_DAYS = 3650
 NODE_DAYS = 365

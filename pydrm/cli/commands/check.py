@@ -15,8 +15,6 @@ from pydrm.errors import ConfigurationError
 from pydrm.manager.manager import ResourceManager
 from pydrm.system.token_file import tokens_in
 
-__all__ = ["add_arguments", "run"]
-
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = (

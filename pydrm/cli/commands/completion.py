@@ -8,8 +8,6 @@ from collections.abc import Mapping
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.output.results import print_json
 
-__all__ = ["add_arguments", "run"]
-
 SHELLS = ("bash", "zsh", "tcsh")
 
 FILES = ("FILE", "CONFIG.toml")

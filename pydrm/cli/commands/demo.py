@@ -5,8 +5,6 @@ from __future__ import annotations
 import argparse
 from collections.abc import Callable
 
-__all__ = ["add_arguments", "run"]
-
 NODES_RANGE = (3, 9)
 RESOURCES_RANGE = (1, 5000)
 

@@ -9,8 +9,6 @@ import sys
 from pydrm.cli.exits import Exit, Failed
 from pydrm.text import doc_pages as pages
 
-__all__ = ["add_arguments", "run"]
-
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = "Print a page of the documentation of this version. Without PAGE: list the pages."

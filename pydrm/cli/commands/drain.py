@@ -13,8 +13,6 @@ from pydrm.cli.output.results import print_json
 from pydrm.results import LeftRow
 from pydrm.text.escaping import one_line
 
-__all__ = ["add_arguments", "run"]
-
 # How many of the resources that are left are printed.
 NAMED = 20
 

@@ -20,8 +20,6 @@ from pydrm.results import HistoryEntry
 from pydrm.text.escaping import one_line
 from pydrm.text.parsing import duration_s
 
-__all__ = ["add_arguments", "run"]
-
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("id", metavar="ID", nargs="?", help="only this resource")

@@ -10,8 +10,6 @@ from pydrm.cli.options import add_client_options
 from pydrm.cli.output.results import print_json
 from pydrm.text.escaping import one_line
 
-__all__ = ["add_arguments", "run"]
-
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = "Have a node hold a resource. Its present holder keeps it until that node is ready to open it."

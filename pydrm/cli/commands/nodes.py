@@ -16,8 +16,6 @@ from pydrm.cli.output.tables import print_table
 from pydrm.client.client import Client
 from pydrm.text.escaping import one_line
 
-__all__ = ["add_arguments", "print_nodes", "run"]
-
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = "List the nodes. With a CHANGE: change one of them, while the cluster works."

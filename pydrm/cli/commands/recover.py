@@ -15,8 +15,6 @@ from pydrm.engine.disk.recovery import Recovered, recover
 from pydrm.engine.runtime.host import SystemHost
 from pydrm.errors import ConfigurationError, DiskFailed
 
-__all__ = ["add_arguments", "run"]
-
 _WITHOUT_CONSENT = """\
 this makes a new cluster from the data in {directory}, and cannot be undone.
 Use it only if a majority of the voters is lost for good. While a voter can be repaired, repair it instead.

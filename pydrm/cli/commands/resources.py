@@ -15,8 +15,6 @@ from pydrm.cli.options import add_client_options
 from pydrm.cli.output.results import print_json
 from pydrm.cli.output.tables import print_table
 
-__all__ = ["add_arguments", "print_resources", "run"]
-
 STATES = (
     "waiting",
     "opening",

@@ -9,8 +9,6 @@ from pydrm.cli.exits import Exit
 from pydrm.cli.options import add_client_options
 from pydrm.cli.output.results import print_done
 
-__all__ = ["add_arguments", "run"]
-
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("ids", metavar="ID", nargs="+")

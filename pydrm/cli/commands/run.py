@@ -6,8 +6,6 @@ import argparse
 
 from pydrm.cli.exits import Exit
 
-__all__ = ["add_arguments", "run"]
-
 LOG_LEVELS = ("debug", "info", "warning", "error")
 
 

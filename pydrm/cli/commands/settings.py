@@ -13,8 +13,6 @@ from pydrm.cli.options import add_client_options
 from pydrm.cli.output.results import print_json
 from pydrm.cli.output.tables import print_table
 
-__all__ = ["add_arguments", "run"]
-
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = "Show the settings that all nodes share. With set: change one, while the cluster works."

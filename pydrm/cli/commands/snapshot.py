@@ -22,8 +22,6 @@ from pydrm.engine.disk.restore import Readout
 from pydrm.engine.disk.snapshots import Heading, Snapshot, snapshots_in
 from pydrm.errors import ConfigurationError
 
-__all__ = ["add_arguments", "run"]
-
 _TRIES = 10
 _DIGEST_SHOWN = 8
 

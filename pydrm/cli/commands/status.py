@@ -13,8 +13,6 @@ from pydrm.cli.options import add_client_options
 from pydrm.cli.output.results import print_json
 from pydrm.text.escaping import one_line
 
-__all__ = ["add_arguments", "print_status", "run"]
-
 # The messages that the app did not get, by the names of their counts.
 _LOST_MESSAGES = {
     "callback_failures": "failed in a callback",

@@ -19,8 +19,6 @@ from pydrm.cli.options import add_client_options
 from pydrm.cli.output.results import print_json
 from pydrm.client.client import Client
 
-__all__ = ["add_arguments", "run"]
-
 FAILED_MAX = 5
 RESOURCES_MIN = 5
 # The lines above the nodes, the heads of four tables, and the empty lines between them.

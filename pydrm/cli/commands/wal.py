@@ -20,8 +20,6 @@ from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.engine.disk.replay import Replay, SegmentRead, read_journal
 from pydrm.errors import ConfigurationError
 
-__all__ = ["add_arguments", "run"]
-
 _TRIES = 10
 
 T = TypeVar("T")

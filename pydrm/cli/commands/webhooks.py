@@ -21,8 +21,6 @@ from pydrm.client.client import Client
 if TYPE_CHECKING:
     from pydrm.results import FailedDelivery
 
-__all__ = ["add_arguments", "print_failed", "run"]
-
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.description = "Failed deliveries of webhooks, and events."

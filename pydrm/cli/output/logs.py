@@ -10,8 +10,6 @@ from datetime import UTC, datetime
 from pydrm.system.log import quoted
 from pydrm.text.escaping import one_line
 
-__all__ = ["set_up_logging"]
-
 # The attributes of every record. All others came in `extra`.
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 

@@ -6,8 +6,6 @@ import sys
 from types import TracebackType
 from typing import Self
 
-__all__ = ["Progress"]
-
 WIDTH = 30
 
 

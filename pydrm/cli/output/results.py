@@ -8,8 +8,6 @@ from collections.abc import Sequence
 
 from pydrm.cli.exits import Exit, Failed
 
-__all__ = ["print_count", "print_done", "print_json"]
-
 
 def print_json(value: object) -> None:
     print(json.dumps(value, indent=2, ensure_ascii=False))

@@ -7,8 +7,6 @@ from collections.abc import Sequence
 
 from pydrm.text.escaping import one_line
 
-__all__ = ["print_table"]
-
 # The least width of a last column whose cells go on in further lines.
 LAST_WIDTH = 20
 COLUMN_GAP = 2

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-__all__ = ["EndHoldback", "EndHour", "HoldBack", "Return", "ReturnPermits", "SetBudget", "Take", "TakePermits"]
-
 
 class SetBudget(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """

@@ -9,18 +9,6 @@ import msgspec
 
 from pydrm.core.state.records.assignments import Condition
 
-__all__ = [
-    "Failure",
-    "GiveUp",
-    "HandleRef",
-    "HandleReport",
-    "RaiseWatermark",
-    "Release",
-    "Report",
-    "Save",
-    "SaveCheckpoints",
-]
-
 
 class HandleRef(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """

@@ -6,18 +6,6 @@ import enum
 
 import msgspec
 
-__all__ = [
-    "Claim",
-    "ClaimDeliveries",
-    "ForgetPublished",
-    "Publish",
-    "Publisher",
-    "ReplayDeliveries",
-    "SettleDeliveries",
-    "Settlement",
-    "Verdict",
-]
-
 
 class Publisher(msgspec.Struct, frozen=True, gc=False):
     """Names the handler that publishes, by the resource that it holds and its token."""

@@ -6,21 +6,6 @@ import msgspec
 
 from pydrm.core.state.records.nodes import Role
 
-__all__ = [
-    "Assess",
-    "Cordon",
-    "Describe",
-    "Drain",
-    "Even",
-    "Expire",
-    "ForgetNode",
-    "Join",
-    "Renew",
-    "Resign",
-    "Trust",
-    "Uncordon",
-]
-
 
 class Join(msgspec.Struct, frozen=True, gc=False):
     """

@@ -54,8 +54,6 @@ from pydrm.core.commands.settings import (
     RemoveVoter,
 )
 
-__all__ = ["Command", "Request", "RequestId"]
-
 Command = (
     Form
     | Join

@@ -7,17 +7,6 @@ import msgspec
 from pydrm.core.commands.handles import HandleRef
 from pydrm.core.state.records.definitions import Definition
 
-__all__ = [
-    "AddResources",
-    "EndQuarantine",
-    "ForceRelease",
-    "Move",
-    "PauseResources",
-    "Place",
-    "RemoveResources",
-    "ResumeResources",
-]
-
 
 class AddResources(msgspec.Struct, frozen=True, gc=False):
     """

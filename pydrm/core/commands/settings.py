@@ -6,8 +6,6 @@ import msgspec
 
 from pydrm.core.state.records.settings import Voter
 
-__all__ = ["AddVoter", "ChangeSettings", "ConfirmLog", "EndRecovery", "Form", "RaiseProtocol", "RemoveVoter"]
-
 
 class Form(msgspec.Struct, frozen=True, gc=False):
     """Form the cluster, once in its life: bind the voters to their replica ids and fix the settings."""

@@ -37,19 +37,6 @@ from pydrm.core.state.records.budgets import CONNECTIONS_MAX, Budget, Holdback
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
 from pydrm.core.state.state import State
 
-__all__ = [
-    "GROUP_CHARACTERS_MAX",
-    "HOLDBACK_MS_MAX",
-    "SESSION_HOURS",
-    "decide_end_holdback",
-    "decide_end_hour",
-    "decide_hold_back",
-    "decide_return",
-    "decide_set_budget",
-    "decide_take",
-    "takes_turns",
-]
-
 GROUP_CHARACTERS_MAX = 256
 HOLDBACK_MS_MAX = 24 * 3600 * 1000
 SESSION_HOURS = 25

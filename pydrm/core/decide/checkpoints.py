@@ -21,8 +21,6 @@ from pydrm.core.state.records.checkpoints import CHECKPOINT_BYTES_MAX, Checkpoin
 from pydrm.core.state.records.nodes import Incarnation
 from pydrm.core.state.state import State
 
-__all__ = ["decide_raise_watermark", "decide_save", "save_one"]
-
 
 def decide_save(state: State, command: SaveCheckpoints) -> Decision:
     node = current(state, command.node, command.incarnation)

@@ -22,8 +22,6 @@ from pydrm.core.state.changes import Cordoned, Uncordoned
 from pydrm.core.state.records import cordons
 from pydrm.core.state.state import State
 
-__all__ = ["decide_cordon", "decide_uncordon"]
-
 
 def decide_cordon(state: State, command: Cordon) -> Decision:
     voters = state.settings.voters if state.settings is not None else ()

@@ -14,8 +14,6 @@ from pydrm.core.state.changes import Change, NodeForgotten, WatermarkDropped
 from pydrm.core.state.records.nodes import Node
 from pydrm.core.state.state import State
 
-__all__ = ["LEFT_KEPT", "decide_forget_node", "surplus"]
-
 LEFT_KEPT = 100
 
 

@@ -20,8 +20,6 @@ from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.nodes import Incarnation
 from pydrm.core.state.state import State
 
-__all__ = ["decide_place", "decide_release", "decide_report"]
-
 
 def decide_release(state: State, command: Release) -> Decision:
     node = current(state, command.node, command.incarnation)

@@ -48,16 +48,6 @@ from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
 from pydrm.core.state.records.events import Delivery, DeliveryState, Event, Published
 from pydrm.core.state.state import State
 
-__all__ = [
-    "UNKNOWN",
-    "clear",
-    "decide_claim",
-    "decide_forget",
-    "decide_publish",
-    "decide_replay",
-    "decide_settle",
-]
-
 # Deliveries keep these texts, so they are in the digest and must not change: see `protocol`, rule 4.
 UNKNOWN = "unknown: whoever tried it did not say what became of it"
 BEHIND = f"the subscription had {events.BACKLOG_MAX} others to deliver already"

@@ -24,8 +24,6 @@ from pydrm.core.state.changes import Cause
 from pydrm.core.state.records.assignments import Holder, Phase
 from pydrm.core.state.state import State
 
-__all__ = ["decide_move"]
-
 
 def decide_move(state: State, command: Move) -> Decision:
     key = (command.resource, 0)

@@ -16,8 +16,6 @@ from pydrm.core.state.records.nodes import Node, NodeState, Role
 from pydrm.core.state.records.settings import Settings
 from pydrm.core.state.state import State
 
-__all__ = ["decide_drain", "decide_expire", "decide_join", "decide_renew", "decide_resign", "end_lease"]
-
 
 def decide_join(state: State, command: Join) -> Decision:
     settings = state.settings

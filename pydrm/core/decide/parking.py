@@ -31,8 +31,6 @@ from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX, Parked, 
 from pydrm.core.state.records.rebalancing import Impairment
 from pydrm.core.state.state import State
 
-__all__ = ["decide_end_quarantine", "decide_give_up", "decide_pause", "decide_resume"]
-
 ROUND_S = 3600
 
 

@@ -30,8 +30,6 @@ from pydrm.core.state.answers import Reason, Refused
 from pydrm.core.state.records.settings import Settings
 from pydrm.core.state.state import State
 
-__all__ = ["PROTOCOL", "SINCE", "exceeds", "in_force", "raisable", "rejection_reason", "seen_since", "speaks"]
-
 PROTOCOL = 3
 
 # Commands that came after protocol 1, and the protocol that they came with.

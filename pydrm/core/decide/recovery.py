@@ -23,8 +23,6 @@ from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.changes import RecoveryBegun, RecoveryEnded
 from pydrm.core.state.state import State
 
-__all__ = ["SKIPPED_NUMBERS", "decide_begin_recovery", "decide_end_recovery", "longest_lease_s"]
-
 # More numbers than a lost part of the log can have given out. The counters have room for as many recoveries again.
 SKIPPED_NUMBERS = 2**32
 

@@ -33,8 +33,6 @@ from pydrm.core.state.records.definitions import APPLIED, REASON_CHARACTERS_MAX,
 from pydrm.core.state.records.resource import WEIGHT_MAX
 from pydrm.core.state.state import State
 
-__all__ = ["decide_add", "decide_force", "decide_remove"]
-
 
 def decide_add(state: State, command: AddResources) -> Decision:
     ids = [definition.id for definition in command.definitions]

@@ -19,18 +19,6 @@ from pydrm.core.state.changes import Formed, SettingsChanged, VotersChanged
 from pydrm.core.state.records.settings import Settings, Voter
 from pydrm.core.state.state import State
 
-__all__ = [
-    "LEASE_TTL_MAX_MS",
-    "LEASE_TTL_MIN_MS",
-    "decide_add_voter",
-    "decide_change_settings",
-    "decide_confirm_log",
-    "decide_form",
-    "decide_raise_protocol",
-    "decide_remove_voter",
-    "is_name",
-]
-
 LEASE_TTL_MIN_MS = 500
 LEASE_TTL_MAX_MS = 600_000
 

@@ -26,8 +26,6 @@ from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.changes import Change, Marks, TimeMarked
 from pydrm.core.state.state import State
 
-__all__ = ["Ages", "after_renewal"]
-
 _PRECISION = 20
 
 

@@ -20,8 +20,6 @@ from pydrm.core.state.records.requirements import labels_of
 from pydrm.core.state.records.traits import Traits
 from pydrm.core.state.state import State
 
-__all__ = ["CAPACITY_MAX", "decide_describe", "traits_of"]
-
 CAPACITY_MAX = 1_000_000
 
 

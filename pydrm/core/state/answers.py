@@ -11,8 +11,6 @@ import enum
 
 import msgspec
 
-__all__ = ["Answer", "Done", "Reason", "Refused"]
-
 
 class Reason(enum.Enum):
     """Why a command was refused."""

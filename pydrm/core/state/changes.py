@@ -24,41 +24,6 @@ from pydrm.core.state.records.rebalancing import Evenness, Impairment
 from pydrm.core.state.records.settings import Settings
 from pydrm.core.state.records.traits import Traits
 
-__all__ = [
-    "Answered",
-    "AssignmentChanged",
-    "AssignmentDropped",
-    "Audited",
-    "BudgetChanged",
-    "BudgetDropped",
-    "Cause",
-    "Change",
-    "CheckpointDropped",
-    "CheckpointSaved",
-    "ClockRead",
-    "Cordoned",
-    "Defined",
-    "Described",
-    "EvennessChanged",
-    "FloorRaised",
-    "Formed",
-    "ImpairmentChanged",
-    "LeaseEnded",
-    "Marks",
-    "NodeChanged",
-    "NodeForgotten",
-    "RecoveryBegun",
-    "RecoveryEnded",
-    "SessionEnded",
-    "SettingsChanged",
-    "TimeMarked",
-    "Uncordoned",
-    "Undefined",
-    "VotersChanged",
-    "WatermarkDropped",
-    "WatermarkRaised",
-]
-
 
 class Cause(enum.Enum):
     """Why an assignment changed. Each change of one names its cause."""

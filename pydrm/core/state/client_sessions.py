@@ -16,8 +16,6 @@ from pydrm.core.state.records.nodes import Incarnation
 from pydrm.core.tables.grouped_table import GroupedTable
 from pydrm.core.tables.table import ShortTable
 
-__all__ = ["Floor", "Remembered", "Sessions"]
-
 
 class Floor(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The lowest sequence number that a client still waits for."""

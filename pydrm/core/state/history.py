@@ -18,8 +18,6 @@ from pydrm.core.state.changes import Cause
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Condition, Phase
 from pydrm.core.tables.table import ShortTable
 
-__all__ = ["RESOURCE_ROWS_MAX", "ROWS_MAX", "SINCE", "Happened", "History", "HistoryRow"]
-
 # The protocol with which histories came.
 SINCE = 2
 

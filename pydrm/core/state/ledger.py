@@ -29,8 +29,6 @@ from pydrm.core.state.records.events import Cleanup, Delivery, DeliveryKey, Even
 from pydrm.core.tables.grouped_table import GroupedTable
 from pydrm.core.tables.table import ShortTable, Table
 
-__all__ = ["CLEANUP_EVENTS_MAX", "Ledger"]
-
 CLEANUP_EVENTS_MAX = 500
 
 

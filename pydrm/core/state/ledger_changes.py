@@ -10,17 +10,6 @@ import msgspec
 
 from pydrm.core.state.records.events import Delivery, Event, Published
 
-__all__ = [
-    "CleanupDone",
-    "DeliveryChanged",
-    "DeliveryDropped",
-    "EventKept",
-    "IdForgotten",
-    "IdRemembered",
-    "LedgerChange",
-    "SubscriptionEnded",
-]
-
 
 class EventKept(msgspec.Struct, frozen=True, gc=False):
     """An event was published. The changes with its deliveries follow."""

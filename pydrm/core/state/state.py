@@ -66,8 +66,6 @@ from pydrm.core.state.records.traits import TraitsTable
 from pydrm.core.tables.queue import Queue
 from pydrm.core.tables.table import Table
 
-__all__ = ["AUDIT_ENTRIES_MAX", "State", "evolve"]
-
 AUDIT_ENTRIES_MAX = 1000
 
 

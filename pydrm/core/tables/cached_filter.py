@@ -7,8 +7,6 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Hashable, Iterable
 from typing import Generic, TypeVar
 
-__all__ = ["CachedFilter"]
-
 K = TypeVar("K", bound=Hashable)
 
 

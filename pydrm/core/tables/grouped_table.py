@@ -11,8 +11,6 @@ from typing import Generic, TypeVar
 
 from pydrm.core.tables.table import MODULUS, Digestible, Table
 
-__all__ = ["GroupedTable"]
-
 G = TypeVar("G", bound=Hashable)
 K = TypeVar("K", bound=Hashable)
 R = TypeVar("R", bound=Digestible)

@@ -10,8 +10,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Generic, TypeVar
 
-__all__ = ["Queue"]
-
 T = TypeVar("T")
 
 _RANGE_BITS = 14

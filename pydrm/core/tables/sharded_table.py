@@ -21,8 +21,6 @@ from typing import Generic, TypeVar
 
 from pydrm.core.tables.table import MODULUS, Digestible, fingerprint
 
-__all__ = ["SHARDS", "ShardedTable"]
-
 SHARDS = 2048
 
 K = TypeVar("K", bound=Hashable)

@@ -14,8 +14,6 @@ from typing import Protocol, TypeVar
 
 import msgspec
 
-__all__ = ["MODULUS", "Digestible", "ShortTable", "Table", "fingerprint"]
-
 MODULUS = 2**128
 
 _encode = msgspec.msgpack.Encoder().encode

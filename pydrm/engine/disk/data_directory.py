@@ -26,8 +26,6 @@ from pydrm.engine.disk.segment_format import is_segment
 from pydrm.engine.disk.snapshots import Snapshots
 from pydrm.errors import ConfigurationError, DiskFailed
 
-__all__ = ["DataDirectory", "Identity", "read_identity"]
-
 _FORMAT = 1
 _IDENTITY = "identity.json"
 

@@ -9,8 +9,6 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Protocol
 
-__all__ = ["SEGMENT_BYTES", "AppendFile", "Disk", "Files", "LockedDirectory", "MemoryFiles", "NewFile"]
-
 SEGMENT_BYTES = 16 * 1024 * 1024
 
 

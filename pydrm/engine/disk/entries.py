@@ -10,8 +10,6 @@ from __future__ import annotations
 
 from array import array
 
-__all__ = ["ENTRY_BYTES", "FIRST_INDEX", "NO_OP", "REGULAR", "Entry", "LogEntries"]
-
 Command = bytes
 Entry = tuple[Command, int, int]  # (command, index, term), as PySyncObj has it
 

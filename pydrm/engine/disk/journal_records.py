@@ -18,8 +18,6 @@ from collections.abc import Iterator
 
 import msgspec
 
-__all__ = ["Added", "BaseSet", "CommitNoted", "CutFrom", "Record", "TermSet", "decode_records", "encode_record"]
-
 _RECORD = struct.Struct("<IB")
 _INDEX = struct.Struct("<Q")
 _INDEX_AND_TERM = struct.Struct("<QQ")

@@ -16,8 +16,6 @@ from pydrm.engine.disk.disk import SEGMENT_BYTES, AppendFile, LockedDirectory, N
 from pydrm.errors import ConfigurationError
 from pydrm.system.forks import keep_from_children
 
-__all__ = ["LocalDisk"]
-
 # Several hosts may see the same inode and the same lock on these (mount(8), flock(2)).
 _NETWORK_FILE_SYSTEMS = (
     "nfs", "cifs", "smb", "9p", "virtiofs", "vboxsf", "ceph", "glusterfs", "lustre", "ocfs2", "gfs2", "gpfs", "beegfs",

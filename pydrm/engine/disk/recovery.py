@@ -34,8 +34,6 @@ from pydrm.engine.disk.restore import Readout
 from pydrm.engine.disk.snapshots import Heading, SnapshotDamaged, Snapshots, encoded
 from pydrm.errors import ConfigurationError, DiskFailed
 
-__all__ = ["Recovered", "recover"]
-
 
 @attrs.frozen
 class Recovered:

@@ -15,8 +15,6 @@ from pydrm.engine.disk.entries import FIRST_INDEX, Entry
 from pydrm.engine.disk.journal_records import Added, BaseSet, CommitNoted, CutFrom, TermSet, decode_records
 from pydrm.engine.disk.segment_format import Header, JournalDamaged, decode_header, find_batches, is_segment
 
-__all__ = ["Replay", "SegmentRead", "read_journal"]
-
 
 class Replay(msgspec.Struct):
     """

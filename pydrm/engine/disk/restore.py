@@ -18,8 +18,6 @@ from pydrm.engine.disk.snapshots import Heading, Snapshot, SnapshotDamaged, Snap
 from pydrm.errors import ConfigurationError, Outdated
 from pydrm.system.log import event, get_logger
 
-__all__ = ["Readout", "restore_newest", "restored"]
-
 _log = get_logger("pydrm.engine.restore")
 
 

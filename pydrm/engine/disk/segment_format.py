@@ -26,17 +26,6 @@ import msgspec
 
 from pydrm.errors import ConfigurationError
 
-__all__ = [
-    "Found",
-    "Header",
-    "JournalDamaged",
-    "decode_header",
-    "encode_batch",
-    "find_batches",
-    "is_segment",
-    "is_unfinished_segment",
-]
-
 _NAME = re.compile(r"journal-\d{20}(\.new)?")
 _MAGIC = b"pydrmjnl"
 _VERSION = 1

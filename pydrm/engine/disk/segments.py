@@ -17,8 +17,6 @@ from pydrm.engine.disk.disk import AppendFile, Disk
 from pydrm.engine.disk.replay import SegmentRead
 from pydrm.engine.disk.segment_format import Header
 
-__all__ = ["Batch", "Segments"]
-
 
 class Batch(msgspec.Struct, frozen=True):
     """

@@ -13,8 +13,6 @@ from pydrm.core.state.state import State
 from pydrm.system.log import event, get_logger
 from pydrm.text.doc_pages import see
 
-__all__ = ["SlowDisk"]
-
 _log = get_logger(__name__)
 
 # A sync should take less than this part of the lease, and less than this time, because election timeouts do not grow

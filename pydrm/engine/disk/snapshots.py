@@ -26,8 +26,6 @@ from pydrm.core.snapshot import Head, StateSnapshot
 from pydrm.engine.disk.disk import Files, MemoryFiles, NewFile
 from pydrm.errors import ConfigurationError
 
-__all__ = ["Heading", "Snapshot", "SnapshotDamaged", "Snapshots", "blocks", "encoded", "snapshots_in"]
-
 _MAGIC = b"pydrmsnp"
 _VERSION = 1
 _HEADER = struct.Struct("<8sI")

@@ -23,8 +23,6 @@ import msgspec
 from pydrm.errors import DrmError
 from pydrm.system.tls_context import node_named_in
 
-__all__ = ["Certificate", "Channel", "TlsFailed", "moment", "proven", "speaks_tls"]
-
 _RECORD_BYTES_MAX = 16 * 1024
 _HANDSHAKE_ROUNDS = 3
 _PREFIX_BYTES = 3

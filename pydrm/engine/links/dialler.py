@@ -19,8 +19,6 @@ from pydrm.system.address import split_address
 from pydrm.system.clock import Clock, Random
 from pydrm.system.dns import numeric_host, resolve
 
-__all__ = ["Dialler"]
-
 _CONNECT_TIMEOUT_S = 1.0
 _BACKOFF_LEAST_S = 0.05
 _BACKOFF_MOST_S = 1.0

@@ -10,29 +10,6 @@ import msgspec
 
 from pydrm.core.codec import UNREADABLE, CodecError
 
-__all__ = [
-    "Append",
-    "Forward",
-    "Frame",
-    "Hello",
-    "NextIndex",
-    "Ping",
-    "PreVote",
-    "PreVoteAnswer",
-    "Refusal",
-    "RequestVote",
-    "RpcChunk",
-    "SnapshotDone",
-    "SnapshotOffer",
-    "SnapshotPiece",
-    "SnapshotWant",
-    "StateDigest",
-    "TimeoutNow",
-    "Vote",
-    "decode_frame",
-    "encode_frame",
-]
-
 _encoder = msgspec.msgpack.Encoder()
 
 

@@ -22,8 +22,6 @@ import msgspec
 
 from pydrm.engine.links.frames import Hello
 
-__all__ = ["WIRE_FORMAT", "WIRE_FORMAT_OLDEST", "Formation", "common_format", "formation", "rejection_reason"]
-
 WIRE_FORMAT = 1
 WIRE_FORMAT_OLDEST = 1
 

@@ -24,8 +24,6 @@ from pydrm.engine.links.frames import (
 from pydrm.system.forks import keep_from_children
 from pydrm.system.log import event, get_logger
 
-__all__ = ["Link", "LinkOwner"]
-
 _log = get_logger("pydrm.engine.link")
 
 _LENGTH = struct.Struct("<I")

@@ -10,8 +10,6 @@ from __future__ import annotations
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
-__all__ = ["LinkProblems", "printable"]
-
 _log = get_logger("pydrm.engine.complaints")
 
 _LOG_AGAIN_S = 60.0

@@ -22,8 +22,6 @@ from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
-__all__ = ["OtherClusters"]
-
 _log = get_logger("pydrm.engine.transport")
 
 # A rejected peer dials again, or is dialled again, within about half of this time.

@@ -17,8 +17,6 @@ from collections import Counter
 
 from pydrm.engine.links.link import Link
 
-__all__ = ["PendingConnections"]
-
 _STRANGERS_MAX = 64
 _HANDSHAKE_TIMEOUT_S = 2.0
 _KNOCKS_AT_ONCE = 64

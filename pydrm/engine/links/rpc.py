@@ -23,8 +23,6 @@ from pydrm.engine.links.rpc_messages import LETTER_BYTES_MAX, Assembly, RpcMessa
 from pydrm.errors import Unavailable
 from pydrm.system.clock import Clock
 
-__all__ = ["Network", "Rpc", "RpcRequest"]
-
 _ROOM_BYTES = 128 * 1024
 _PAUSE_S = 0.002
 _QUEUE_BYTES_MAX = 8 * LETTER_BYTES_MAX

@@ -14,8 +14,6 @@ import msgspec
 
 from pydrm.engine.links.frames import RpcChunk
 
-__all__ = ["LETTER_BYTES_MAX", "PIECE_BYTES_MAX", "Assembly", "RpcMessage", "check_piece", "pieces"]
-
 LETTER_BYTES_MAX = 1024 * 1024 + 4096  # a payload of 1 MiB, and fields about it
 PIECE_BYTES_MAX = 64 * 1024
 _NAME_BYTES_MAX = 64

@@ -26,8 +26,6 @@ from pydrm.errors import ConfigurationError
 from pydrm.system.log import event, get_logger
 from pydrm.system.tls_context import context_of, stamp
 
-__all__ = ["Security", "Tls", "TlsFiles"]
-
 _log = get_logger("pydrm.engine.tls")
 
 _DAY_S = 86_400.0

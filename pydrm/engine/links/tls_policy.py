@@ -14,8 +14,6 @@ from pydrm.system.dns import numeric_host, resolve
 from pydrm.system.log import event, get_logger
 from pydrm.text.doc_pages import see
 
-__all__ = ["TlsPolicy"]
-
 _log = get_logger("pydrm.engine.reach")
 
 

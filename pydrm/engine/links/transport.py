@@ -44,8 +44,6 @@ from pydrm.system.dns import numeric_host, resolve
 from pydrm.system.forks import keep_from_children
 from pydrm.system.log import event, get_logger
 
-__all__ = ["Transport"]
-
 _log = get_logger("pydrm.engine.transport")
 
 _BACKLOG = 128

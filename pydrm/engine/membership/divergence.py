@@ -19,8 +19,6 @@ from pydrm.engine.links.frames import StateDigest
 from pydrm.engine.membership.members import Members
 from pydrm.errors import DrmError
 
-__all__ = ["DIGEST_EVERY", "Agreement", "DigestExchange"]
-
 DIGEST_EVERY = 256
 _INDEXES_KEPT = 8
 

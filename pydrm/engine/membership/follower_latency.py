@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from collections import deque
 
-__all__ = ["FollowerLatency"]
-
 _KEPT = 5
 
 

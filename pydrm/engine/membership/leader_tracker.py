@@ -9,8 +9,6 @@ from __future__ import annotations
 from pydrm.engine.participant import RaftStatus
 from pydrm.engine.raft.raft import QUORUM_TIMEOUT_S, Raft
 
-__all__ = ["LeaderTracker"]
-
 
 class LeaderTracker:
     """

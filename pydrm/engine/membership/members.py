@@ -20,8 +20,6 @@ from pydrm.engine.links.handshake import WIRE_FORMAT, WIRE_FORMAT_OLDEST, format
 from pydrm.engine.participant import Membership
 from pydrm.errors import ClusterRefused
 
-__all__ = ["Members"]
-
 
 class Members:
     def __init__(self, config: EngineConfig, directory: DataDirectory, state: State) -> None:

@@ -28,8 +28,6 @@ from pydrm.engine.raft.raft import Raft
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import event, get_logger
 
-__all__ = ["RaftMember"]
-
 _log = get_logger("pydrm.engine.seat")
 
 _HAND_OVER_AGAIN_S = 0.25

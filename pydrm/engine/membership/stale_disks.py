@@ -32,8 +32,6 @@ from pydrm.engine.links.frames import Hello
 from pydrm.engine.raft.guards import LogDiverged
 from pydrm.errors import DiskFailed
 
-__all__ = ["StaleDisks", "diverged"]
-
 _CONFIRM_AGAIN_S = 2.0
 
 

@@ -12,8 +12,6 @@ from pydrm.engine.disk.journal import Journal
 from pydrm.engine.raft.peers import Peers
 from pydrm.engine.raft.syncobj import Core
 
-__all__ = ["Acknowledgements"]
-
 
 class Acknowledgements:
     """They count for one term."""

@@ -21,8 +21,6 @@ from pydrm.engine.raft.prevote import PreVotes
 from pydrm.engine.raft.syncobj import Core
 from pydrm.system.clock import Clock, Random
 
-__all__ = ["Elections", "StaggeredTimeouts"]
-
 _HANDOVER_S = 0.15
 
 # How long a leader appends nothing so that another voter gets its whole log, and after how long it tries that again.

@@ -30,8 +30,6 @@ from typing import Protocol
 from pydrm.engine.disk.entries import NO_OP, REGULAR, Entry
 from pydrm.engine.links.frames import Append, NextIndex
 
-__all__ = ["Log", "LogDiverged", "acceptable", "back_to_commit", "of_this_term", "only_news", "proved_only"]
-
 
 class LogDiverged(Exception):
     """The leader's log contradicts an entry that is committed here. This node must stop."""

@@ -17,8 +17,6 @@ from pydrm.engine.links.frames import (
     Vote,
 )
 
-__all__ = ["Message", "from_core", "heartbeat", "to_core", "wants_snapshot"]
-
 Message = dict[str, Any]
 
 

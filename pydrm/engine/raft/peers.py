@@ -13,8 +13,6 @@ from collections.abc import Iterable, Sequence
 
 from pydrm.engine.raft.syncobj import Core
 
-__all__ = ["Peers"]
-
 
 class Peers:
     """

@@ -11,8 +11,6 @@ from __future__ import annotations
 
 from pydrm.engine.links.frames import PreVote, PreVoteAnswer
 
-__all__ = ["PreVotes"]
-
 
 class PreVotes:
     """

@@ -20,8 +20,6 @@ from pydrm.engine.raft.messages import Message
 from pydrm.engine.raft.private_package import PrivatePackage
 from pydrm.system.clock import Clock, Random
 
-__all__ = ["Peer", "SyncObj", "Timing", "Wire", "WireTransport", "new_syncobj"]
-
 # Without those that would open sockets and files of their own, and what these need.
 _PYSYNCOBJ = PrivatePackage(
     "pysyncobj",

@@ -14,8 +14,6 @@ from importlib.util import find_spec, module_from_spec
 from types import ModuleType
 from typing import Any
 
-__all__ = ["PrivatePackage"]
-
 
 class PrivatePackage:
     """

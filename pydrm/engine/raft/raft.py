@@ -43,8 +43,6 @@ from pydrm.engine.raft.syncobj import Core
 from pydrm.engine.raft.voter_changes import VoterChanges
 from pydrm.system.clock import Clock, Random
 
-__all__ = ["ELECTION_TIMEOUT_MAX_S", "ENTRY_BYTES_MAX", "HEARTBEAT_S", "QUORUM_TIMEOUT_S", "Raft"]
-
 # A heartbeat lost or late by one scheduling hiccup must not depose a leader: several fit into the shortest timeout.
 HEARTBEAT_S = 0.09
 _ELECTION_TIMEOUT_MIN_S = 0.3

@@ -14,8 +14,6 @@ from pydrm.engine.raft.messages import Message
 from pydrm.engine.raft.private_copy import Peer, Timing, Wire, WireTransport, new_syncobj
 from pydrm.system.clock import Clock, Random
 
-__all__ = ["Core"]
-
 
 class Core:
     """

@@ -24,8 +24,6 @@ from pydrm.engine.raft.elections import Elections
 from pydrm.engine.raft.peers import Peers
 from pydrm.engine.raft.syncobj import Core
 
-__all__ = ["VoterChanges"]
-
 _LACKING_MAX = 100  # entries; a new voter must be nearly up to date (Ongaro, 2014, section 4.2.1)
 
 

@@ -19,8 +19,6 @@ from pydrm.core.state.answers import Answer
 from pydrm.core.state.records.nodes import Incarnation
 from pydrm.errors import Unavailable
 
-__all__ = ["Proposals", "Resolve"]
-
 Resolve = Callable[[Answer | BaseException], None]
 
 RETRY_S = 1.0

@@ -33,8 +33,6 @@ from pydrm.core.state.state import State
 from pydrm.engine.raft.raft import Raft
 from pydrm.engine.requests.proposals import Proposals
 
-__all__ = ["Batches", "Submitter"]
-
 _ENTRY_BYTES_AIM = 32 * 1024
 _ENTRIES_PER_TICK = 4
 _BACKLOG_MAX = 4  # entries that are in the log and not applied

@@ -14,8 +14,6 @@ import resource
 import sys
 from contextlib import suppress
 
-__all__ = ["DESCRIPTORS", "reserve_descriptors"]
-
 # The table takes 8 bytes for each.
 DESCRIPTORS = 16_384
 

@@ -14,8 +14,6 @@ from typing import Any, TypeVar
 from pydrm.engine.runtime.mailbox import Mailbox
 from pydrm.errors import Unavailable
 
-__all__ = ["Answers"]
-
 _LOOK_S = 1.0
 
 T = TypeVar("T")

@@ -25,8 +25,6 @@ import threading
 import time
 from typing import Any
 
-__all__ = ["restore_gc", "tune_gc"]
-
 SWITCH_INTERVAL_S = 0.0005
 LOOK_AT_ALL_S = 600.0
 

@@ -19,8 +19,6 @@ import selectors
 import time
 from queue import Empty, SimpleQueue
 
-__all__ = ["GilYield"]
-
 EVERY_S = 0.01
 # Long enough for another core to wake up.
 SLEEP_S = 0.0001

@@ -26,8 +26,6 @@ from pydrm.system.clock import Clock, Random, SystemClock
 from pydrm.system.debuggers import hide_from_debugger
 from pydrm.system.log import begin_queueing, end_queueing, never_wait, write_last_words
 
-__all__ = ["Check", "Host", "LoopThread", "RepeatedCalls", "SystemHost"]
-
 
 class LoopThread(Protocol):
     """A coroutine that runs on a loop of its own."""

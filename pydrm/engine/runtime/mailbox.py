@@ -15,8 +15,6 @@ from typing import Any
 
 from pydrm.system.log import event, get_logger
 
-__all__ = ["Mailbox"]
-
 _log = get_logger("pydrm.engine.mailbox")
 
 

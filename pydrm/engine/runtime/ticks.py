@@ -7,8 +7,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-__all__ = ["Ticks"]
-
 
 class Ticks:
     """To be made on the loop that it ticks on."""

@@ -33,8 +33,6 @@ from pydrm.errors import Outdated
 from pydrm.system.debuggers import hide_from_debugger
 from pydrm.system.log import event, get_logger
 
-__all__ = ["SnapshotFrame", "Snapshotter"]
-
 _log = get_logger("pydrm.engine.snapshotter")
 
 SnapshotFrame = SnapshotOffer | SnapshotWant | SnapshotPiece | SnapshotDone

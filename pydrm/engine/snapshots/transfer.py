@@ -31,8 +31,6 @@ from pydrm.engine.links.frames import (
 )
 from pydrm.system.log import event, get_logger
 
-__all__ = ["SnapshotReceiver", "SnapshotSender"]
-
 _log = get_logger("pydrm.engine.transfer")
 
 PIECE_BYTES = 256 * 1024

@@ -18,8 +18,6 @@ from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.log_fields import log_fields
 from pydrm.system.log import event
 
-__all__ = ["Callback", "CallbackFailed", "Callbacks", "call", "refuse_late"]
-
 # Takes a `Message`, or the subclass of the resource's kind. Only http_poll uses a result.
 Callback = Callable[[Any], Awaitable[Any]]
 

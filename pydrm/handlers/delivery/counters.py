@@ -11,8 +11,6 @@ import attrs
 from pydrm.monitoring.instruments import Histogram
 from pydrm.system.clock import SystemClock
 
-__all__ = ["Counts"]
-
 
 @attrs.define
 class Counts:

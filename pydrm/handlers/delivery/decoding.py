@@ -12,8 +12,6 @@ import msgspec
 
 from pydrm.text.parsing import as_utf8
 
-__all__ = ["DECODES", "decoded", "json_message", "json_of"]
-
 DECODES = ("bytes", "text", "json")
 
 _CHARSET = re.compile(r'charset\s*=\s*"?([^\s;"]+)', re.IGNORECASE)

@@ -6,8 +6,6 @@ from __future__ import annotations
 
 from pydrm.agent.handles.hold import Hold
 
-__all__ = ["log_fields"]
-
 
 def log_fields(hold: Hold) -> dict[str, object]:
     """Return the resource, token and node of *hold*, for the argument `extra` of a logger."""

@@ -17,8 +17,6 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.fields.template import TemplateValues, names_in, render
 from pydrm.handlers.net.urls import ascii_host
 
-__all__ = ["held_back_as"]
-
 _USUAL_PORTS = {"ws": 80, "http": 80, "wss": 443, "https": 443}
 _REDIS_PORT = 6379
 

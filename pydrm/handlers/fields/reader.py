@@ -22,33 +22,6 @@ from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.fields.secrets import Secrets, begun_url
 from pydrm.handlers.fields.template import TemplateError, TemplateValues, blame, in_url, render
 
-__all__ = [
-    "COMMON_FIELDS",
-    "TOKEN",
-    "FieldReader",
-    "InvalidField",
-    "Read",
-    "Values",
-    "anything",
-    "callback_name",
-    "checked_url",
-    "choice",
-    "flag",
-    "headers",
-    "names_read",
-    "number",
-    "plain_headers",
-    "read_held",
-    "seconds",
-    "seconds_or_off",
-    "table",
-    "template",
-    "text",
-    "texts",
-    "url",
-    "whole_number",
-]
-
 T = TypeVar("T")
 
 Values = Mapping[str, str]

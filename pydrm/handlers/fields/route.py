@@ -19,8 +19,6 @@ from pydrm.handlers.fields.reader import FieldReader, InvalidField, Read, Values
 from pydrm.handlers.fields.secrets import Secrets, is_reference
 from pydrm.handlers.fields.template import TemplateError, is_in_template, quoted, render
 
-__all__ = ["ROUTE_FIELDS", "ProxySetting", "Route", "proxy_setting", "route_fields", "route_problems", "tls_ca_path"]
-
 # The url of a proxy; True: the proxy that the environment names; None: no proxy.
 ProxySetting = str | Literal[True] | None
 

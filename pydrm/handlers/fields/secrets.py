@@ -30,18 +30,6 @@ from pydrm.errors import HandlerError, Temporary
 from pydrm.handlers.fields.template import TemplateError, as_parameter, names_in
 from pydrm.text.parsing import as_utf8
 
-__all__ = [
-    "SECRET_BYTES_MAX",
-    "SecretMissing",
-    "Secrets",
-    "begun_url",
-    "fetch_reference",
-    "is_reference",
-    "read_reference",
-    "reading",
-    "references",
-]
-
 SECRET_BYTES_MAX = 64 * 1024
 READ_TIMEOUT_S = 10.0
 

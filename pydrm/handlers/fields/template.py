@@ -22,20 +22,6 @@ from urllib.parse import quote
 from pydrm.agent.handles.secret_policy import SECRET_SOURCES
 from pydrm.core.state.records.resource import Json, Resource
 
-__all__ = [
-    "FIELD_PREFIX",
-    "TemplateError",
-    "TemplateValues",
-    "as_parameter",
-    "blame",
-    "in_url",
-    "is_in_template",
-    "names_in",
-    "quoted",
-    "render",
-    "render_json",
-]
-
 _formatter = Formatter()
 
 # `{field:sym}` is the field sym, percent-encoded in a url. `{sym}` stands there as it is, because its value may be a

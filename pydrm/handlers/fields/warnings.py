@@ -18,8 +18,6 @@ from pydrm.kinds.redis import RedisPubsub, RedisStream
 from pydrm.kinds.webhook import Webhook
 from pydrm.kinds.websocket import Websocket
 
-__all__ = ["remark"]
-
 _KINDS: tuple[type[DescribedResource], ...] = (Websocket, HttpPoll, RedisStream, RedisPubsub, Webhook)
 
 

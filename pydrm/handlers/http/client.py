@@ -49,8 +49,6 @@ from pydrm.handlers.net.tls_contexts import TlsContexts
 from pydrm.handlers.net.urls import as_sent
 from pydrm.system.dns import Address, numeric_host, resolve
 
-__all__ = ["HttpClient"]
-
 KEEPALIVE_S = 15.0
 READ_BYTES = 64 * 1024
 

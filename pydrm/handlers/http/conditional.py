@@ -10,8 +10,6 @@ import datetime
 import email.utils
 from collections.abc import Mapping
 
-__all__ = ["http_date_s", "validators"]
-
 # Another change in the second of Last-Modified would have the same Last-Modified, and with many servers the same ETag,
 # because they derive it from that time (RFC 9110, section 8.8.2.2). The times have no fractions, so 1 s may be 0.1 s.
 CHANGED_LATELY_S = 2.0

@@ -12,8 +12,6 @@ from __future__ import annotations
 
 import zlib
 
-__all__ = ["Decompressor"]
-
 _GZIP_BEGINS = b"\x1f\x8b"
 _GZIP, _ZLIB, _RAW = zlib.MAX_WBITS | 16, zlib.MAX_WBITS, -zlib.MAX_WBITS
 

@@ -10,8 +10,6 @@ from collections.abc import Mapping
 import attrs
 from websockets.datastructures import Headers
 
-__all__ = ["BodyTooLong", "HttpResponse", "RequestFailed", "all_lines", "read_head"]
-
 _STATUS = re.compile(r"HTTP/1\.[01] ([2-5][0-9][0-9])\b")
 
 

@@ -22,8 +22,6 @@ from functools import partial
 
 from pydrm.core.decide.budgets import HOLDBACK_MS_MAX
 
-__all__ = ["OVERLOADED", "RETRY_AFTER_S_MAX", "asked_wait_s", "may_soon_pass", "retry_after_s"]
-
 # All nodes leave a third party alone for a day at most. Some ban a client that comes back too soon for days, and a
 # header that was set by mistake must not cost more.
 RETRY_AFTER_S_MAX = HOLDBACK_MS_MAX / 1000

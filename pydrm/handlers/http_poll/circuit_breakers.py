@@ -19,8 +19,6 @@ from collections.abc import Hashable
 
 import attrs
 
-__all__ = ["FAILURES_MAX", "OPEN_FIRST_S", "OPEN_LONGEST_S", "CircuitBreakers"]
-
 FAILURES_MAX = 5
 OPEN_FIRST_S = 1.0
 OPEN_LONGEST_S = 60.0

@@ -14,8 +14,6 @@ from pydrm.handlers.http.conditional import http_date_s
 from pydrm.handlers.http.response import all_lines
 from pydrm.handlers.http.retry_after import retry_after_s
 
-__all__ = ["fresh_s"]
-
 # Servers should not send the quoted form, but clients should accept it (RFC 9111, section 5.2).
 _MAX_AGE = re.compile(r'(?:^|[,\s])max-age\s*=\s*"?(\d{1,18})"?(?=$|[,\s])', re.IGNORECASE)
 _NOT_STORED = re.compile(r"(?:^|[,\s])no-(?:cache|store)(?=$|[,\s])", re.IGNORECASE)

@@ -32,8 +32,6 @@ from pydrm.system.clock import Clock, Random
 if TYPE_CHECKING:
     from pydrm.handlers.http.client import HttpClient
 
-__all__ = ["HttpPollKind"]
-
 
 class HttpPollKind:
     """

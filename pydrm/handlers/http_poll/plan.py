@@ -28,8 +28,6 @@ from pydrm.handlers.fields.template import is_in_template, render, render_json
 from pydrm.handlers.http.retry_after import RETRY_AFTER_S_MAX
 from pydrm.text.parsing import duration_s
 
-__all__ = ["MAY_HOLD_SECRETS", "PollPlan", "fresh_max_s"]
-
 METHODS = ("GET", "HEAD", "POST")
 INTERVAL_LEAST_S = 0.01
 INTERVAL_MOST_S = 30 * 86_400.0

@@ -52,7 +52,6 @@ from pydrm.system.log import event, get_logger
 if TYPE_CHECKING:
     from pydrm.handlers.http.client import HttpClient
 
-__all__ = ["CLAIMED_FROM_S", "Poller"]
 
 logger = get_logger(__name__)
 

@@ -14,8 +14,6 @@ from msgspec.structs import replace
 from pydrm.core.state.records.resource import Json
 from pydrm.handlers.http.conditional import validators
 
-__all__ = ["TARGET_BYTES_MAX", "PollPosition"]
-
 # All of it must fit into a checkpoint, which may have 4,096 bytes.
 TARGET_BYTES_MAX = 2048
 

@@ -10,8 +10,6 @@ import attrs
 
 from pydrm.agent.handles.message import Message
 
-__all__ = ["Response"]
-
 
 @attrs.frozen
 class Response(Message):

@@ -17,8 +17,6 @@ from __future__ import annotations
 
 from zlib import crc32
 
-__all__ = ["SLEW", "due_after_s", "next_due_s", "phase_after_s"]
-
 SLEW = 0.1
 
 

@@ -14,8 +14,6 @@ from urllib.parse import urlsplit
 from pydrm.handlers.http_poll.position import TARGET_BYTES_MAX
 from pydrm.handlers.net.urls import linked_url, server_of, with_parameters
 
-__all__ = ["Following", "following", "url_of"]
-
 # A target, and whether it is requested at the next poll rather than at once.
 Following = tuple[str, bool]
 

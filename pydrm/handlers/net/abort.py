@@ -8,8 +8,6 @@ import contextlib
 from pydrm.agent.lease.fence import cuttable, shut
 from pydrm.agent.lease.unsent import unsent_bytes
 
-__all__ = ["abort", "stop_sending"]
-
 
 def abort(transport: asyncio.WriteTransport) -> None:
     """Close *transport* and discard what is unsent. It may be closed already, also more than once."""

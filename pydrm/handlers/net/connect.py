@@ -31,8 +31,6 @@ from pydrm.handlers.net.tls_contexts import TlsContexts
 from pydrm.handlers.net.urls import as_sent
 from pydrm.system.dns import resolve
 
-__all__ = ["ProxyRefused", "Target", "connect_to", "connect_to_proxy", "proxy_authorization", "proxy_for"]
-
 # By the scheme of a url: the variables that name a proxy, such as "https_proxy", in the order in which they count.
 _VARIABLES = {
     "wss": ("wss", "socks", "https"),

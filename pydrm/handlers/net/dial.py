@@ -16,8 +16,6 @@ from itertools import chain, zip_longest
 from pydrm.agent.handles.hold import Hold
 from pydrm.system.dns import Address, numeric_host, resolve
 
-__all__ = ["LookUp", "dial"]
-
 # Returns the addresses of a host for a port, as `resolve` does.
 LookUp = Callable[[str, int], Awaitable[list[Address]]]
 

@@ -14,8 +14,6 @@ from websockets.proxy import Proxy
 from pydrm.handlers.net.dial import LookUp
 from pydrm.system.dns import numeric_host
 
-__all__ = ["ask_socks"]
-
 # RFC 1928, section 6.
 _REFUSALS = {
     1: "general failure",

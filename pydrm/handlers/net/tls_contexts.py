@@ -9,8 +9,6 @@ from __future__ import annotations
 import ssl
 from pathlib import Path
 
-__all__ = ["TlsContexts"]
-
 
 class TlsContexts:
     """

@@ -11,8 +11,6 @@ import re
 from collections.abc import Mapping
 from urllib.parse import quote, unquote_plus, urlencode, urljoin, urlsplit, urlunsplit
 
-__all__ = ["as_sent", "ascii_host", "linked_url", "server_of", "with_parameters"]
-
 # RFC 3986, sections 3.3 and 3.4. A "%" may stand only before two hexadecimal digits.
 _NOT_ALLOWED = re.compile(r"%(?![0-9A-Fa-f]{2})|[^%A-Za-z0-9._~!$&'()*+,;=:@/?-]")
 _BEYOND_AUTHORITY = re.compile(r"[^:/?#]+://[^/?#]*([^?#]*)(\?[^#]*)?")

@@ -11,8 +11,6 @@ import attrs
 from pydrm.handlers.fields.reader import FieldReader, template, url
 from pydrm.handlers.net.urls import ascii_host
 
-__all__ = ["MAY_HOLD_SECRETS", "RedisAddress"]
-
 MAY_HOLD_SECRETS = ("url", "username", "password")
 
 

@@ -11,8 +11,6 @@ from importlib.util import find_spec
 
 from pydrm.errors import Temporary
 
-__all__ = ["MISSING", "CommandRefused", "ConnectionLost", "Moved", "is_installed"]
-
 MISSING = "needs the package redis: pip install pydrm[redis]"
 
 

@@ -26,7 +26,6 @@ from pydrm.system.clock import Clock, Random
 if TYPE_CHECKING:
     from pydrm.handlers.redis.link import RedisLink
 
-__all__ = ["RedisHub"]
 
 OPEN_TIMEOUT_S = 10.0
 LEAVE_TIMEOUT_S = 0.25

@@ -24,8 +24,6 @@ from pydrm.handlers.net.dial import dial
 from pydrm.handlers.redis.address import RedisAddress
 from pydrm.handlers.redis.errors import CommandRefused, ConnectionLost, Moved
 
-__all__ = ["RedisLink"]
-
 # In the answer of a server that has as many connections as its `maxclients` allows.
 _FULL = "max number of clients"
 _UNREAD_MAX = 256

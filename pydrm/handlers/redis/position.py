@@ -15,8 +15,6 @@ import attrs
 
 from pydrm.core.state.records.resource import Json
 
-__all__ = ["NONE", "Mark", "StreamInfo", "StreamPosition", "is_entry_id"]
-
 # Lower than the id of any entry.
 NONE = "0-0"
 

@@ -43,8 +43,6 @@ from pydrm.handlers.redis.subscription import ChannelSubscription, PublishedMess
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import event, get_logger
 
-__all__ = ["ChannelMessage", "RedisPubsubKind"]
-
 logger = get_logger(__name__)
 
 QUEUE_MESSAGES = 1000

@@ -44,7 +44,6 @@ from pydrm.system.log import event, get_logger
 if TYPE_CHECKING:
     from pydrm.handlers.redis.link import RedisLink
 
-__all__ = ["Entry", "RedisStreamKind"]
 
 logger = get_logger(__name__)
 

@@ -14,8 +14,6 @@ import attrs
 
 from pydrm.handlers.redis.errors import ConnectionLost
 
-__all__ = ["ChannelSubscription", "PublishedMessage", "Topic"]
-
 # "SUBSCRIBE", "PSUBSCRIBE" or "SSUBSCRIBE", and a channel or a pattern.
 Topic = tuple[str, bytes]
 

@@ -12,8 +12,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 
-__all__ = ["Network", "address_problem", "network_of"]
-
 Network = IPv4Network | IPv6Network
 
 # What IANA's special-purpose registries (RFC 6890) have as not globally reachable, and multicast. What Python's own

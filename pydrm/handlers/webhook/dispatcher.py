@@ -41,8 +41,6 @@ from pydrm.handlers.webhook.signature import signature
 from pydrm.handlers.webhook.subscription import WebhookSubscription
 from pydrm.system.clock import Clock, Random
 
-__all__ = ["LEAVE_TIMEOUT_S", "Dispatcher", "Envelope"]
-
 LEAVE_TIMEOUT_S = 1.0
 CONCURRENCY = 16
 ASK_AGAIN_S = 0.5

@@ -16,8 +16,6 @@ from pydrm.handlers.http.response import RequestFailed
 from pydrm.handlers.webhook.address_guard import Network, address_problem, network_of
 from pydrm.handlers.webhook.poster import NotSent, OutcomeUnknown, Post, Reply
 
-__all__ = ["HttpPoster"]
-
 RESPONSE_BYTES_MAX = 64 * 1024
 KEEPALIVE_S = 10.0
 

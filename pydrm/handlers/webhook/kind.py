@@ -24,8 +24,6 @@ from pydrm.handlers.webhook.signature import key_of
 from pydrm.handlers.webhook.subscription import WebhookSubscription, read_secret
 from pydrm.system.clock import Clock, Random
 
-__all__ = ["WebhookKind"]
-
 # How many requests of all subscriptions together a node may send at once.
 POSTS_MAX = 256
 

@@ -13,8 +13,6 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.handlers.fields.route import DIRECT, Route
 from pydrm.handlers.webhook.address_guard import Network
 
-__all__ = ["NotSent", "OutcomeUnknown", "Post", "Poster", "Reply"]
-
 
 class OutcomeUnknown(Exception):
     """The request was sent, but there was no answer. The receiver may have got it or not."""

@@ -4,8 +4,6 @@
 
 from __future__ import annotations
 
-__all__ = ["TRIES_MAX", "delay_s"]
-
 _DELAYS_S = (0, 5, 5 * 60, 30 * 60, 2 * 3600, 5 * 3600, 10 * 3600, 14 * 3600, 20 * 3600, 24 * 3600)
 _JITTER = 0.2
 

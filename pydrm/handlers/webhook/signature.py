@@ -12,8 +12,6 @@ from base64 import b64decode, b64encode
 from binascii import Error
 from collections.abc import Iterable
 
-__all__ = ["key_of", "signature"]
-
 _PREFIX = "whsec_"
 _KEY_BYTES = range(24, 65)
 

@@ -25,8 +25,6 @@ from pydrm.handlers.fields.secrets import SecretMissing, fetch_reference, is_ref
 from pydrm.handlers.webhook.address_guard import Network, address_problem, network_of
 from pydrm.handlers.webhook.signature import key_of
 
-__all__ = ["WebhookSubscription", "read_secret"]
-
 PATTERNS_MAX = 32
 SECRETS_MAX = 8
 

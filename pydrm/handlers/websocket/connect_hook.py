@@ -31,8 +31,6 @@ from pydrm.errors import ConfigurationError, Elsewhere, HandlerError, Temporary
 from pydrm.handlers.delivery.log_fields import log_fields
 from pydrm.system.log import event, get_logger
 
-__all__ = ["Connect", "ConnectHook", "ConnectHooks", "Enclosed"]
-
 logger = get_logger(__name__)
 
 # Takes a `Connect`.

@@ -27,8 +27,6 @@ from pydrm.handlers.fields.template import blame, in_url, quoted, render, render
 from pydrm.handlers.net.urls import as_sent
 from pydrm.handlers.websocket.options import OPTION_FIELDS, WebsocketOptions, options_of
 
-__all__ = ["FIELDS", "MAY_HOLD_SECRETS", "Endpoint", "message_text", "url_parts"]
-
 # RFC 3986, section 3: the scheme and the authority.
 _BEFORE_PATH = re.compile(r"[^/?#]*://[^/?#]*")
 

@@ -24,8 +24,6 @@ from pydrm.handlers.fields.secrets import Secrets
 from pydrm.handlers.websocket.connect_hook import Connect
 from pydrm.handlers.websocket.endpoint import Endpoint, message_text, url_parts
 
-__all__ = ["Hidden", "connect_of", "given"]
-
 # Shorter texts, such as "1", are part of too many others.
 _HIDDEN_CHARACTERS_MIN = 4
 _HIDDEN_DIGITS_MIN = 6

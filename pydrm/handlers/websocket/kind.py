@@ -34,8 +34,6 @@ from pydrm.handlers.websocket.transports.choice import Transport, connect_by
 from pydrm.handlers.websocket.transports.connection import WebsocketConnection
 from pydrm.system.clock import Clock, Random, SystemClock
 
-__all__ = ["WebsocketKind"]
-
 AGE_SPREAD = 0.1
 HELD_BACK_S = 0.1
 

@@ -22,8 +22,6 @@ from pydrm.handlers.fields.reader import InvalidField, Read, Values, callback_na
 from pydrm.handlers.fields.template import is_in_template
 from pydrm.text.parsing import duration_s
 
-__all__ = ["NEWER_FIELDS", "NO_NEWER_OPTIONS", "NewerOptions", "newer_options", "newer_problems"]
-
 TEXT_PING_S = 20.0
 
 MAX_AGE_S = 30 * 86_400.0

@@ -25,8 +25,6 @@ from pydrm.handlers.fields.route import tls_ca_path
 from pydrm.handlers.websocket.lenient_fields import NO_NEWER_OPTIONS, NewerOptions, newer_options
 from pydrm.handlers.websocket.position_path import PositionPath, position_of
 
-__all__ = ["OPEN_TIMEOUT_S", "OPTION_FIELDS", "WebsocketOptions", "options_of"]
-
 OPEN_TIMEOUT_S = 10.0
 PING_S = 20.0
 QUEUE_DEFAULT = 16

@@ -11,8 +11,6 @@ import attrs
 from pydrm.core.state.records.resource import Json
 from pydrm.handlers.fields.reader import InvalidField, Values
 
-__all__ = ["PositionPath", "position_of"]
-
 
 @attrs.frozen
 class PositionPath:

@@ -29,8 +29,6 @@ from pydrm.handlers.http.retry_after import OVERLOADED, asked_wait_s
 from pydrm.handlers.net.connect import ProxyRefused
 from pydrm.system.clock import Clock, Random
 
-__all__ = ["NotNow", "refusal"]
-
 GONE = 410
 SPREAD = 0.1
 

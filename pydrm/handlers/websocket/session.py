@@ -31,8 +31,6 @@ from pydrm.handlers.websocket.endpoint import Endpoint
 from pydrm.handlers.websocket.transports.connection import LEAVE_TIMEOUT_S, WebsocketConnection
 from pydrm.system.log import event, get_logger
 
-__all__ = ["Session", "leave"]
-
 logger = get_logger(__name__)
 
 # Integers beyond are not in MessagePack, in which checkpoints are saved.

@@ -14,8 +14,6 @@ from websockets.exceptions import ConnectionClosed
 from pydrm.handlers.websocket.lenient_fields import NewerOptions
 from pydrm.handlers.websocket.transports.connection import WebsocketConnection
 
-__all__ = ["TextPings", "with_text_pings"]
-
 
 def with_text_pings(connection: WebsocketConnection, options: NewerOptions) -> WebsocketConnection:
     """Return *connection* with the text pings of *options*; *connection* itself if there are none."""

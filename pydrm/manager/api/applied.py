@@ -33,8 +33,6 @@ from pydrm.sources.diff import kept_definition
 from pydrm.sources.names import APPLIED, APPLIED_KIND, listed_in
 from pydrm.system.clock import Clock
 
-__all__ = ["Applied"]
-
 POLL_S = 0.02
 
 

@@ -13,8 +13,6 @@ from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.state.records.budgets import CONNECTIONS_MAX, Budget
 from pydrm.core.state.state import State
 
-__all__ = ["groups_limited_by", "groups_named", "has_limits_of", "is_used"]
-
 
 def groups_named(name: str, state: State) -> tuple[str, ...]:
     """

@@ -22,8 +22,6 @@ from pydrm.manager.proposer import CallersProposer
 from pydrm.results import BudgetRow
 from pydrm.system.log import event, get_logger
 
-__all__ = ["Budgets", "log_groups"]
-
 logger = get_logger("pydrm.manager.budgets")
 
 

@@ -15,8 +15,6 @@ from pydrm.handlers.delivery.callbacks import Callback, Callbacks
 from pydrm.sources.registry import Sources
 from pydrm.system.clock import Clock
 
-__all__ = ["Registering"]
-
 C = TypeVar("C", bound=Callback)
 H = TypeVar("H", bound=Callable[..., Any])
 A = TypeVar("A", bound=HoldHook)

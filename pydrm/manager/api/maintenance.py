@@ -20,8 +20,6 @@ from pydrm.manager.views.plan import plan_of
 from pydrm.results import LeftRow, Plan
 from pydrm.system.clock import Clock
 
-__all__ = ["Planned"]
-
 _LOOK_AGAIN_S = 0.05
 
 

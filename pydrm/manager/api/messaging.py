@@ -12,8 +12,6 @@ from pydrm.manager.definitions import checked_id
 from pydrm.manager.dispatch import Timeout, on_node_loop, seconds_of
 from pydrm.manager.lifecycle.node import RunningNode
 
-__all__ = ["Sending"]
-
 
 class Sending:
     _part = ""

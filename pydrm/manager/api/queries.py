@@ -17,8 +17,6 @@ from pydrm.manager.views.why import why_of
 from pydrm.results import ClusterStatus, Explanation, HistoryEntry, ReleaseRow, ResourceRow
 from pydrm.system.clock import Clock
 
-__all__ = ["Queries"]
-
 # How often a worker of a web server asks the one that is the node for news.
 _LOOK_AGAIN_S = 0.25
 

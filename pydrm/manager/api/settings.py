@@ -13,8 +13,6 @@ from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.proposer import CallersProposer
 from pydrm.results import SharedSettings
 
-__all__ = ["Settings"]
-
 
 class Settings:
     """

@@ -10,8 +10,6 @@ from pydrm.core.state.answers import Answer, Reason, Refused
 from pydrm.core.state.state import State
 from pydrm.manager.lifecycle.node import RunningNode
 
-__all__ = ["finish_upgrade"]
-
 
 async def finish_upgrade(node: RunningNode, timeout_s: float) -> int:
     """As `ResourceManager.finish_upgrade`."""

@@ -18,8 +18,6 @@ from pydrm.manager.dispatch import Timeout, forward_to_node, on_node_loop, secon
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.system.clock import Clock
 
-__all__ = ["Voters"]
-
 _RETRY_S = 0.2
 _POLL_S = 0.02
 

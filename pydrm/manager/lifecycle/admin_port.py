@@ -9,8 +9,6 @@ from pydrm.admin.server import Manager
 from pydrm.config.config import Config
 from pydrm.system.log import event, get_logger
 
-__all__ = ["AdminPort"]
-
 _log = get_logger("pydrm.manager.admin_port")
 
 

@@ -6,8 +6,6 @@ import _thread
 
 from pydrm.errors import ConfigurationError
 
-__all__ = ["refuse_green_threads"]
-
 
 def refuse_green_threads() -> None:
     """

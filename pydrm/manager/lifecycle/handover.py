@@ -16,8 +16,6 @@ from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
-__all__ = ["Handover"]
-
 logger = get_logger("pydrm.node")
 
 POLL_S = 0.01

@@ -47,8 +47,6 @@ from pydrm.manager.lifecycle.upgrade_file import UpgradeFile
 from pydrm.manager.views.quorum import Quorum, missing_votes
 from pydrm.system.log import event, get_logger
 
-__all__ = ["RunningNode"]
-
 logger = get_logger("pydrm.node")
 
 PROGRESS_S = 5.0

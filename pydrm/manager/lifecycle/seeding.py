@@ -26,8 +26,6 @@ from pydrm.manager.views.rows import defined_resource
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
-__all__ = ["add_configured"]
-
 logger = get_logger("pydrm.manager.seeding")
 
 # How long to wait for the other voters. Otherwise the first of several nodes that start together would open all

@@ -21,8 +21,6 @@ from typing import Any
 from pydrm.errors import ConfigurationError
 from pydrm.system.log import event, get_logger
 
-__all__ = ["LeavingAtSignal", "until_signal"]
-
 _log = get_logger("pydrm.manager.signals")
 
 _SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)

@@ -16,8 +16,6 @@ from pydrm.engine import Host
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
-__all__ = ["UpgradeFile"]
-
 _log = get_logger("pydrm.node")
 
 _NAME = "upgrade.json"

@@ -7,8 +7,6 @@ from pydrm.core.state.records.assignments import Assignment, Condition, Phase
 from pydrm.core.state.state import State
 from pydrm.results import LeftRow
 
-__all__ = ["left_at"]
-
 
 def left_at(state: State, node: str) -> list[LeftRow]:
     """Return the resources that *node* holds, or may still have open, sorted by id. Call it on any thread."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.monitoring.probes import Health
 
-__all__ = ["health_of"]
-
 
 def health_of(node: RunningNode | None, start_failure: BaseException | None, *, process_stops: bool) -> Health:
     """

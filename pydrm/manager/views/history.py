@@ -10,8 +10,6 @@ from pydrm.core.state.state import State
 from pydrm.results import HistoryEntry
 from pydrm.system.clock import Clock
 
-__all__ = ["history_of", "watch"]
-
 _LOOK_AGAIN_S = 0.1
 
 

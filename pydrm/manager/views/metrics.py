@@ -12,8 +12,6 @@ from pydrm.manager.views.rows import node_rows, resource_counts
 from pydrm.monitoring.instruments import Histogram
 from pydrm.monitoring.sample import ClusterReading, Reading
 
-__all__ = ["reading_of"]
-
 
 def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now: float) -> Reading:
     """

@@ -14,8 +14,6 @@ from pydrm.errors import ClusterRefused
 from pydrm.manager.views.quorum import Quorum
 from pydrm.results import Plan
 
-__all__ = ["plan_of"]
-
 # How many resources a node hands over in a second where neither a third party nor a machine is slow.
 _PACE = 500
 

@@ -10,8 +10,6 @@ from pydrm.core.state.records.nodes import NodeState, Role
 from pydrm.core.state.state import State
 from pydrm.engine import EngineStatus
 
-__all__ = ["Quorum", "missing_votes"]
-
 
 @attrs.frozen
 class Quorum:

@@ -15,8 +15,6 @@ from pydrm.manager.views.rows import node_rows, recovery_problem, resource_count
 from pydrm.manager.views.unmet_constraints import unkept_wishes
 from pydrm.results import ClusterStatus
 
-__all__ = ["status_of"]
-
 
 def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: float) -> ClusterStatus:
     """

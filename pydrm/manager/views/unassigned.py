@@ -10,8 +10,6 @@ from pydrm.core.state.records.requirements import Requirements, requirements_of
 from pydrm.core.state.state import State
 from pydrm.core.suspects import listed
 
-__all__ = ["Unassigned"]
-
 _NODES_NAMED = 10
 
 

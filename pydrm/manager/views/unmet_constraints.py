@@ -11,8 +11,6 @@ from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.records.traits import CAPACITY_ONE
 from pydrm.core.state.state import State
 
-__all__ = ["unkept_wishes"]
-
 _NAMED = 3
 
 # Loads are whole numbers, and resources may weigh more than 1. So a share is met to about this part of it.

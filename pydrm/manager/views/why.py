@@ -15,8 +15,6 @@ from pydrm.manager.views.rows import CLOSED, UNKNOWN, assignment_views
 from pydrm.manager.views.unassigned import Unassigned
 from pydrm.results import Explanation, HistoryEntry
 
-__all__ = ["why_of"]
-
 _GIVEN = ("added", "assigned")
 
 

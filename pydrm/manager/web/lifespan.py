@@ -20,8 +20,6 @@ from pydrm.errors import Unavailable
 from pydrm.manager.web.signals import ask_server_to_stop, noticed
 from pydrm.system.log import event, get_logger
 
-__all__ = ["Startable", "lifespan"]
-
 _log = get_logger("pydrm.web.lifespan")
 
 

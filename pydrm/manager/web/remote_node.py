@@ -23,8 +23,6 @@ from pydrm.monitoring.probes import ProbeAnswer
 from pydrm.results import AssignmentView, HistoryEntry
 from pydrm.text.timeouts import seconds_of
 
-__all__ = ["RemoteNode"]
-
 # A call may wait for the cluster, and must not keep other calls waiting.
 _THREADS = 32
 

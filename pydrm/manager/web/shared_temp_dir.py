@@ -11,8 +11,6 @@ from pathlib import Path
 from pydrm.errors import ConfigurationError
 from pydrm.system.forks import keep_from_children
 
-__all__ = ["SharedTempDir"]
-
 _USERS = "users"
 
 

@@ -13,8 +13,6 @@ from collections.abc import Callable, Iterator
 from types import FrameType
 from typing import Any
 
-__all__ = ["ask_server_to_stop", "noticed"]
-
 _SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 

@@ -28,8 +28,6 @@ from pydrm.errors import ConfigurationError, Unavailable
 from pydrm.manager.web.shared_temp_dir import SharedTempDir
 from pydrm.system.log import event, get_logger
 
-__all__ = ["Workers", "is_web_worker"]
-
 _log = get_logger("pydrm.web.workers")
 
 _LOOK_AGAIN_S = 0.2

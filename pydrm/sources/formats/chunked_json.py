@@ -8,8 +8,6 @@ import msgspec
 
 from pydrm.text.parsing import as_utf8
 
-__all__ = ["AT_ONCE_BYTES_MAX", "decode_json"]
-
 # The decoder keeps all other threads waiting until it returns: with so many bytes, for about a millisecond.
 AT_ONCE_BYTES_MAX = 256 * 1024
 

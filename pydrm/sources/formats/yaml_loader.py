@@ -12,8 +12,6 @@ from functools import lru_cache
 from math import isfinite
 from typing import Any
 
-__all__ = ["WrittenDict", "WrittenList", "as_written", "load_yaml", "written_in"]
-
 _PREFIX = "tag:yaml.org,2002:"
 _NUMBERS = {f"{_PREFIX}{name}" for name in ("int", "float", "bool")}
 _PLAIN = {*_NUMBERS, *(f"{_PREFIX}{name}" for name in ("null", "str", "timestamp"))}

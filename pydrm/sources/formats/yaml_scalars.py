@@ -19,8 +19,6 @@ from pydrm.engine import resource_of
 from pydrm.errors import InvalidResource
 from pydrm.sources.formats.yaml_loader import WrittenDict, as_written, written_in
 
-__all__ = ["Readings"]
-
 _NAME_IN_TEMPLATE = re.compile(r"\{(?:field:)?(\w+)\}")
 
 

@@ -7,8 +7,6 @@ from __future__ import annotations
 import re
 from urllib.parse import urldefrag, urljoin
 
-__all__ = ["next_link"]
-
 _RELATIONS = re.compile(r"[^\s,]+")
 
 _SEPARATORS = re.compile(r"[\s,]*")

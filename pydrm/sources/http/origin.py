@@ -38,7 +38,6 @@ from pydrm.system.clock import Clock
 if TYPE_CHECKING:
     from pydrm.handlers.http.client import HttpClient
 
-__all__ = ["HttpOrigin"]
 
 POLL_S = 60.0
 

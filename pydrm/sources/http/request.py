@@ -26,8 +26,6 @@ from pydrm.handlers.net.urls import linked_url, server_of, with_parameters
 from pydrm.sources.entries import member_path
 from pydrm.sources.http.secret import names_secret
 
-__all__ = ["HttpRequest", "NoNextPage", "next_url", "without_query"]
-
 
 class NoNextPage(Exception):
     """A response names a next page that must not or cannot be fetched."""

@@ -17,8 +17,6 @@ from pydrm.core.state.records.resource import Json
 from pydrm.handlers.fields.secrets import read_reference
 from pydrm.handlers.fields.template import as_parameter
 
-__all__ = ["names_secret", "revealed"]
-
 # In one pattern, so that nothing is filled into the value of a secret.
 _FILLED_IN = re.compile(rf"{REFERENCE.pattern}|\{{(id|node|token)\}}")
 

@@ -22,8 +22,6 @@ from pydrm.core.state.records.requirements import Requirements
 from pydrm.core.state.records.traits import CAPACITY_ONE
 from pydrm.core.state.state import State
 
-__all__ = ["Candidates", "accepts"]
-
 
 def accepts(node: Node) -> bool:
     """Whether *node* may be given resources: it has a lease and does not drain."""

@@ -26,8 +26,6 @@ from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
 from pydrm.core.state.records.rebalancing import Impairment
 from pydrm.core.state.state import State
 
-__all__ = ["decide_assess"]
-
 
 def decide_assess(state: State, command: Assess) -> Decision:
     node = current(state, command.node, command.incarnation)

@@ -25,15 +25,6 @@ from pydrm.core.state.records.nodes import Node
 from pydrm.core.state.records.rebalancing import Suspect
 from pydrm.core.state.state import State
 
-__all__ = [
-    "is_feared",
-    "isolated",
-    "kept_from",
-    "still_noted",
-    "suspected",
-    "suspects_after",
-]
-
 # A node that lived for longer than this after it was given a resource did not end of that one.
 _RIGHT_AFTER_MS = 5000
 

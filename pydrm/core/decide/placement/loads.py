@@ -10,8 +10,6 @@ from __future__ import annotations
 import heapq
 from collections.abc import Collection, Mapping
 
-__all__ = ["Loads", "difference", "distribute"]
-
 # Relative loads are whole numbers, because fractions are slow and floats may differ between machines.
 _SCALE = 10**9
 

@@ -16,8 +16,6 @@ from pydrm.core.decide.transitions.handoff import Trigger
 from pydrm.core.state.changes import Cause, Change
 from pydrm.core.state.state import State
 
-__all__ = ["sweep"]
-
 
 def sweep(state: State, limit: int) -> list[Change]:
     """Remove orphans, the oldest first. This is one of the stages of `placement`."""

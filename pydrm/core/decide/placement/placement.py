@@ -41,8 +41,6 @@ from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.state import State
 
-__all__ = ["STAGES", "STEP_ASSIGNMENTS_MAX", "Stage", "admit", "balance", "place", "reclaim", "unfinished"]
-
 STEP_ASSIGNMENTS_MAX = 500
 
 Stage = Callable[[State, int], list[Change]]

@@ -33,8 +33,6 @@ from pydrm.core.state.state import State
 # After so many resources for which the receiver has no room, nothing more is moved in a step.
 _FULL_MAX = 20
 
-__all__ = ["begin_move", "correct", "even_out", "held", "is_even", "loads_of", "may_leave", "takers"]
-
 
 def is_even(state: State) -> bool:
     """

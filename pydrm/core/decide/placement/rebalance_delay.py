@@ -34,21 +34,6 @@ from pydrm.core.state.records.nodes import Node, NodeState
 from pydrm.core.state.records.rebalancing import Evenness, Unstable
 from pydrm.core.state.state import State
 
-__all__ = [
-    "after_join",
-    "after_loss",
-    "after_uncordon",
-    "changes_to",
-    "decide_even",
-    "decide_trust",
-    "forget_cleared",
-    "impaired",
-    "passed_over",
-    "silent",
-    "unsteady",
-    "waits",
-]
-
 LOSSES_MIN = 3
 LOSSES_WITHIN_MS = 10 * 60_000
 

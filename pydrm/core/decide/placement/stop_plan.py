@@ -16,8 +16,6 @@ from pydrm.core.state.records.assignments import Assignment, Phase
 from pydrm.core.state.records.requirements import Requirements, requirements_of
 from pydrm.core.state.state import State
 
-__all__ = ["Objections", "StopPlan", "departure", "goes_on"]
-
 _NAMED = 10
 
 

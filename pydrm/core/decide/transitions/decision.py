@@ -9,8 +9,6 @@ from pydrm.core.state.changes import Change
 from pydrm.core.state.records.nodes import Node
 from pydrm.core.state.state import State
 
-__all__ = ["Decision", "current", "refused"]
-
 
 class Decision(msgspec.Struct, frozen=True):
     """

@@ -24,8 +24,6 @@ from pydrm.core.state.records.nodes import Incarnation
 from pydrm.core.state.records.requirements import Requirements, requirements_of
 from pydrm.core.state.state import State
 
-__all__ = ["Draft"]
-
 
 class Draft:
     """

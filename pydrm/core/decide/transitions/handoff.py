@@ -51,8 +51,6 @@ from msgspec.structs import replace
 
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 
-__all__ = ["IGNORED", "TABLE", "HookOverrides", "Trigger", "after"]
-
 
 class Trigger(enum.Enum):
     """An event that may change an assignment."""

@@ -9,8 +9,6 @@ from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
 from pydrm.core.state.records.events import Delivery, DeliveryKey, DeliveryState
 from pydrm.core.state.state import State
 
-__all__ = ["LedgerDraft"]
-
 _DROPPED_MAX = 3000
 
 

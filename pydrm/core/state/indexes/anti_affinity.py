@@ -7,8 +7,6 @@ from collections.abc import Mapping
 
 from pydrm.core.tables.cached_filter import CachedFilter
 
-__all__ = ["AntiAffinity"]
-
 
 class AntiAffinity:
     """

@@ -25,8 +25,6 @@ from pydrm.core.state.records.requirements import Requirements
 from pydrm.core.tables.cached_filter import CachedFilter
 from pydrm.core.tables.queue import Queue
 
-__all__ = ["Index", "Lot", "is_movable", "settled_on"]
-
 K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")
 

@@ -11,8 +11,6 @@ from pydrm.core.state.records.definitions import Record
 from pydrm.core.state.records.tables import RecordTable
 from pydrm.core.tables.queue import Queue
 
-__all__ = ["Ownership"]
-
 
 class Ownership:
     """

@@ -10,8 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-__all__ = ["TOPIC_BYTES_MAX", "TopicIndex", "pattern_problem", "topic_problem"]
-
 TOPIC_BYTES_MAX = 255
 
 _ONE = "*"

@@ -8,8 +8,6 @@ import msgspec
 
 from pydrm.core.state.records.nodes import Incarnation
 
-__all__ = ["Assignment", "AssignmentKey", "Condition", "Holder", "Phase"]
-
 AssignmentKey = tuple[str, int]  # (resource id, slot)
 
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-__all__ = ["AuditEntry"]
-
 
 class AuditEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """A release by force: which node lost which resource, and the reason that was given."""

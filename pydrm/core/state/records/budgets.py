@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-__all__ = ["CONNECTIONS_MAX", "Budget", "Holdback", "host_of"]
-
 # As `Budget.connections` it is no limit: connections are only counted, because each node has a limit of its own.
 CONNECTIONS_MAX = 1_000_000
 

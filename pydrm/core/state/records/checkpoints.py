@@ -7,8 +7,6 @@ import msgspec
 from pydrm.core.state.records.assignments import AssignmentKey
 from pydrm.core.state.records.nodes import Incarnation
 
-__all__ = ["CHECKPOINT_BYTES_MAX", "Checkpoint", "Watermark"]
-
 CHECKPOINT_BYTES_MAX = 4096
 
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-__all__ = ["Cordon"]
-
 
 class Cordon(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """

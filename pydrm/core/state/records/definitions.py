@@ -12,16 +12,6 @@ from sys import intern
 import msgspec
 from msgspec.structs import force_setattr
 
-__all__ = [
-    "APPLIED",
-    "REASON_CHARACTERS_MAX",
-    "SOURCE_PREFIX",
-    "Definition",
-    "Parked",
-    "ParkedCause",
-    "Record",
-]
-
 # For every text that is kept for people: why a resource is paused, failed or held back, or a delivery dead.
 REASON_CHARACTERS_MAX = 200
 

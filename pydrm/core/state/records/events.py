@@ -8,24 +8,6 @@ import enum
 
 import msgspec
 
-__all__ = [
-    "BACKLOG_MAX",
-    "DEAD_MAX",
-    "DELIVERIES_MAX",
-    "EVENTS_MAX",
-    "EVENT_ID_CHARACTERS_MAX",
-    "FANOUT_MAX",
-    "PAYLOADS_BYTES_MAX",
-    "PAYLOAD_BYTES_MAX",
-    "PUBLISHED_MAX",
-    "Cleanup",
-    "Delivery",
-    "DeliveryKey",
-    "DeliveryState",
-    "Event",
-    "Published",
-]
-
 PAYLOAD_BYTES_MAX = 256 * 1024
 PAYLOADS_BYTES_MAX = 64 * 1024 * 1024
 EVENT_ID_CHARACTERS_MAX = 128

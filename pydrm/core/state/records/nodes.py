@@ -6,8 +6,6 @@ import enum
 
 import msgspec
 
-__all__ = ["Incarnation", "Node", "NodeState", "Role"]
-
 Incarnation = tuple[str, int]  # (node name, incarnation number)
 
 

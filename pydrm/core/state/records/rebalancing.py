@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import msgspec
 
-__all__ = ["Evenness", "Impairment", "Suspect", "Unstable"]
-
 
 class Unstable(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """

@@ -16,8 +16,6 @@ import msgspec
 
 from pydrm.core.state.records.definitions import Definition
 
-__all__ = ["LABELS_MAX", "Requirements", "labels_of", "requirements_of"]
-
 LABELS_MAX = 16
 LABEL_CHARACTERS_MAX = 64
 

@@ -17,8 +17,6 @@ import attrs
 from pydrm.errors import InvalidResource
 from pydrm.text.escaping import invisible_in
 
-__all__ = ["FIELDS_BYTES_MAX", "ID_BYTES_MAX", "WEIGHT_MAX", "Json", "Resource", "flatten"]
-
 Json = Union[None, bool, int, float, str, "list[Json]", "dict[str, Json]"]
 
 ID_BYTES_MAX = 256

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-__all__ = ["Settings", "Voter"]
-
 
 class Voter(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """

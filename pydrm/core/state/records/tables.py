@@ -10,8 +10,6 @@ from pydrm.core.state.records.checkpoints import Checkpoint
 from pydrm.core.state.records.definitions import Record
 from pydrm.core.tables.sharded_table import SHARDS, ShardedTable
 
-__all__ = ["AssignmentTable", "CheckpointTable", "RecordTable"]
-
 
 class RecordTable(ShardedTable[str, Record]):
     """Records by the resource's id."""

@@ -8,8 +8,6 @@ from msgspec.structs import replace
 from pydrm.core.state.records.requirements import Requirements
 from pydrm.core.tables.table import Table
 
-__all__ = ["CAPACITY_ONE", "Traits", "TraitsTable"]
-
 # The capacity of a node that says none.
 CAPACITY_ONE = 1000
 

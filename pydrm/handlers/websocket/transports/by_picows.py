@@ -41,8 +41,6 @@ from pydrm.handlers.websocket.transports.receive_buffer import AHEAD_BYTES_MAX, 
 from pydrm.handlers.websocket.transports.subprotocols import offer_of
 from pydrm.system.log import get_logger
 
-__all__ = ["connect"]
-
 # picows makes a child of each logger that it is given, which would log again; it does not do so with an adapter.
 _logger = get_logger("pydrm.handlers.websocket.by_picows.connection")
 _logger.disabled = True

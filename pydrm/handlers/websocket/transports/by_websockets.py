@@ -28,8 +28,6 @@ from pydrm.handlers.websocket.transports.receive_buffer import ReceiveBuffer
 from pydrm.handlers.websocket.transports.subprotocols import offer_of
 from pydrm.system.log import get_logger
 
-__all__ = ["connect"]
-
 # At level DEBUG, websockets logs each frame, which may contain secrets.
 _silent = get_logger("pydrm.handlers.websocket.by_websockets.connection")
 _silent.disabled = True

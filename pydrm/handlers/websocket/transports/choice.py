@@ -10,8 +10,6 @@ from pydrm.errors import ConfigurationError
 from pydrm.handlers.websocket.transports import by_websockets
 from pydrm.handlers.websocket.transports.connection import Connect
 
-__all__ = ["Transport", "connect_by"]
-
 Transport = Literal["websockets", "picows"]
 
 

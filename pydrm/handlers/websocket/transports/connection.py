@@ -14,8 +14,6 @@ from typing import Protocol
 from pydrm.agent.handles.hold import Hold
 from pydrm.handlers.websocket.endpoint import Endpoint
 
-__all__ = ["LEAVE_TIMEOUT_S", "Connect", "WebsocketConnection", "write_limit"]
-
 # How long a third party may take to answer a close. The next holder waits meanwhile, and an abort frees the connection
 # just as well.
 LEAVE_TIMEOUT_S = 0.25

@@ -19,8 +19,6 @@ from websockets.headers import build_authorization_basic, build_extension, build
 from websockets.http11 import USER_AGENT, Response
 from websockets.utils import accept_key
 
-__all__ = ["HEAD_BYTES_MAX", "NO_ANSWER", "AnswerReader", "request_of"]
-
 HEAD_BYTES_MAX = 256 * 1024
 NO_ANSWER = "did not receive a valid HTTP response"
 

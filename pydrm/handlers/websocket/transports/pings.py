@@ -14,8 +14,6 @@ from websockets.frames import CloseCode
 
 from pydrm.handlers.websocket.options import WebsocketOptions
 
-__all__ = ["PING", "Pings", "pings_for"]
-
 # The data of each ping. A pong with other data was not asked for, and does not show that the third party reads.
 PING = b"pydrm"
 

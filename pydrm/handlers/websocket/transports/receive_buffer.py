@@ -13,8 +13,6 @@ from collections import deque
 
 from websockets.frames import Frame, Opcode
 
-__all__ = ["AHEAD_BYTES_MAX", "FRAME_BYTES", "ReceiveBuffer"]
-
 AHEAD_BYTES_MAX = 1024 * 1024
 
 # What Python needs for a frame beside its data.

@@ -6,8 +6,6 @@ from __future__ import annotations
 
 from pydrm.handlers.websocket.endpoint import Endpoint
 
-__all__ = ["offer_of"]
-
 _SUBPROTOCOL_HEADER = "sec-websocket-protocol"
 
 
