@@ -627,7 +627,7 @@ def test_what_the_cluster_has_in_another_form_than_the_configuration_is_logged(
         async with manager(data_dir=tmp_path / "a", resources=resources, budgets=budgets):
             pass
 
-    with caplog.at_level(logging.WARNING, logger="pydrm.manager.lifecycle.seeding"):
+    with caplog.at_level(logging.WARNING, logger="pydrm.manager.seeding"):
         asyncio.run(start("old", 5))
         assert not caplog.messages
         asyncio.run(start("new", 7))

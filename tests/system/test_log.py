@@ -83,7 +83,7 @@ def test_a_handler_that_hangs_holds_up_nobody_who_logs(handler: Handler):
 
 def test_what_is_beyond_the_queue_is_dropped_and_counted(handler: Handler, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(log, "RECORDS_MAX", 10)
-    counted = logging.getLogger("pydrm.system.log")
+    counted = logging.getLogger("pydrm.log")
     counted.addHandler(handler)
     handler.free.clear()
     begin_queueing()
@@ -135,7 +135,7 @@ def test_last_words_wait_for_no_handler_that_hangs(
 ):
     shut_down = threading.Event()
     monkeypatch.setattr(logging, "shutdown", shut_down.set)  # pytest goes on
-    logging.getLogger("pydrm.system.log").addHandler(handler)
+    logging.getLogger("pydrm.log").addHandler(handler)
     handler.free.clear()
     try:
         write_last_words("this process exits", timeout_s=0.05)
@@ -144,7 +144,7 @@ def test_last_words_wait_for_no_handler_that_hangs(
         written = capfd.readouterr().err
     finally:
         handler.free.set()
-        logging.getLogger("pydrm.system.log").removeHandler(handler)
+        logging.getLogger("pydrm.log").removeHandler(handler)
 
     assert shut_down.wait(PATIENCE_S)
     assert written == "pydrm: this process exits\n"
