@@ -24,7 +24,7 @@ import attrs
 
 from pydrm.cli.node import load_app
 from pydrm.errors import ConfigurationError
-from pydrm.testing.simulation.faults import Life, live
+from pydrm.testing.simulation.faults import Life, live, voter_count
 from pydrm.testing.simulation.profiles import PROFILES
 
 __all__ = ["main"]
@@ -41,7 +41,8 @@ def main(arguments: list[str] | None = None) -> int:
             load_app(options.app)
     except ConfigurationError as error:
         parser.error(str(error))
-    sorts = [(nodes, profile) for profile in options.profile for nodes in options.nodes]
+    # A profile may raise the node count, so two requested sizes can be the same configuration.
+    sorts = dict.fromkeys((voter_count(n, profile), profile) for profile in options.profile for n in options.nodes)
     with _workers(options) as begin:
         # All are submitted at once, so that no process has to wait for the last seeds of one sort.
         begun = [begin(_task(nodes, profile, options), options.seeds) for nodes, profile in sorts]

@@ -58,6 +58,23 @@ def test_so_are_several_profiles(capsys: pytest.CaptureFixture[str]):
     assert "0 failed" in lines[0]
 
 
+def test_growth_reports_its_real_node_count_and_runs_each_size_once(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+):
+    runs = []
+
+    def live(seed: int, *, nodes: int, workers: int, profile: str, seconds: float, rest_s: float) -> Life:
+        runs.append((profile, nodes))
+        return Life([], [], 34.0, "")
+
+    monkeypatch.setattr(simulate, "live", live)
+
+    lines = printed(capsys, "--seeds", "1", "--nodes", "3", "5", "7", "--profile", "growth", "calm")
+
+    assert runs == [("growth", 5), ("growth", 7), ("calm", 3), ("calm", 5), ("calm", 7)]
+    assert [line.split(":")[0] for line in lines[:-1]] == [f"1 seed, {n} nodes, profile {name}" for name, n in runs]
+
+
 def test_one_sort_that_fails_makes_the_run_fail(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch):
     def live(seed: int, *, nodes: int, workers: int, profile: str, seconds: float, rest_s: float) -> Life:
         return Life(["r1 is held twice"] if nodes == 3 else [], [], 34.0, "")

@@ -64,12 +64,17 @@ def live(
         rest_s: For how many seconds nothing may move at the end.
         set_up, kind: Registers a handler of your own, and its kind; see `check_handler`.
     """
-    nodes = max(nodes, 5) if "resize" in PROFILES[profile] else nodes
+    nodes = voter_count(nodes, profile)
     with SimulatedCluster(seed, nodes=nodes, workers=workers, set_up=set_up) as cluster:
         RandomFaults(cluster, PROFILES[profile], kind=kind).run(seconds)
         cluster.settle()
         cluster.stay_at_rest(rest_s)
         return Life(cluster.verify(), cluster.trace, cluster.scheduler.now, cluster.fingerprint())
+
+
+def voter_count(nodes: int, profile: str) -> int:
+    """Return the number of voters that a run uses: a profile that resizes the cluster needs at least five."""
+    return max(nodes, 5) if "resize" in PROFILES[profile] else nodes
 
 
 class RandomFaults:
