@@ -8,11 +8,8 @@ import asyncio
 import difflib
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
-from typing import Protocol, runtime_checkable
 
-import msgspec
-
-from pydrm.agent.handles.kind import Grouped, Kind, Kinds, Named, Remarking
+from pydrm.agent.handles.kind import Grouped, Kind, Kinds
 from pydrm.agent.reports.truncation import encodable, shown
 from pydrm.config.budget_limits import checked_group
 from pydrm.core.decide.protocol import in_force
@@ -57,31 +54,6 @@ URL_TEMPLATE_KINDS = ("websocket", "http_poll")
 _SPECIAL_IN_URL = frozenset("&#%+")
 
 
-@runtime_checkable
-class Subscriber(Protocol):
-    """A kind whose resources receive events, such as `webhook`."""
-
-    def topics(self, resource: Resource) -> tuple[str, ...]:
-        """Return the patterns of the topics that *resource* wants. Called after `validate`."""
-
-
-class _Abilities(msgspec.Struct, frozen=True):
-    """The optional abilities of a kind."""
-
-    kind: Kind
-    subscriber: Subscriber | None
-    grouped: Grouped | None
-    fields: frozenset[str]
-    remarking: Remarking | None
-
-    @classmethod
-    def of(cls, kind: Kind) -> _Abilities:
-        subscriber = kind if isinstance(kind, Subscriber) else None
-        grouped = kind if isinstance(kind, Grouped) else None
-        remarking = kind if isinstance(kind, Remarking) else None
-        return cls(kind, subscriber, grouped, kind.fields if isinstance(kind, Named) else frozenset(), remarking)
-
-
 class DefinitionBuilder:
     """
     Each method raises InvalidResource, with the field, for a resource that does not fit its kind.
@@ -93,8 +65,6 @@ class DefinitionBuilder:
     def __init__(self, kinds: Kinds, state: Callable[[], State | None] = lambda: None) -> None:
         self._kinds = kinds
         self._state = state
-        # By the kind's name. Kept, because `isinstance` with a Protocol takes longer than all the rest of this class.
-        self._abilities: dict[str, _Abilities] = {}
         # The fields that a warning has named.
         self._raw: set[str] = set()
         self._remarks: set[str] = set()
@@ -112,20 +82,18 @@ class DefinitionBuilder:
             registered = ", ".join(self._kinds)
             message = f"no handler is registered for {resource.kind!r} (registered: {registered}); {see('handlers')}"
             raise InvalidResource(message, resource=resource.id, field="kind")
-        abilities = self._abilities.get(resource.kind)
-        if abilities is None or abilities.kind is not kind:
-            abilities = self._abilities[resource.kind] = _Abilities.of(kind)
-        _refuse_slips(resource, abilities.fields)
+        interfaces = self._kinds.interfaces(resource.kind)
+        _refuse_slips(resource, interfaces.fields)
         resource = _validated(resource, kind)
         if (state := self._state()) is not None:
             self._look_at_id(resource, state)
         self._warn_of_raw_values(resource)
-        self._warn_of(abilities.remarking.remark_on(resource) if abilities.remarking is not None else "", resource)
+        self._warn_of(self._kinds.remark_on(resource), resource)
         self._warn_of(_remark_on_requires(resource), resource)
         if not isinstance(resource.get("apart", ""), str):
             self._warn_of("the field `apart` is no text, and keeps nothing apart", resource)
-        topics = abilities.subscriber.topics(resource) if abilities.subscriber is not None else ()
-        group = _group(resource, abilities.grouped)
+        topics = interfaces.subscriber.topics(resource) if interfaces.subscriber is not None else ()
+        group = _group(resource, interfaces.grouped)
         return definition_of(resource, topics=topics, group=group)
 
     def _look_at_id(self, resource: Resource, state: State) -> None:

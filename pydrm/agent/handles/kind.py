@@ -8,7 +8,7 @@ own app has registered.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
-from typing import Protocol, runtime_checkable
+from typing import NamedTuple, Protocol, runtime_checkable
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.reports.truncation import message_of
@@ -71,8 +71,22 @@ class Remarking(Protocol):
         """Return a remark on *resource* for people, such as that a field is ignored; "" if there is none."""
 
 
-# The further interfaces that a kind has, each the kind itself or None.
-_Abilities = tuple[TalksToThirdParty | None, Remarking | None]
+@runtime_checkable
+class Subscriber(Protocol):
+    """A kind whose resources receive events, such as `webhook`."""
+
+    def topics(self, resource: Resource) -> tuple[str, ...]:
+        """Return the topic patterns that *resource* subscribes to. Called after `validate`."""
+
+
+class Interfaces(NamedTuple):
+    """The optional interfaces of a kind, each the kind itself or None, and the field names that it declares."""
+
+    grouped: Grouped | None
+    remarking: Remarking | None
+    subscriber: Subscriber | None
+    talking: TalksToThirdParty | None
+    fields: frozenset[str]
 
 
 def is_guarded(kind: Kind) -> bool:
@@ -94,7 +108,7 @@ class Kinds:
         self._kinds: dict[str, Kind] = {}
         self._offered: dict[str, Callable[[], Kind]] = {}
         # By the kind's name. Kept, because `isinstance` with a Protocol takes longer than all else in opening a handle.
-        self._abilities: dict[str, _Abilities] = {}
+        self._interfaces: dict[str, Interfaces] = {}
         self._find = find
 
     def register(self, name: str, kind: Kind) -> None:
@@ -155,24 +169,28 @@ class Kinds:
 
     def held_back_as(self, resource: Resource) -> str:
         """Return the name under which the third party of *resource* is held back; "" for that of its group."""
-        talking, _ = self._abilities_of(resource.kind)
+        talking = self.interfaces(resource.kind).talking
         return talking.held_back_as(resource) if talking is not None else ""
 
     def remark_on(self, resource: Resource) -> str:
         """Return the remark of its kind on *resource*; "" if there is none."""
-        _, remarking = self._abilities_of(resource.kind)
+        remarking = self.interfaces(resource.kind).remarking
         return remarking.remark_on(resource) if remarking is not None else ""
 
-    def _abilities_of(self, name: str) -> _Abilities:
-        if (known := self._abilities.get(name)) is not None:
+    def interfaces(self, name: str) -> Interfaces:
+        """Return the optional interfaces of the kind called *name*."""
+        if (known := self._interfaces.get(name)) is not None:
             return known
         kind = self.here(name, "")
-        found = (
-            kind if isinstance(kind, TalksToThirdParty) else None,
+        found = Interfaces(
+            kind if isinstance(kind, Grouped) else None,
             kind if isinstance(kind, Remarking) else None,
+            kind if isinstance(kind, Subscriber) else None,
+            kind if isinstance(kind, TalksToThirdParty) else None,
+            kind.fields if isinstance(kind, Named) else frozenset(),
         )
         if name in self._kinds:
-            self._abilities[name] = found
+            self._interfaces[name] = found
         return found
 
     def __iter__(self) -> Iterator[str]:

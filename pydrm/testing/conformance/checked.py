@@ -7,10 +7,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Protocol
 
-from pydrm.agent.handles.kind import Kind
+from pydrm.agent.handles.kind import Kind, Subscriber
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource
-from pydrm.manager.definitions import Subscriber
 from pydrm.testing.held import Held, until
 from pydrm.testing.held_cluster import HeldCluster
 
