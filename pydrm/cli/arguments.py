@@ -1,54 +1,94 @@
 """
-`COMMANDS`, the list of all commands, and the parser that has their arguments.
+The table of commands, and the argument parser that is built from it.
 
-A new command is a line in `COMMANDS` and a module in `pydrm.cli.commands`.
+To add a command, add a row to `COMMANDS`, and `configure_NAME` and `run_NAME` to the module that the row names.
 """
 
 from __future__ import annotations
 
 import argparse
-from collections.abc import Sequence
+import difflib
+from collections.abc import Collection, Iterable, Sequence
 from importlib import import_module
+from typing import Any, NamedTuple
 
-from pydrm.cli.parser import Parser
 
-# By name, in the order in which people need them. docs/cli.md has the same order.
+class Command(NamedTuple):
+    """A row of `COMMANDS`: the module in `pydrm.cli.commands` that implements the command, and its `--help` summary."""
+
+    module: str
+    summary: str
+
+
+# Roughly in the order in which users need them. docs/cli.md uses the same order.
 COMMANDS = {
-    "demo": "run three nodes on this machine, kill one, and measure the gap",
-    "check": "check a configuration without starting a node",
-    "run": "run a node; SIGTERM or SIGINT makes it hand over its resources and exit",
-    "status": "show the cluster as one node sees it",
-    "add": "add resources, or replace their definitions",
-    "apply": "give the cluster the resources, sources and budgets of a configuration",
-    "resources": "list the resources with their states, holders and tokens",
-    "remove": "remove resources",
-    "top": "show the cluster on one screen, again and again",
-    "why": "explain where a resource is, and why it is not open",
-    "history": "list what has happened to the resources, or follow it",
-    "pause": "close resources, and leave them without a holder until they are resumed",
-    "resume": "end the pause or the quarantine of resources",
-    "reconnect": "have the holder of a resource open another connection",
-    "send": "send data over the connection that a resource's holder has open",
-    "release": "take a resource by force from a holder that does not close it",
-    "audit": "list the releases by force, with their reasons",
-    "budgets": "list or change the limits that all nodes together keep",
-    "webhooks": "list failed deliveries, repeat them, or publish an event",
-    "nodes": "list the nodes, change which of them vote, or forget one",
-    "balance": "give each node its share of the resources now",
-    "cordon": "have a node get nothing new, also after it was started again",
-    "uncordon": "let a cordoned or drained node get resources again",
-    "drain": "have a node hand over all that it holds, while its process goes on",
-    "plan": "tell what a node would hand over, and whether stopping it is safe",
-    "move": "have a node of your choice hold a resource",
-    "settings": "show the settings that all nodes share, or change one",
-    "upgrade": "tell whether an upgrade can still be undone, or end that",
-    "certs": "make and show certificates for TLS between nodes",
-    "wal": "show or check the journal in a data directory",
-    "snapshot": "show and check the snapshots in a data directory",
-    "recover": "make a new cluster from one node after losing a majority for good",
-    "docs": "print a page of the documentation",
-    "completion": "print the script by which your shell completes commands",
+    "demo": Command("demo", "run three local nodes, kill one, and measure the failover"),
+    "check": Command("check", "validate a configuration without starting a node"),
+    "run": Command("run", "run a node; on SIGTERM or SIGINT it hands over its resources and exits"),
+    "status": Command("status", "show the cluster status as seen by one node"),
+    "add": Command("resources", "add resources, or replace their definitions"),
+    "apply": Command("apply", "apply the resources, sources and budgets of a configuration file"),
+    "resources": Command("resources", "list resources with their states, holders and fencing tokens"),
+    "remove": Command("resources", "remove resources"),
+    "top": Command("top", "show a live overview of the cluster"),
+    "why": Command("history", "explain where a resource is placed and why it is not open"),
+    "history": Command("history", "list or follow the history of resources"),
+    "pause": Command("resources", "close resources and leave them unassigned until they are resumed"),
+    "resume": Command("resources", "resume paused or quarantined resources"),
+    "reconnect": Command("connections", "make the holder of a resource reconnect"),
+    "send": Command("connections", "send data over a resource's open connection"),
+    "release": Command("connections", "force-release a resource from a holder that does not close it"),
+    "audit": Command("connections", "list forced releases and their reasons"),
+    "budgets": Command("budgets", "list or change cluster-wide rate limits and quotas"),
+    "webhooks": Command("webhooks", "list or replay failed deliveries, or publish an event"),
+    "nodes": Command("nodes", "list nodes, change the voters, or forget a node"),
+    "balance": Command("maintenance", "rebalance resources across the nodes now"),
+    "cordon": Command("maintenance", "stop assigning new resources to a node"),
+    "uncordon": Command("maintenance", "allow assignments to a cordoned or drained node again"),
+    "drain": Command("maintenance", "move all resources off a node without stopping it"),
+    "plan": Command("maintenance", "show what a node would hand over, and whether it is safe to stop"),
+    "move": Command("maintenance", "move a resource to a specific node"),
+    "settings": Command("cluster", "show or change cluster-wide settings"),
+    "upgrade": Command("cluster", "show whether an upgrade can be rolled back, or finish it"),
+    "certs": Command("certs", "create and inspect TLS certificates"),
+    "wal": Command("wal", "inspect or verify the write-ahead log in a data directory"),
+    "snapshot": Command("snapshot", "list and verify the snapshots in a data directory"),
+    "recover": Command("recover", "create a new cluster from one node after a permanent loss of quorum"),
+    "docs": Command("help", "print a documentation page"),
+    "completion": Command("help", "print a shell completion script"),
 }
+
+# What other programs call these commands.
+_ELSEWHERE = {
+    "certificates": "certs",
+    "delete": "remove",
+    "events": "history",
+    "failed": "webhooks failed",
+    "health": "status",
+    "info": "status",
+    "journal": "wal",
+    "limits": "budgets",
+    "list": "resources",
+    "log": "history",
+    "logs": "history",
+    "ls": "resources",
+    "members": "nodes",
+    "publish": "webhooks publish",
+    "rebalance": "balance",
+    "replay": "webhooks replay",
+    "rm": "remove",
+    "serve": "run",
+    "show": "status",
+    "start": "run",
+    "validate": "check",
+    "version": "--version",
+    "voters": "nodes",
+}
+
+_CHOICES_NAMED = 6
+
+# The positional arguments that are paths.
+_PATHS = ("CONFIG.toml", "DATA_DIR", "FILE")
 
 
 def make_parser(words: Sequence[str] | None = None) -> argparse.ArgumentParser:
@@ -70,10 +110,20 @@ def make_parser(words: Sequence[str] | None = None) -> argparse.ArgumentParser:
     parser.add_argument("--version", "-V", action=_Version, nargs=0, help="print the version of pydrm")
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
     for name in [words[0]] if words and words[0] in COMMANDS else COMMANDS:
-        command = commands.add_parser(name, help=COMMANDS[name])
+        command = commands.add_parser(name, help=COMMANDS[name].summary)
         if words is None or name in words:
-            import_module(f"pydrm.cli.commands.{name}").add_arguments(command)
+            _load("configure", name)(command)
     return parser
+
+
+def run_command(arguments: argparse.Namespace) -> int:
+    """Run the command that was parsed into *arguments*, and return its exit code."""
+    return int(_load("run", arguments.command)(arguments))
+
+
+def _load(prefix: str, name: str) -> Any:
+    """Import the module of the command *name*, and return its function `PREFIX_NAME`."""
+    return getattr(import_module(f"pydrm.cli.commands.{COMMANDS[name].module}"), f"{prefix}_{name}")
 
 
 class _Version(argparse.Action):
@@ -84,3 +134,59 @@ class _Version(argparse.Action):
 
         print(f"pydrm {__version__}")
         parser.exit()
+
+
+class Parser(argparse.ArgumentParser):
+    """
+    The parser of `pydrm` and those of its commands.
+
+    Attributes:
+        words: The command line.
+        commands: The names of all commands.
+    """
+
+    words: tuple[str, ...] = ()
+    commands: Collection[str] = ()
+
+    def _check_value(self, action: argparse.Action, value: Any) -> None:
+        if not isinstance(action, argparse._SubParsersAction) or value in action.choices:
+            super()._check_value(action, value)
+            return
+        choices = list(action.choices)
+        text = f"there is no command `{self.prog} {value}`"
+        guess = meant(value, choices, self.words) if self.prog == "pydrm" else _alike(value, choices)
+        if guess:
+            text += f"; did you mean `{self.prog} {guess}`?"
+        elif self.prog != "pydrm" and value in ("list", "ls", "show") and not action.required:
+            text += f"; `{self.prog}` alone lists them"
+        elif len(choices) <= _CHOICES_NAMED:
+            text += f"; there is {', '.join(choices)}"
+        else:
+            text += f"; `{self.prog} --help` lists all"
+        self.error(text)
+
+    def _get_value(self, action: argparse.Action, arg_string: str) -> Any:
+        if arg_string == "" and action.metavar in _PATHS and not action.option_strings:
+            # Otherwise `pydrm recover "$DATA"` would take the working directory.
+            raise argparse.ArgumentError(action, "is empty; is a variable of your shell not set?")
+        return super()._get_value(action, arg_string)
+
+    def error(self, message: str) -> Any:
+        # `pydrm resources add FILE`
+        if message.startswith("unrecognized arguments") and self.words[1:] and self.words[1] in self.commands:
+            message += f"; did you mean `pydrm {self.words[1]}`?"
+        super().error(message)
+
+
+def meant(word: str, commands: Collection[str], words: tuple[str, ...] = ()) -> str:
+    """Return the command that the user may have meant by *word*, the first of *words*; or ""."""
+    if word.lower() in _ELSEWHERE:
+        return _ELSEWHERE[word.lower()]
+    if word in ("set", "add") and words[1:] and words[1] in commands:
+        # `pydrm set budgets ...`
+        return f"{words[1]} {word}"
+    return _alike(word, commands)
+
+
+def _alike(word: str, names: Iterable[str]) -> str:
+    return next(iter(difflib.get_close_matches(word.lower(), list(names), n=1, cutoff=0.7)), "")

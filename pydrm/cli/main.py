@@ -9,9 +9,8 @@ import logging
 import os
 import sys
 from collections.abc import Sequence
-from importlib import import_module
 
-from pydrm.cli.arguments import make_parser
+from pydrm.cli.arguments import make_parser, run_command
 from pydrm.cli.exits import Exit, Failed, exit_for
 from pydrm.errors import DrmError
 from pydrm.text.escaping import one_line
@@ -36,7 +35,8 @@ def main(argv: Sequence[str] | None = None) -> int:
             arguments = make_parser(words).parse_args(words)
             if arguments.command != "run":
                 logging.getLogger("pydrm").addHandler(_warnings)
-            code = _run_command(arguments)
+            _check_watch(arguments)
+            code = run_command(arguments)
         finally:
             # Only now a disk may turn out to be full. The help text ends with SystemExit.
             sys.stdout.flush()
@@ -87,7 +87,6 @@ def _drop_output() -> None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def _run_command(arguments: argparse.Namespace) -> int:
+def _check_watch(arguments: argparse.Namespace) -> None:
     if getattr(arguments, "watch", False) and getattr(arguments, "change", None):
         raise Failed(f"--watch is for the list, and not for {arguments.change}", exit=Exit.USAGE)
-    return int(import_module(f"pydrm.cli.commands.{arguments.command}").run(arguments))

@@ -22,7 +22,7 @@ from typing import Any, Self, TextIO
 
 import attrs
 
-from pydrm.cli.commands.demo import add_arguments
+from pydrm.cli.options import add_demo_options as add_arguments
 from pydrm.cli.output.tables import print_table
 from pydrm.config.config import LEASE_TTL_DEFAULT
 from pydrm.testing.demo_view import Picture, PlainView, View, rich_view

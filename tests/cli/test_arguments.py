@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import pydrm
-from pydrm.cli.arguments import make_parser
+from pydrm.cli.arguments import COMMANDS, make_parser
 
 
 def parsers(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
@@ -109,9 +109,20 @@ def test_a_command_loads_no_other_one_and_no_engine() -> None:
     commands = {name for name in loaded if name.startswith("pydrm.cli.commands.")}
     assert commands == {"pydrm.cli.commands.status", "pydrm.cli.commands.nodes"}
     rooms = {name.split(".")[1] for name in loaded if "." in name}
-    plain = {"errors", "one_line", "saved_text", "time_limit", "tls_context", "token_file", "unix_socket"}
-    assert rooms == {"cli", "client"} | plain
+    assert rooms == {"cli", "client", "errors", "system", "text"}
     assert not loaded & {"attr", "attrs", "aiohttp"}
+
+
+def test_commands_that_share_a_module_load_nothing_slow() -> None:
+    """A slow import for one of them would delay all the others."""
+    modules = [command.module for command in COMMANDS.values()]
+    shared = [name for name, command in COMMANDS.items() if modules.count(command.module) > 1]
+    code = f"import sys; from pydrm.cli import main; main.make_parser(['', *{shared}]); print(*sys.modules)"
+
+    loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
+
+    assert "pydrm.cli.commands.maintenance" in loaded
+    assert not {"attrs", "aiohttp", "msgspec", "pydrm.core", "pydrm.results"}.intersection(loaded)
 
 
 def test_the_page_has_each_command_once_and_in_the_order_of_the_help() -> None:

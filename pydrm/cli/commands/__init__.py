@@ -1,6 +1,6 @@
 """
-The commands of `pydrm`, one module each, named like the command.
+The commands of `pydrm`, grouped by topic. `COMMANDS` in `pydrm.cli.arguments` maps each command to its module.
 
-Each module has two functions: `add_arguments(parser)`, and `run(arguments)`, which returns the exit code. The list of
-the commands is in `pydrm.cli.arguments`.
+A command NAME consists of `configure_NAME(parser)`, which declares its arguments, and `run_NAME(arguments)`, which
+returns the exit code. In a module that several commands share, put slow imports inside the function that needs them.
 """

@@ -1,21 +1,45 @@
-"""`pydrm apply`: gives a cluster the resources, sources and budgets that a configuration has."""
+"""
+`pydrm apply`: apply the resources, sources and budgets of a configuration file to a cluster.
+
+The source `APPLIED` owns the resources that `pydrm apply` added. Its `budgets` field records the limits that were set
+with them. A later `apply` therefore knows what it may prune: it keeps resources that the app or another source has
+added since, and budgets whose limits have changed since.
+
+The source's `listed` field records the ids from all applied files. A resource with such an id is also pruned if a node
+added it from its own configuration, even after an earlier `apply` removed it. If the field is full, the source takes
+ownership of these resources instead.
+"""
 
 from __future__ import annotations
 
 import argparse
 import sys
+from collections.abc import Mapping, Sequence
+from itertools import accumulate
+from typing import Any, Self
+
+import attrs
 
 from pydrm.cli.client import client_of
-from pydrm.cli.diff import Differences
+from pydrm.cli.definitions import Definitions, send_definitions
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.options import add_client_options
 from pydrm.cli.output.results import print_json
 from pydrm.client.client import Client
+from pydrm.config.budget_limits import LIMITS, host_in, limits_of
 from pydrm.config.config import Applicable
+from pydrm.core.commands.budgets import SetBudget
+from pydrm.core.state.records.resource import FIELDS_BYTES_MAX, Resource
 from pydrm.errors import ConfigurationError
+from pydrm.sources.names import APPLIED, APPLIED_KIND, listed_in
+
+Limits = Mapping[str, Any]
+
+# The rest of the definition is for the budgets.
+_LISTED_BYTES_MAX = FIELDS_BYTES_MAX // 2
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
+def configure_apply(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("config", metavar="CONFIG.toml")
     parser.add_argument("--dry-run", action="store_true", help="only print what would change")
     parser.add_argument(
@@ -24,7 +48,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_client_options(parser)
 
 
-def run(arguments: argparse.Namespace) -> Exit:
+def run_apply(arguments: argparse.Namespace) -> Exit:
     """Print what differs, and change it unless that is a dry run."""
     try:
         applicable = Applicable.load(arguments.config)
@@ -68,3 +92,142 @@ def _print(differences: Differences) -> None:
     if differences.others:
         why = "resources that are not in the file and stay, because `apply` has not added them"
         print(f"{why}: {differences.others}", file=sys.stderr)
+
+
+@attrs.frozen
+class Differences:
+    """
+    Attributes:
+        resources: Those that the cluster lacks, or has with other fields.
+        taken_over: Unchanged ones that a node has added, and for which `listed` has no room.
+        listed: The ids to remember from now on; None if they stay the same.
+        new: The ids of those that it lacks.
+        changed: By id of the others, the names of the fields that differ.
+        gone: The ids of the resources to remove.
+        budgets: By group, the limits that the cluster lacks.
+        gone_budgets: The groups whose limits are to be removed.
+        others: If there is something to remove, how many resources are not in the file and stay.
+    """
+
+    resources: Sequence[Resource]
+    taken_over: Sequence[Resource]
+    listed: Sequence[str] | None
+    new: Sequence[str]
+    changed: Mapping[str, Sequence[str]]
+    gone: Sequence[str]
+    budgets: Mapping[str, Limits]
+    gone_budgets: Sequence[str]
+    others: int
+
+    @classmethod
+    def find(cls, applicable: Applicable, client: Client, *, prune: bool) -> Self:
+        """
+        Compare a cluster with *applicable*.
+
+        Args:
+            prune: Whether to look for resources and budgets to remove, too.
+
+        Raises:
+            DrmError: As for the methods of `Client`.
+        """
+        differing = client.compare(applicable.resources)
+        rows = client.budgets.list()
+        listed = {resource.id for resource in applicable.resources}
+        others = [row for row in client.resources() if row["id"] not in listed | {APPLIED}] if prune else []
+        earlier = listed_in(client.get(APPLIED))
+        configured = set(client.applied.configured())
+        removable = configured.intersection(earlier)
+        gone = [row["id"] for row in others if row["source"] == APPLIED or row["id"] in removable]
+        remembered = _fitting([*gone, *earlier, *sorted(listed)])
+        forgotten = configured.difference(remembered, differing)
+        return cls(
+            resources=[resource for resource in applicable.resources if resource.id in differing],
+            taken_over=[resource for resource in applicable.resources if resource.id in forgotten],
+            listed=remembered if set(remembered) != set(earlier) else None,
+            new=[id for id, fields in differing.items() if fields is None],
+            changed={id: fields for id, fields in differing.items() if fields is not None},
+            gone=gone,
+            budgets=_missing_budgets(applicable.budgets, rows),
+            gone_budgets=_gone_budgets(applicable.budgets, rows, _budgets_set_before(client)) if prune else [],
+            others=sum(row["source"] is None and row["id"] not in removable for row in others),
+        )
+
+    @property
+    def is_empty(self) -> bool:
+        return not (self.resources or self.gone or self.budgets or self.gone_budgets)
+
+    def end(self, client: Client, config: str) -> None:
+        """
+        End the differences: add, replace and remove in the cluster.
+
+        Args:
+            config: The name of the file, for errors.
+
+        Raises:
+            Failed: A resource does not fit its kind.
+            DrmError: As for the methods of `Client`.
+        """
+        if self.resources or self.taken_over:
+            found = Definitions(config, {resource.id: resource for resource in (*self.resources, *self.taken_over)})
+            send_definitions(found, client.applied.add)
+        if self.gone:
+            client.applied.remove(*self.gone)
+        if self.listed is not None:
+            _note(client, listed=self.listed)
+        if self.budgets or self.gone_budgets:
+            set_before = _budgets_set_before(client)
+            set_now = {
+                group: limits for name, limits in self.budgets.items() for group in client.budgets.set(name, **limits)
+            }
+            for group in self.gone_budgets:
+                client.budgets.remove(group)
+            kept = {group: limits for group, limits in set_before.items() if group not in self.gone_budgets}
+            _note(client, budgets=kept | set_now)
+
+    def as_json(self) -> dict[str, Any]:
+        return {
+            "new": self.new,
+            "changed": self.changed,
+            "removed": self.gone,
+            "budgets": self.budgets,
+            "removed_budgets": self.gone_budgets,
+        }
+
+
+def _fitting(ids: Sequence[str]) -> list[str]:
+    """Return the first of *ids* that fit into the field `listed`, each once."""
+    unique = list(dict.fromkeys(ids))
+    sizes = accumulate(len(id.encode()) + 3 for id in unique)
+    return [id for id, size in zip(unique, sizes, strict=True) if size <= _LISTED_BYTES_MAX]
+
+
+def _note(client: Client, **fields: Any) -> None:
+    """Set *fields* in the definition of the source `APPLIED`, and keep its other fields."""
+    source = client.get(APPLIED)
+    client.add(Resource(APPLIED, kind=APPLIED_KIND, **{**(source.fields if source is not None else {}), **fields}))
+
+
+def _budgets_set_before(client: Client) -> dict[str, Limits]:
+    source = client.get(APPLIED)
+    budgets: Any = source.get("budgets") if source is not None else None
+    return budgets if isinstance(budgets, dict) else {}
+
+
+def _missing_budgets(budgets: Sequence[SetBudget], rows: Sequence[Mapping[str, Any]]) -> dict[str, Limits]:
+    """Return the limits of each budget that the cluster lacks or has with other limits."""
+    current = {row["group"]: row for row in rows}
+    missing: dict[str, Limits] = {}
+    for budget in budgets:
+        limits = limits_of(budget)
+        row = current.get(budget.group) or current.get(host_in(budget.group)) or {}
+        if any(row.get(limit) != limits.get(limit) for limit in LIMITS):
+            missing[budget.group] = limits
+    return missing
+
+
+def _gone_budgets(
+    budgets: Sequence[SetBudget], rows: Sequence[Mapping[str, Any]], set_before: Mapping[str, Limits]
+) -> list[str]:
+    listed = {name for budget in budgets for name in (budget.group, host_in(budget.group))}
+    current = {row["group"]: {limit: row[limit] for limit in LIMITS if row.get(limit) is not None} for row in rows}
+    return [group for group, limits in set_before.items() if group not in listed and current.get(group) == limits]

@@ -17,7 +17,7 @@ from pydrm.cli.output.results import print_json
 from pydrm.cli.output.tables import print_table
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
+def configure_budgets(parser: argparse.ArgumentParser) -> None:
     parser.description = "List the groups of resources that are limited or held back. With a CHANGE: change one group."
     parser.set_defaults(change=None)
     add_client_options(parser, listing=True)
@@ -40,7 +40,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_client_options(resume, again=True)
 
 
-def run(arguments: argparse.Namespace) -> Exit:
+def run_budgets(arguments: argparse.Namespace) -> Exit:
     client = client_of(arguments)
     match arguments.change:
         case "set":

@@ -37,7 +37,7 @@ _PUBLIC = 0o644
 T = TypeVar("T")
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
+def configure_certs(parser: argparse.ArgumentParser) -> None:
     parser.description = "Certificates for TLS between nodes. Needs `pip install pydrm[tls]`."
     actions = parser.add_subparsers(dest="action", required=True, metavar="ACTION")
     init = actions.add_parser("init", help="make a CA for a cluster")
@@ -55,7 +55,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_watch(show)
 
 
-def run(arguments: argparse.Namespace) -> Exit:
+def run_certs(arguments: argparse.Namespace) -> Exit:
     try:
         from pydrm.cli import authority  # noqa: F401 (only to see whether it is installed)
     except ModuleNotFoundError as error:

@@ -16,7 +16,7 @@ from pydrm.manager.manager import ResourceManager
 from pydrm.system.token_file import tokens_in
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
+def configure_check(parser: argparse.ArgumentParser) -> None:
     parser.description = (
         "Read a configuration as `pydrm run` does, with PYDRM_* of the environment, and check it. Starts nothing and "
         "connects to nothing. Exits with 7 if a node would not start with it."
@@ -27,7 +27,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--json", action="store_true", help="print JSON")
 
 
-def run(arguments: argparse.Namespace) -> Exit:
+def run_check(arguments: argparse.Namespace) -> Exit:
     try:
         config = Config.load(arguments.config, os.environ, node=arguments.node)
         manager = ResourceManager.from_config(config)

@@ -1,4 +1,4 @@
-"""`pydrm history`: lists the history of the resources, and follows it."""
+"""Commands that explain the state of resources: `why` and `history`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import json
 import time
 from collections.abc import Mapping
 from datetime import UTC, datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from pydrm.cli.client import client_of
 from pydrm.cli.exits import Exit, Failed
@@ -16,19 +16,43 @@ from pydrm.cli.options import add_client_options
 from pydrm.cli.output.results import print_json
 from pydrm.cli.output.tables import print_table
 from pydrm.client.client import Client
-from pydrm.results import HistoryEntry
 from pydrm.text.escaping import one_line
 from pydrm.text.parsing import duration_s
 
+if TYPE_CHECKING:
+    from pydrm.results import HistoryEntry
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
+
+def configure_why(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("id", metavar="ID")
+    add_client_options(parser)
+
+
+def run_why(arguments: argparse.Namespace) -> Exit:
+    seen = client_of(arguments).why(arguments.id)
+    if arguments.json:
+        print_json(seen)
+        return Exit.OK
+    at = f" at {seen['holder']}" if seen["holder"] else ""
+    since = ""
+    if seen["since"]:
+        since = f", since {datetime.fromtimestamp(seen['since'], UTC).astimezone():%Y-%m-%d %H:%M:%S}"
+    lines = [f"{seen['id']} is {seen['state']}{at}{since}"]
+    for label, text in (("why there", seen["here"]), ("why not open", seen["because"]), ("what helps", seen["remedy"])):
+        if text:
+            lines.append(f"{label + ':':<14}{text}")
+    print("\n".join(one_line(line) for line in lines))
+    return Exit.OK
+
+
+def configure_history(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("id", metavar="ID", nargs="?", help="only this resource")
     parser.add_argument("--since", metavar="AGE", type=_age, help="only the last seconds, or 30m, 1h, 2d")
     parser.add_argument("--follow", action="store_true", help="go on with each new entry, until Ctrl-C")
     add_client_options(parser, listing=True)
 
 
-def run(arguments: argparse.Namespace) -> Exit:
+def run_history(arguments: argparse.Namespace) -> Exit:
     if not arguments.follow:
         return listed(arguments, lambda client: _print_all(_read(client, arguments), as_json=arguments.json))
     if arguments.watch:

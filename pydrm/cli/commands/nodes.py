@@ -17,7 +17,7 @@ from pydrm.client.client import Client
 from pydrm.text.escaping import one_line
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
+def configure_nodes(parser: argparse.ArgumentParser) -> None:
     parser.description = "List the nodes. With a CHANGE: change one of them, while the cluster works."
     parser.set_defaults(change=None)
     add_client_options(parser, listing=True)
@@ -34,7 +34,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         add_client_options(of_change, again=True)
 
 
-def run(arguments: argparse.Namespace) -> Exit:
+def run_nodes(arguments: argparse.Namespace) -> Exit:
     if arguments.change == "forget":
         return _forget(arguments)
     if arguments.change:

@@ -24,7 +24,7 @@ Use it only if a majority of the voters is lost for good. While a voter can be r
 Copy the directory, then run: pydrm recover --force-new-cluster {directory}"""
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
+def configure_recover(parser: argparse.ArgumentParser) -> None:
     parser.description = "Make a new cluster from the data of one node. No node may be running on the data directory."
     parser.add_argument(
         "directory", metavar="DATA_DIR", help="of a voter; if several are left, of the one with the most entries"
@@ -43,7 +43,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--json", action="store_true", help="print JSON")
 
 
-def run(arguments: argparse.Namespace) -> Exit:
+def run_recover(arguments: argparse.Namespace) -> Exit:
     if not arguments.force_new_cluster:
         raise Failed(_WITHOUT_CONSENT.format(directory=arguments.directory), exit=Exit.USAGE)
     if Path(arguments.directory).exists() and not Path(arguments.directory).is_dir():

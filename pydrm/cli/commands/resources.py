@@ -1,4 +1,4 @@
-"""`pydrm resources`: lists the resources."""
+"""Commands that manage resources: `add`, `resources`, `remove`, `pause` and `resume`."""
 
 from __future__ import annotations
 
@@ -9,10 +9,11 @@ from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import Any
 
+from pydrm.cli.client import client_of
 from pydrm.cli.exits import Exit
 from pydrm.cli.listing import listed
 from pydrm.cli.options import add_client_options
-from pydrm.cli.output.results import print_json
+from pydrm.cli.output.results import print_count, print_done, print_json
 from pydrm.cli.output.tables import print_table
 
 STATES = (
@@ -31,7 +32,23 @@ STATES = (
 )
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
+def configure_add(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("file", metavar="FILE", help="JSON or JSON lines; - reads stdin")
+    add_client_options(parser)
+
+
+def run_add(arguments: argparse.Namespace) -> Exit:
+    from pydrm.cli.definitions import read_definitions, send_definitions  # imports the state machine
+
+    client = client_of(arguments)
+    found = read_definitions(arguments.file)
+    if not found.resources:
+        print(f"{found.name} has no resources", file=sys.stderr)
+    print_count(arguments, "added", send_definitions(found, client.add))
+    return Exit.OK
+
+
+def configure_resources(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("pattern", metavar="PATTERN", nargs="?", help="only ids like this, such as 'btc*'")
     parser.add_argument(
         "--state", choices=STATES, action="append", help="only resources in this state; may be given several times"
@@ -41,7 +58,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_client_options(parser, listing=True)
 
 
-def run(arguments: argparse.Namespace) -> Exit:
+def run_resources(arguments: argparse.Namespace) -> Exit:
     return listed(arguments, lambda client: _show(arguments, client.resources()))
 
 
@@ -76,3 +93,34 @@ def _detail(row: Mapping[str, Any], now: float) -> str:
     in_s = (row["next_try"] or 0.0) - now
     wait = [f"next try in {in_s:.0f} s"] if in_s >= 1 else []
     return "; ".join(filter(None, [row["detail"], *wait]))
+
+
+def configure_remove(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("ids", metavar="ID", nargs="+")
+    add_client_options(parser)
+
+
+def run_remove(arguments: argparse.Namespace) -> Exit:
+    print_done(arguments, "removed", client_of(arguments).remove(*arguments.ids))
+    return Exit.OK
+
+
+def configure_pause(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("ids", metavar="ID", nargs="+")
+    parser.add_argument("--reason", metavar="TEXT", default="", help="shown with the resources")
+    add_client_options(parser)
+
+
+def run_pause(arguments: argparse.Namespace) -> Exit:
+    print_done(arguments, "paused", client_of(arguments).pause(*arguments.ids, reason=arguments.reason))
+    return Exit.OK
+
+
+def configure_resume(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("ids", metavar="ID", nargs="+")
+    add_client_options(parser)
+
+
+def run_resume(arguments: argparse.Namespace) -> Exit:
+    print_done(arguments, "resumed", client_of(arguments).resume(*arguments.ids))
+    return Exit.OK

@@ -9,7 +9,7 @@ from pydrm.cli.exits import Exit
 LOG_LEVELS = ("debug", "info", "warning", "error")
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
+def configure_run(parser: argparse.ArgumentParser) -> None:
     parser.description = "Run a node. These options override PYDRM_* in the environment, which overrides the file."
     parser.add_argument("config", metavar="CONFIG.toml", nargs="?", help="optional if the environment has all settings")
     parser.add_argument(
@@ -23,7 +23,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--log-json", "--json", action="store_true", help="log one JSON object a line")
 
 
-def run(arguments: argparse.Namespace) -> Exit:
+def run_run(arguments: argparse.Namespace) -> Exit:
     from pydrm.cli.node import run as run_node  # imports the engine, which takes time
 
     return run_node(arguments)

@@ -41,7 +41,7 @@ class _Checked:
     damage: str
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
+def configure_snapshot(parser: argparse.ArgumentParser) -> None:
     parser.description = (
         "List and check the snapshots in a data directory. Changes nothing; a node may be running on the directory."
     )
@@ -51,7 +51,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_watch(parser)
 
 
-def run(arguments: argparse.Namespace) -> Exit:
+def run_snapshot(arguments: argparse.Namespace) -> Exit:
     return repeated(arguments, lambda: _list(arguments))
 
 

@@ -24,11 +24,11 @@ _LOST_MESSAGES = {
 _SHOWN_IF_0 = ("callback_failures", "dropped_messages")
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
+def configure_status(parser: argparse.ArgumentParser) -> None:
     add_client_options(parser, listing=True)
 
 
-def run(arguments: argparse.Namespace) -> Exit:
+def run_status(arguments: argparse.Namespace) -> Exit:
     show = print_json if arguments.json else print_status
     return listed(arguments, lambda client: show(client.status()), tells_majority=True)
 

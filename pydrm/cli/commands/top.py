@@ -25,13 +25,13 @@ RESOURCES_MIN = 5
 LINES_BETWEEN = 18
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
+def configure_top(parser: argparse.ArgumentParser) -> None:
     parser.description = "Show the cluster every 2 seconds, until Ctrl-C. What is not open comes first."
     add_client_options(parser)
     parser.add_argument("--once", action="store_true", help="show it once")
 
 
-def run(arguments: argparse.Namespace) -> Exit:
+def run_top(arguments: argparse.Namespace) -> Exit:
     arguments.watch = not arguments.once
     return listed(arguments, _print_all if arguments.json else _show, tells_majority=True)
 

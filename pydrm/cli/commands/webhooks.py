@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from pydrm.results import FailedDelivery
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
+def configure_webhooks(parser: argparse.ArgumentParser) -> None:
     parser.description = "Failed deliveries of webhooks, and events."
     actions = parser.add_subparsers(dest="action", required=True, metavar="ACTION")
     publish = actions.add_parser("publish", help="publish an event, which goes to the webhooks of its topic")
@@ -39,7 +39,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         add_client_options(action, listing=action is failed)
 
 
-def run(arguments: argparse.Namespace) -> Exit:
+def run_webhooks(arguments: argparse.Namespace) -> Exit:
     client = client_of(arguments)
     match arguments.action:
         case "failed":

@@ -11,7 +11,7 @@ import pytest
 
 from pydrm import Hold, Resource, ResourceManager
 from pydrm.admin import AdminServer
-from pydrm.cli import diff as differences
+from pydrm.cli.commands import apply as apply_command
 from pydrm.cli.exits import Exit
 from pydrm.cli.main import main
 
@@ -49,7 +49,7 @@ async def prune(drm: ResourceManager, directory: Path, *ids: str, fields: str = 
 def test_it_removes_what_a_node_added_only_if_it_was_listed_and_the_app_has_not_added_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, room: int, fields: str
 ) -> None:
-    monkeypatch.setattr(differences, "_LISTED_BYTES_MAX", room)
+    monkeypatch.setattr(apply_command, "_LISTED_BYTES_MAX", room)
 
     async def scene() -> None:
         async with started(tmp_path, "kept", "dropped", "never listed", "added again") as drm:

@@ -1,12 +1,15 @@
-"""`pydrm completion`: prints the script by which a shell completes commands and options."""
+"""Commands for documentation and shell completion: `docs` and `completion`."""
 
 from __future__ import annotations
 
 import argparse
+import json
+import sys
 from collections.abc import Mapping
 
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.output.results import print_json
+from pydrm.text import doc_pages as pages
 
 SHELLS = ("bash", "zsh", "tcsh")
 
@@ -14,7 +17,38 @@ FILES = ("FILE", "CONFIG.toml")
 DIRECTORIES = ("DIR", "DATA_DIR")
 
 
-def add_arguments(parser: argparse.ArgumentParser) -> None:
+def configure_docs(parser: argparse.ArgumentParser) -> None:
+    parser.description = "Print a page of the documentation of this version. Without PAGE: list the pages."
+    parser.add_argument("page", metavar="PAGE", nargs="?", help="such as limits; errors name the page that helps")
+    parser.add_argument("--json", action="store_true", help="print JSON")
+
+
+def run_docs(arguments: argparse.Namespace) -> Exit:
+    if arguments.page is None:
+        names = pages.names()
+        print(json.dumps(names) if arguments.json else "\n".join(names))
+        return Exit.OK
+    text = pages.text_of(arguments.page)
+    if text is None:
+        raise Failed(f"there is no page {arguments.page!r}; `pydrm docs` lists them", exit=Exit.CONFLICT)
+    if arguments.json:
+        print(json.dumps({"page": arguments.page, "text": text}, ensure_ascii=False))
+    elif not (sys.stdout.isatty() and _print_rich(text)):
+        print(text, end="")
+    return Exit.OK
+
+
+def _print_rich(text: str) -> bool:
+    try:
+        from rich.console import Console
+        from rich.markdown import Markdown
+    except ImportError:
+        return False
+    Console().print(Markdown(text, hyperlinks=False))
+    return True
+
+
+def configure_completion(parser: argparse.ArgumentParser) -> None:
     parser.description = (
         "Print a script for your shell. In bash: pydrm completion bash > "
         "~/.local/share/bash-completion/completions/pydrm. Needs `pip install pydrm[cli]`."
@@ -23,7 +57,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--json", action="store_true", help="print JSON")
 
 
-def run(arguments: argparse.Namespace) -> Exit:
+def run_completion(arguments: argparse.Namespace) -> Exit:
     script = _script(arguments.shell)
     if arguments.json:
         print_json({"shell": arguments.shell, "script": script})
