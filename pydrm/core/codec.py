@@ -12,47 +12,14 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from pydrm.core.commands.budgets import EndHoldback, EndHour, HoldBack, ReturnPermits, SetBudget, TakePermits
-from pydrm.core.commands.handles import GiveUp, RaiseWatermark, Release, Report, SaveCheckpoints
-from pydrm.core.commands.ledger import (
-    ClaimDeliveries,
-    ForgetPublished,
-    Publish,
-    ReplayDeliveries,
-    SettleDeliveries,
-)
+from pydrm.core.command_table import COMMANDS
 from pydrm.core.commands.nodes import (
-    Assess,
-    Cordon,
-    Describe,
-    Drain,
-    Even,
-    Expire,
-    ForgetNode,
-    Join,
     Renew,
-    Resign,
-    Trust,
-    Uncordon,
 )
 from pydrm.core.commands.request import Command, Request, RequestId
-from pydrm.core.commands.resources import (
-    AddResources,
-    EndQuarantine,
-    ForceRelease,
-    Move,
-    PauseResources,
-    Place,
-    RemoveResources,
-    ResumeResources,
-)
 from pydrm.core.commands.settings import (
     AddVoter,
-    ChangeSettings,
     ConfirmLog,
-    EndRecovery,
-    Form,
-    RaiseProtocol,
     RemoveVoter,
 )
 from pydrm.core.state.records.definitions import Definition
@@ -76,56 +43,9 @@ class UnknownCommand(CodecError):
 
 # --- the log's entries -----------------------------------------------------------------------------------------------
 
-# A number is never given to another command, because logs have it.
-_NUMBERS: dict[type, int] = {
-    Form: 1,
-    Join: 2,
-    Renew: 3,
-    Expire: 4,
-    Drain: 5,
-    Resign: 6,
-    AddResources: 7,
-    RemoveResources: 8,
-    Release: 9,
-    Report: 10,
-    ForceRelease: 11,
-    Place: 12,
-    AddVoter: 13,
-    RemoveVoter: 14,
-    RaiseProtocol: 15,
-    EndRecovery: 16,
-    SaveCheckpoints: 17,
-    PauseResources: 18,
-    ResumeResources: 19,
-    GiveUp: 20,
-    EndQuarantine: 21,
-    Publish: 22,
-    ClaimDeliveries: 23,
-    SettleDeliveries: 24,
-    ReplayDeliveries: 25,
-    ForgetPublished: 26,
-    RaiseWatermark: 27,
-    SetBudget: 30,
-    TakePermits: 31,
-    HoldBack: 32,
-    EndHoldback: 33,
-    EndHour: 34,
-    ReturnPermits: 35,
-    ForgetNode: 36,
-    ConfirmLog: 40,
-    ChangeSettings: 37,
-    Even: 38,
-    Trust: 39,
-    Cordon: 41,
-    Uncordon: 42,
-    Move: 43,
-    Describe: 44,
-    Assess: 50,
-}
-
-_RENEWAL = bytes((0x93, _NUMBERS[Renew]))
-_CONFIRMATION = bytes((0x93, _NUMBERS[ConfirmLog]))
-_VOTERS_CHANGES = (bytes((0x93, _NUMBERS[AddVoter])), bytes((0x93, _NUMBERS[RemoveVoter])))
+_RENEWAL = bytes((0x93, COMMANDS[Renew].number))
+_CONFIRMATION = bytes((0x93, COMMANDS[ConfirmLog].number))
+_VOTERS_CHANGES = (bytes((0x93, COMMANDS[AddVoter].number)), bytes((0x93, COMMANDS[RemoveVoter].number)))
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -138,13 +58,13 @@ _voter_decoder = msgspec.msgpack.Decoder(_Voter)
 _raw_decoder = msgspec.msgpack.Decoder(list[msgspec.Raw])
 _entry_decoder = msgspec.msgpack.Decoder(list[tuple[int, RequestId | None, msgspec.Raw]])
 _command_decoders: dict[int, msgspec.msgpack.Decoder[Any]] = {
-    number: msgspec.msgpack.Decoder(command) for command, number in _NUMBERS.items()
+    row.number: msgspec.msgpack.Decoder(command) for command, row in COMMANDS.items()
 }
 
 
 def encode_request(request: Request) -> bytes:
     """Encode one request; `encode_entry` puts it into an entry."""
-    return _encoder.encode((_NUMBERS[type(request.command)], request.id, request.command))
+    return _encoder.encode((COMMANDS[type(request.command)].number, request.id, request.command))
 
 
 def encode_command(command: Command) -> bytes:
@@ -155,7 +75,7 @@ def encode_command(command: Command) -> bytes:
         CodecError: A field has a wrong type, such as a number where a name belongs. Making a command does not check
             that, and once such a command is in the log, no replica can read it.
     """
-    number = _NUMBERS[type(command)]
+    number = COMMANDS[type(command)].number
     try:
         encoded = _encoder.encode(command)
         _command_decoders[number].decode(encoded)

@@ -18,98 +18,36 @@ All data and decisions that must be equal on every node are in `pydrm.core`. The
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
 
 import msgspec
 
-from pydrm.core.commands.budgets import EndHoldback, EndHour, HoldBack, ReturnPermits, SetBudget, TakePermits
-from pydrm.core.commands.handles import GiveUp, RaiseWatermark, Release, Report, SaveCheckpoints
-from pydrm.core.commands.ledger import (
-    ClaimDeliveries,
-    ForgetPublished,
-    Publish,
-    ReplayDeliveries,
-    SettleDeliveries,
-)
+from pydrm.core.command_table import COMMANDS, Moves, rejection_reason
+from pydrm.core.commands.handles import GiveUp
 from pydrm.core.commands.nodes import (
-    Assess,
     Cordon,
     Describe,
     Drain,
-    Even,
     Expire,
-    ForgetNode,
     Join,
     Renew,
     Resign,
-    Trust,
     Uncordon,
 )
 from pydrm.core.commands.request import Command, Request, RequestId
 from pydrm.core.commands.resources import (
     AddResources,
-    EndQuarantine,
     ForceRelease,
     Move,
     PauseResources,
-    Place,
     RemoveResources,
     ResumeResources,
 )
-from pydrm.core.commands.settings import (
-    AddVoter,
-    ChangeSettings,
-    ConfirmLog,
-    EndRecovery,
-    Form,
-    RaiseProtocol,
-    RemoveVoter,
-)
-from pydrm.core.decide.budgets import (
-    decide_end_holdback,
-    decide_end_hour,
-    decide_hold_back,
-    decide_return,
-    decide_set_budget,
-    decide_take,
-)
-from pydrm.core.decide.checkpoints import decide_raise_watermark, decide_save
-from pydrm.core.decide.cordons import decide_cordon, decide_uncordon
-from pydrm.core.decide.forgetting import decide_forget_node
-from pydrm.core.decide.handles import decide_place, decide_release, decide_report
+from pydrm.core.decide.decision import Decision, refused
 from pydrm.core.decide.ledger import (
     clear,
-    decide_claim,
-    decide_forget,
-    decide_publish,
-    decide_replay,
-    decide_settle,
 )
-from pydrm.core.decide.moving import decide_move
-from pydrm.core.decide.nodes import (
-    decide_drain,
-    decide_expire,
-    decide_join,
-    decide_renew,
-    decide_resign,
-)
-from pydrm.core.decide.parking import decide_end_quarantine, decide_give_up, decide_pause, decide_resume
 from pydrm.core.decide.placement import placement
-from pydrm.core.decide.placement.impairments import decide_assess
-from pydrm.core.decide.placement.rebalance_delay import decide_even, decide_trust, forget_cleared
-from pydrm.core.decide.protocol import rejection_reason
-from pydrm.core.decide.recovery import decide_end_recovery
-from pydrm.core.decide.resources import decide_add, decide_force, decide_remove
-from pydrm.core.decide.settings import (
-    decide_add_voter,
-    decide_change_settings,
-    decide_confirm_log,
-    decide_form,
-    decide_raise_protocol,
-    decide_remove_voter,
-)
-from pydrm.core.decide.traits import decide_describe
-from pydrm.core.decide.transitions.decision import Decision, refused
+from pydrm.core.decide.placement.rebalance_delay import forget_cleared
 from pydrm.core.state.answers import Answer, Reason, Refused
 from pydrm.core.state.changes import Answered, Change, FloorRaised
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
@@ -167,14 +105,14 @@ def apply(state: State, request: Request) -> Outcome:
 
 def decide(state: State, command: Command) -> Decision:
     """Decide about *command* without writing *state*. Never raises."""
-    decider = _DECIDERS.get(type(command))
-    if decider is None:
+    row = COMMANDS.get(type(command))
+    if row is None:
         return refused(Reason.INVALID, f"unknown command {type(command).__name__}")
     early = rejection_reason(state.settings, type(command))
     if early is not None:
         return Decision(early)
     try:
-        return decider(state, command)
+        return row.decider(state, command)
     except Exception as error:  # noqa: BLE001 (rule 2: the border where a bug of ours becomes a refusal)
         # Always the same text: that of the exception differs between versions of Python, and answers are replicated.
         return Decision(Refused(Reason.BUG, "a bug in pydrm; please report it"), bug=error)
@@ -207,7 +145,7 @@ def _errors(request: Request) -> dict[str, str]:
 
 def _stages_after(state: State, command: Command) -> Sequence[Callable[[State, int], Sequence[Change]]]:
     """The stages that *command* may leave something to do. Renewals are most of the log of an idle cluster."""
-    if type(command) not in _MOVES_NOBODY:
+    if _moves(command) is not Moves.NONE:
         return _STAGES
     # A renewal tells the time.
     return (forget_cleared,) if state.evenness.suspects and type(command) is Renew else ()
@@ -221,7 +159,12 @@ def _step(command: Command, changes: int) -> int:
     command about a few resources, the stages do little more than that command needs, even if much is left to do.
     """
     most = placement.STEP_ASSIGNMENTS_MAX
-    return most if type(command) in _MOVES_MANY else min(most, max(changes, most // 20))
+    return most if _moves(command) is Moves.MANY else min(most, max(changes, most // 20))
+
+
+def _moves(command: Command) -> Moves:
+    row = COMMANDS.get(type(command))
+    return row.moves if row is not None else Moves.FEW
 
 
 def _already_answered(state: State, request: RequestId | None) -> Answer | None:
@@ -246,64 +189,3 @@ def _remember(state: State, request: RequestId | None, answer: Answer) -> list[C
 
 
 _STAGES = (*placement.STAGES, clear)
-
-# Sets, because each command is looked up in them.
-_MOVES_MANY = frozenset(
-    (Join, Drain, Resign, Expire, EndRecovery, Place, Even, Trust, Cordon, Uncordon, Describe, Assess)
-)
-_LEDGER = (Publish, ClaimDeliveries, SettleDeliveries, ReplayDeliveries, ForgetPublished)
-_BUDGETS = (SetBudget, TakePermits, ReturnPermits, HoldBack, EndHoldback, EndHour)
-_MOVES_NOBODY = frozenset(
-    (
-        *(Renew, Report, SaveCheckpoints, RaiseWatermark, ForgetNode),
-        *(Form, AddVoter, RemoveVoter, ConfirmLog, RaiseProtocol, ChangeSettings),
-        *_LEDGER,
-        *_BUDGETS,
-    )
-)
-
-_DECIDERS: dict[type, Callable[[State, Any], Decision]] = {
-    Form: decide_form,
-    Join: decide_join,
-    Renew: decide_renew,
-    Expire: decide_expire,
-    Drain: decide_drain,
-    Resign: decide_resign,
-    AddResources: decide_add,
-    RemoveResources: decide_remove,
-    Release: decide_release,
-    Report: decide_report,
-    ForceRelease: decide_force,
-    Place: decide_place,
-    AddVoter: decide_add_voter,
-    RemoveVoter: decide_remove_voter,
-    ConfirmLog: decide_confirm_log,
-    RaiseProtocol: decide_raise_protocol,
-    EndRecovery: decide_end_recovery,
-    SaveCheckpoints: decide_save,
-    RaiseWatermark: decide_raise_watermark,
-    PauseResources: decide_pause,
-    ResumeResources: decide_resume,
-    GiveUp: decide_give_up,
-    EndQuarantine: decide_end_quarantine,
-    Publish: decide_publish,
-    ClaimDeliveries: decide_claim,
-    SettleDeliveries: decide_settle,
-    ReplayDeliveries: decide_replay,
-    ForgetPublished: decide_forget,
-    SetBudget: decide_set_budget,
-    TakePermits: decide_take,
-    ReturnPermits: decide_return,
-    HoldBack: decide_hold_back,
-    EndHoldback: decide_end_holdback,
-    EndHour: decide_end_hour,
-    ForgetNode: decide_forget_node,
-    ChangeSettings: decide_change_settings,
-    Even: decide_even,
-    Trust: decide_trust,
-    Cordon: decide_cordon,
-    Describe: decide_describe,
-    Uncordon: decide_uncordon,
-    Move: decide_move,
-    Assess: decide_assess,
-}

@@ -13,9 +13,9 @@ from functools import partial
 from typing import TypeVar
 
 from pydrm.core.codec import CodecError, encode_command
+from pydrm.core.command_table import rejection_reason
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.settings import AddVoter, RemoveVoter
-from pydrm.core.decide.protocol import rejection_reason
 from pydrm.core.state.answers import Answer, Done, Refused
 from pydrm.core.state.state import State
 from pydrm.engine.config import EngineConfig, EngineStatus

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from pydrm.core import command_table
 from pydrm.core.codec import (
     CodecError,
     UnknownCommand,
@@ -317,7 +318,7 @@ def test_each_command_has_the_number_that_it_always_had():
     }
 
     assert written == NUMBERS
-    assert set(written) == set(get_args(Command))
+    assert set(written) == set(command_table.COMMANDS)
 
 
 def test_requests_of_one_entry_keep_their_order():

@@ -20,11 +20,11 @@ from pathlib import Path
 import pytest
 
 from pydrm.core.codec import encode_entry, encode_request
+from pydrm.core.command_table import COMMANDS
 from pydrm.core.commands.nodes import Drain, Join
 from pydrm.core.commands.request import Request
 from pydrm.core.commands.resources import AddResources, RemoveResources
 from pydrm.core.commands.settings import Form
-from pydrm.core.decide.protocol import SINCE
 from pydrm.core.machine import Outcome
 from pydrm.core.state.answers import Answer, Done, Reason, Refused
 from pydrm.core.state.records.definitions import Definition
@@ -326,7 +326,7 @@ async def test_a_command_above_the_protocol_in_force_is_refused_and_not_sent(
     addresses: Addresses, monkeypatch: pytest.MonkeyPatch
 ):
     """In the log it would stop every node that does not know it."""
-    monkeypatch.setitem(SINCE, RemoveResources, 2)
+    monkeypatch.setitem(COMMANDS, RemoveResources, COMMANDS[RemoveResources]._replace(protocol=2))
     node = Node("a", addresses, "", None)
     await node.engine.start()
     await node.add("x")

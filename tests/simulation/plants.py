@@ -25,15 +25,16 @@ from pydrm.agent.lease.lease import LeaseKeeper
 from pydrm.agent.lease.watchdog import Watchdog
 from pydrm.agent.supervisor import Supervisor
 from pydrm.core import machine
+from pydrm.core.command_table import COMMANDS
 from pydrm.core.commands.ledger import Publish
 from pydrm.core.commands.nodes import Expire, Renew
+from pydrm.core.decide import handoff
 from pydrm.core.decide import ledger as decide_ledger
 from pydrm.core.decide import resources as decide_resources
+from pydrm.core.decide.decision import Decision, refused
+from pydrm.core.decide.draft import Draft
+from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.nodes import end_lease
-from pydrm.core.decide.transitions import handoff
-from pydrm.core.decide.transitions.decision import Decision, refused
-from pydrm.core.decide.transitions.draft import Draft
-from pydrm.core.decide.transitions.handoff import Trigger
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Answered, AssignmentChanged, FloorRaised
 from pydrm.core.state.records.assignments import Phase
@@ -101,7 +102,7 @@ def expire_without_compare(patch: pytest.MonkeyPatch) -> None:
             return refused(Reason.STALE)
         return Decision(Done(), end_lease(node))
 
-    patch.setitem(machine._DECIDERS, Expire, decide_expire)
+    patch.setitem(COMMANDS, Expire, COMMANDS[Expire]._replace(decider=decide_expire))
     expire_waits_in_a_queue(patch)
 
 
@@ -296,8 +297,12 @@ def what_fails_is_forgotten(patch: pytest.MonkeyPatch) -> None:
 
 def published_ids_are_not_remembered(patch: pytest.MonkeyPatch) -> None:
     """Publish another event when an id is published again."""
-    decide = decide_ledger.decide_publish
-    patch.setitem(machine._DECIDERS, Publish, lambda state, command: decide(state, replace(command, known=False)))
+    row = COMMANDS[Publish]
+
+    def forgetful(state, command):
+        return row.decider(state, replace(command, known=False))
+
+    patch.setitem(COMMANDS, Publish, row._replace(decider=forgetful))
 
 
 def what_waits_is_overtaken(patch: pytest.MonkeyPatch) -> None:

@@ -15,13 +15,14 @@ import pytest
 from msgspec.structs import replace
 
 from pydrm import ClusterRefused, Outdated, Resource
-from pydrm.core import machine
 from pydrm.core.codec import encode_command
+from pydrm.core.command_table import COMMANDS
 from pydrm.core.commands.settings import RaiseProtocol
 from pydrm.engine.replica import Replica
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.cluster import Version
 from pydrm.testing.simulation.faults import RandomFaults
+from tests.simulation import versions
 from tests.simulation.versions import NOTE, WAIT_S, next_version
 
 OLD = Version()
@@ -39,7 +40,7 @@ TROUBLE = {
 
 
 def new() -> Version:
-    """The next version. It is made when a test first needs it: to compile it takes longer than most tests."""
+    """The next version. It is imported when a test first needs it."""
     return next_version().version
 
 
@@ -188,7 +189,7 @@ def test_an_upgrade_is_survived_under_kills_and_partitions(seed: int):
 
 def test_what_a_new_field_means_too_early_is_found(monkeypatch: pytest.MonkeyPatch):
     """A next version that looks at it at once: so the runs above can fail."""
-    monkeypatch.setattr(module("core.decide.resources"), "_note", lambda state, command: command.note)
+    monkeypatch.setattr(versions, "note_of", lambda state, command: command.note)
     cluster = old_cluster()
 
     restart(cluster, "a", new())
@@ -345,8 +346,8 @@ def test_were_it_to_take_effect_the_old_nodes_would_stop_and_say_so(monkeypatch:
     """Rather than go on as something else: the rest holds what they held."""
 
     cluster = partly_upgraded()
-    take_any_raise(monkeypatch, machine, RaiseProtocol)
-    take_any_raise(monkeypatch, module("core.machine"), module("core.commands.settings").RaiseProtocol)
+    take_any_raise(monkeypatch, COMMANDS, RaiseProtocol)
+    take_any_raise(monkeypatch, module("core.command_table").COMMANDS, module("core.commands.settings").RaiseProtocol)
     raise_too_early(monkeypatch)
 
     cluster.run(4.0 + WAIT_S)
@@ -366,15 +367,15 @@ def raise_too_early(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(module("agent.leader.upgrade"), "seen_since", lambda *_: True)
 
 
-def take_any_raise(patch: pytest.MonkeyPatch, machine: Any, command: type) -> None:
+def take_any_raise(patch: pytest.MonkeyPatch, table: dict[Any, Any], command: type) -> None:
     """Nobody looks any more at who could not apply it."""
-    decide = machine._DECIDERS[command]
+    decide = table[command].decider
 
     def blind(state: Any, raising: Any) -> Any:
         able = {name: replace(node, protocol=raising.to) for name, node in state.nodes.items()}
         return decide(SimpleNamespace(settings=state.settings, nodes=able), raising)
 
-    patch.setitem(machine._DECIDERS, command, blind)
+    patch.setitem(table, command, table[command]._replace(decider=blind))
 
 
 def test_both_versions_write_an_old_command_so_that_the_other_reads_it():

@@ -1,140 +1,61 @@
 """
-Another version of pydrm beside this one, in the same process: a copy of its whole text under another name, patched.
+The next version of pydrm, beside this one in the same process.
 
-What an app has in its hands, the errors and `Resource`, is of this version on both sides; what is said on the wire,
-written to disk and kept in the state is of one version or the other.
+The package is imported a second time under another name. Each module of that copy is extended right after it has run,
+so the modules that import it see only the extended form. No source text is changed.
 
-The next version speaks one wire format more, and has protocol 4, and with it
-    a command that nobody knew before, `Annotate`, which puts a note on a resource;
-    a field more in an old command, `AddResources.note`, which it sends at all times and which counts from then on;
-    a field more in an old record, `Record.note`.
+The errors and `Resource`, which an app handles, are shared by both versions. Everything that is sent, stored or kept in
+the state belongs to one version or the other.
 
-Its protocol comes into force some seconds after all nodes can apply it, not a day.
+The next version has one more wire format and one more protocol, which adds
+    a command, `Annotate`, which puts a note on a resource;
+    a field in an old command, `AddResources.note`, which is always sent, and has an effect under the new protocol;
+    a field in an old record, `Record.note`.
+
+Its protocol becomes active some seconds after all nodes support it, instead of a day.
 """
 
 from __future__ import annotations
 
+import builtins
 import importlib
-import re
 import sys
-import tempfile
 from collections.abc import Callable
 from functools import cache
-from pathlib import Path
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from importlib.util import spec_from_file_location
 from types import ModuleType
+from typing import Any
 
 import attrs
+from msgspec.structs import replace
 
 import pydrm
+from pydrm import Resource, ResourceManager, errors
+from pydrm.agent.leader import upgrade
+from pydrm.core import codec, command_table
+from pydrm.core.commands.request import Command
+from pydrm.core.commands.resources import AddResources
+from pydrm.core.decide import protocol
+from pydrm.core.decide.decision import Decision
+from pydrm.core.invariants import check
+from pydrm.core.state.answers import Done, Reason, Refused
+from pydrm.core.state.changes import Defined
+from pydrm.core.state.records.definitions import Record
+from pydrm.engine.links import handshake
 from pydrm.testing.simulation.cluster import Version
 
-__all__ = ["NextVersion", "next_version"]
-
 NAME = "pydrm_next"
-SHARED = ("errors", "core.state.resource")
 NOTE = "added by the next version"
 WAIT_S = 2.0
-
-_IMPORT = re.compile(rf"^(\s*(?:from|import) )pydrm\b(?!\.(?:{'|'.join(SHARED)})\b)", re.MULTILINE)
-# `pydrm/__init__.py` names the homes of what it imports late.
-_HOME = re.compile(r'(?<=: ")pydrm(?=\.[a-z.]+",$)', re.MULTILINE)
-
-_ANNOTATE = '''
-class Annotate(msgspec.Struct, frozen=True, gc=False):
-    """Put a note on a resource."""
-
-    resource: str
-    note: str
-
-
-Command = (
-    Annotate
-    |'''
-
-_DECIDE_ANNOTATE = """
-def decide_annotate(state: State, command: Annotate) -> Decision:
-    record = state.records.get(command.resource)
-    if record is None:
-        return refused(Reason.NOT_FOUND, command.resource)
-    return Decision(Done(), (Defined(replace(record, note=command.note)),))
-
-
-def decide_remove("""
-
-_NOTE_IN_FORCE = """
-def _note(state: State, command: AddResources) -> str:
-    in_force = state.settings is not None and state.settings.protocol >= 4
-    return command.note if in_force else ""
-
-
-def _add_one("""
-
-_PARTS = "return (*parts, self.parked.parts()) if self.parked else parts"
-
-_ANNOTATE_METHOD = '''
-    async def annotate(self, id: str, note: str, *, timeout: float = 10) -> None:
-        """Put *note* on a resource."""
-        await self._proposer.propose(Annotate(id, note), timeout)
-
-    async def force_release('''
-
-_FUTURE = "\nfrom __future__ import annotations\n"
-_IMPORT_ANNOTATE = f"{_FUTURE}\nfrom {NAME}.core.commands.request import Annotate\n"
-
-# (module, what it says, what the next version says there)
-PATCHES = (
-    *(
-        (module, _FUTURE, _IMPORT_ANNOTATE)
-        for module in ("core/decide/protocol.py", "core/decide/resources.py", "manager/manager.py")
-    ),
-    *((module, _FUTURE, _IMPORT_ANNOTATE) for module in ("core/machine.py", "core/codec.py")),
-    ("engine/links/handshake.py", "\nWIRE_FORMAT = 1\n", "\nWIRE_FORMAT = 2\n"),
-    ("core/decide/protocol.py", "\nPROTOCOL = 3\n", "\nPROTOCOL = 4\n"),
-    ("core/decide/protocol.py", "SINCE: dict[type, int] = {\n", "SINCE: dict[type, int] = {\n    Annotate: 4,\n"),
-    ("agent/leader/upgrade.py", "\nWAIT_S = 24 * 3600.0\n", f"\nWAIT_S = {WAIT_S}\n"),
-    ("core/commands/request.py", "\nCommand = (\n   ", _ANNOTATE),
-    (
-        "core/commands/resources.py",
-        "    if_absent: bool = False\n",
-        '    if_absent: bool = False\n    note: str = ""\n',
-    ),
-    (
-        "core/state/records/definitions.py",
-        "    parked: Parked | None = None\n",
-        '    parked: Parked | None = None\n    note: str = ""\n',
-    ),
-    ("core/state/records/definitions.py", _PARTS, f"parts += (self.note,) if self.note else ()\n        {_PARTS}"),
-    ("core/decide/resources.py", "import Audited, Cause", "import Audited, Cause, Defined"),
-    ("core/decide/resources.py", "\ndef decide_remove(", _DECIDE_ANNOTATE),
-    (
-        "core/decide/resources.py",
-        "definition, command.if_absent)",
-        "definition, command.if_absent, _note(state, command))",
-    ),
-    ("core/decide/resources.py", "if_absent: bool) -> str:", "if_absent: bool, note: str) -> str:"),
-    ("core/decide/resources.py", "revision=draft.number()))", "revision=draft.number(), note=note))"),
-    (
-        "core/decide/resources.py",
-        "\ndef _add_one(",
-        _NOTE_IN_FORCE,
-    ),
-    ("core/machine.py", "import decide_add, ", "import decide_add, decide_annotate, "),
-    (
-        "core/machine.py",
-        "    RaiseProtocol: decide_raise_protocol,\n",
-        "    RaiseProtocol: decide_raise_protocol,\n    Annotate: decide_annotate,\n",
-    ),
-    ("core/codec.py", "    RaiseProtocol: 15,\n", "    RaiseProtocol: 15,\n    Annotate: 100,\n"),
-    ("manager/proposer.py", "AddResources(part, if_absent)", f'AddResources(part, if_absent, "{NOTE}")'),
-    ("manager/manager.py", "\n    async def force_release(", _ANNOTATE_METHOD),
-)
+PROTOCOL = protocol.PROTOCOL + 1
 
 
 @attrs.frozen
 class NextVersion:
     """
     Attributes:
-        module: Any module of it, by its name in pydrm.
+        module: Returns one of its modules, by the name within pydrm.
     """
 
     version: Version
@@ -143,38 +64,141 @@ class NextVersion:
 
 @cache
 def next_version() -> NextVersion:
-    """The next version, imported; one for all, because what was imported stays."""
-    # Kept until the process ends: a traceback may want to show its lines.
-    directory = tempfile.TemporaryDirectory(prefix="pydrm-next-")
-    _DIRECTORIES.append(directory)
-    _write(Path(directory.name) / NAME)
-    sys.path.insert(0, directory.name)
-    try:
-        importlib.import_module(f"{NAME}.manager")
-        importlib.import_module(f"{NAME}.core.invariants")
-    finally:
-        sys.path.remove(directory.name)
-    version = Version(sys.modules[f"{NAME}.manager"].ResourceManager, sys.modules[f"{NAME}.core.invariants"].check)
-    return NextVersion(version, lambda name: sys.modules[f"{NAME}.{name}"])
+    """Import the next version, once per process."""
+    sys.meta_path.insert(0, _Finder())
+    version = Version(_next(ResourceManager), _next(check))
+    return NextVersion(version, lambda name: importlib.import_module(f"{NAME}.{name}"))
 
 
-_DIRECTORIES: list[tempfile.TemporaryDirectory[str]] = []
+def _next(original: Any) -> Any:
+    """Return the next version's counterpart of a class or function."""
+    return getattr(importlib.import_module(_renamed(original.__module__)), original.__name__)
 
 
-def _write(target: Path) -> None:
-    source = Path(pydrm.__file__).parent
-    patched = set()
-    for file in sorted(source.rglob("*.py")):
-        module = file.relative_to(source)
-        if module.parts[0] == "testing" or ".".join(module.with_suffix("").parts) in SHARED:
-            continue
-        text = _HOME.sub(NAME, _IMPORT.sub(rf"\g<1>{NAME}", file.read_text(encoding="utf-8")))
-        for path, said, says in PATCHES:
-            if path == module.as_posix():
-                assert text.count(said) == 1, f"{path} has {said!r} {text.count(said)} times: correct the patch"
-                text = text.replace(said, says)
-                patched.add(path)
-        copied = target / module
-        copied.parent.mkdir(parents=True, exist_ok=True)
-        copied.write_text(text, encoding="utf-8")
-    assert patched == {path for path, _, _ in PATCHES}
+# --- what the next version adds --------------------------------------------------------------------------------------
+
+
+def note_of(state: Any, command: Any) -> str:
+    """Return the note that an `AddResources` gives to new resources."""
+    return command.note if protocol.in_force(state.settings, PROTOCOL) else ""
+
+
+def _extend_record(module: Any) -> None:
+    base = module.Record
+
+    class Record(base):
+        note: str = ""
+
+        def parts(self) -> tuple[object, ...]:
+            return (*base.parts(self), self.note) if self.note else base.parts(self)
+
+    module.Record = Record
+
+
+def _extend_commands(module: Any) -> None:
+    class AddResources(module.AddResources):
+        note: str = ""
+
+    class Annotate(_next(Command)):
+        resource: str
+        note: str
+
+    module.AddResources, module.Annotate = AddResources, Annotate
+
+
+def _extend_table(module: Any) -> None:
+    add = module.COMMANDS[_next(AddResources)]
+    decision, defined = _next(Decision), _next(Defined)
+
+    def decide_add(state: Any, command: Any) -> Any:
+        def noted(change: Any) -> Any:
+            if not isinstance(change, defined) or change.record.definition.id in state.records:
+                return change
+            return defined(replace(change.record, note=note_of(state, command)))
+
+        decided = add.decider(state, command)
+        return replace(decided, changes=tuple(map(noted, decided.changes)))
+
+    def decide_annotate(state: Any, command: Any) -> Any:
+        record = state.records.get(command.resource)
+        if record is None:
+            return decision(_next(Refused)(_next(Reason).NOT_FOUND, command.resource))
+        return decision(_next(Done)(), (defined(replace(record, note=command.note)),))
+
+    module.COMMANDS[_next(AddResources)] = add._replace(decider=decide_add)
+    module.COMMANDS[_annotate()] = module.Row(100, decide_annotate, PROTOCOL, module.Moves.FEW)
+
+
+def _send_the_note(module: Any) -> None:
+    encode, add = module.encode_command, _next(AddResources)
+    module.encode_command = lambda command: encode(replace(command, note=NOTE) if type(command) is add else command)
+
+
+def _extend_manager(module: Any) -> None:
+    async def annotate(self: Any, id: str, note: str) -> None:
+        await self._proposer.propose(_annotate()(id, note), 10.0)
+
+    module.ResourceManager.annotate = annotate
+
+
+def _annotate() -> Any:
+    return sys.modules[_renamed(AddResources.__module__)].Annotate
+
+
+def _setting(**values: object) -> Callable[[ModuleType], None]:
+    """Return an extension that replaces existing attributes of a module."""
+
+    def extend(module: ModuleType) -> None:
+        assert values.keys() <= vars(module).keys(), f"{module.__name__} lacks one of {sorted(values)}"
+        vars(module).update(values)
+
+    return extend
+
+
+_EXTENSIONS = (
+    (errors.__name__, _setting(**{name: one for name, one in vars(errors).items() if isinstance(one, type)})),
+    (Resource.__module__, _setting(Resource=Resource)),
+    (handshake.__name__, _setting(WIRE_FORMAT=handshake.WIRE_FORMAT + 1)),
+    (protocol.__name__, _setting(PROTOCOL=PROTOCOL)),
+    (upgrade.__name__, _setting(WAIT_S=WAIT_S)),
+    (Record.__module__, _extend_record),
+    (AddResources.__module__, _extend_commands),
+    (command_table.__name__, _extend_table),
+    (codec.__name__, _send_the_note),
+    (ResourceManager.__module__, _extend_manager),
+)
+
+
+# --- the second import -----------------------------------------------------------------------------------------------
+
+
+def _renamed(module: str) -> str:
+    package, dot, rest = module.partition(".")
+    return f"{NAME}{dot}{rest}" if package == "pydrm" else module
+
+
+def _import(name: str, *arguments: Any, **keywords: Any) -> ModuleType:
+    return builtins.__import__(_renamed(name), *arguments, **keywords)
+
+
+class _Loader(SourceFileLoader):
+    """Runs a module with its imports of pydrm redirected to the copy, and then extends it."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        vars(module)["__builtins__"] = {**vars(builtins), "__import__": _import}
+        super().exec_module(module)
+        for name, extend in _EXTENSIONS:
+            if _renamed(name) == module.__name__:
+                extend(module)
+
+
+class _Finder:
+    """Finds the modules of the copy in the files of pydrm."""
+
+    def find_spec(self, name: str, path: Any = None, target: object = None) -> ModuleSpec | None:
+        if name.partition(".")[0] != NAME:
+            return None
+        found = pydrm.__spec__ if name == NAME else PathFinder.find_spec(name, path)
+        if found is None or found.origin is None:
+            return None
+        return spec_from_file_location(name, found.origin, loader=_Loader(name, found.origin))

@@ -16,9 +16,9 @@ from __future__ import annotations
 
 import math
 
+from pydrm.core.command_table import speaks
 from pydrm.core.commands.nodes import Even, Trust
 from pydrm.core.decide.placement.rebalance_delay import LOSSES_MIN
-from pydrm.core.decide.protocol import speaks
 from pydrm.core.state.changes import Change, EvennessChanged, NodeChanged, Uncordoned
 from pydrm.core.state.records.rebalancing import Evenness, Unstable
 from pydrm.core.state.state import State

@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from pydrm.agent.cluster import Cluster
+from pydrm.core.command_table import speaks
 from pydrm.core.commands.nodes import Describe
-from pydrm.core.decide.protocol import speaks
-from pydrm.core.decide.traits import traits_of
+from pydrm.core.decide.nodes import traits_of
 from pydrm.core.state.answers import Refused
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock

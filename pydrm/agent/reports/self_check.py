@@ -28,9 +28,9 @@ from pydrm.agent.cluster import Cluster
 from pydrm.agent.handles.handle import STABLE_S, Handle
 from pydrm.agent.handles.hold import Probe
 from pydrm.agent.reports.retrier import ask
+from pydrm.core.command_table import speaks
 from pydrm.core.commands.nodes import Assess
 from pydrm.core.decide.placement.candidates import Candidates
-from pydrm.core.decide.protocol import speaks
 from pydrm.core.state.answers import Done
 from pydrm.core.state.records.assignments import Condition, Holder, Phase
 from pydrm.core.state.records.definitions import Definition

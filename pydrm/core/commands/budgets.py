@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import msgspec
 
+from pydrm.core.commands.request import Command
 
-class SetBudget(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+
+class SetBudget(Command, frozen=True, omit_defaults=True):
     """
     Limit all nodes together towards the third party of a group, in place of older limits. 0 is no limit.
 
@@ -39,7 +41,7 @@ class Take(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     opened: bool = False
 
 
-class TakePermits(msgspec.Struct, frozen=True, gc=False):
+class TakePermits(Command, frozen=True):
     """
     Begin a session for each of these handles, and take one of the group's connections for it.
 
@@ -67,7 +69,7 @@ class Return(msgspec.Struct, frozen=True, gc=False):
     permitted: int
 
 
-class ReturnPermits(msgspec.Struct, frozen=True, gc=False):
+class ReturnPermits(Command, frozen=True):
     """Return the permits of these handles. They have no connection for now, though their tokens still hold."""
 
     node: str
@@ -75,7 +77,7 @@ class ReturnPermits(msgspec.Struct, frozen=True, gc=False):
     returns: tuple[Return, ...]
 
 
-class HoldBack(msgspec.Struct, frozen=True, gc=False):
+class HoldBack(Command, frozen=True):
     """Stop all connects and requests of the group for some time, because its third party has asked for that."""
 
     node: str
@@ -85,14 +87,14 @@ class HoldBack(msgspec.Struct, frozen=True, gc=False):
     reason: str = ""
 
 
-class EndHoldback(msgspec.Struct, frozen=True, gc=False):
+class EndHoldback(Command, frozen=True):
     """End holdback *number*, whose time is over."""
 
     group: str
     number: int
 
 
-class EndHour(msgspec.Struct, frozen=True, gc=False):
+class EndHour(Command, frozen=True):
     """End *hour*, in which the group's sessions are counted, because an hour has passed since it began."""
 
     group: str

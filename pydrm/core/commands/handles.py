@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
+from pydrm.core.commands.request import Command
 from pydrm.core.state.records.assignments import Condition
 
 
@@ -27,7 +28,7 @@ class HandleRef(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     parting: bool = False
 
 
-class Release(msgspec.Struct, frozen=True, gc=False):
+class Release(Command, frozen=True):
     """Report that the node has none of these handles any more, and will never open one under their tokens."""
 
     node: str
@@ -53,7 +54,7 @@ class HandleReport(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     proven: bool = False
 
 
-class Report(msgspec.Struct, frozen=True, gc=False):
+class Report(Command, frozen=True):
     """Report the condition of some of the node's handles."""
 
     node: str
@@ -78,7 +79,7 @@ class Failure(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     failing_s: int = 0
 
 
-class GiveUp(msgspec.Struct, frozen=True, gc=False):
+class GiveUp(Command, frozen=True):
     """
     Ask that another node tries these resources, because the holder cannot open them.
 
@@ -103,7 +104,7 @@ class Save(msgspec.Struct, frozen=True, gc=False):
     value: bytes
 
 
-class SaveCheckpoints(msgspec.Struct, frozen=True, gc=False):
+class SaveCheckpoints(Command, frozen=True):
     """Save the checkpoints of some handlers. `Done.missing` names the tokens that are over."""
 
     node: str
@@ -111,7 +112,7 @@ class SaveCheckpoints(msgspec.Struct, frozen=True, gc=False):
     saves: tuple[Save, ...]
 
 
-class RaiseWatermark(msgspec.Struct, frozen=True, gc=False):
+class RaiseWatermark(Command, frozen=True):
     """Record that the node is about to act on everything due by *until_us*, for each resource that it holds."""
 
     node: str

@@ -6,6 +6,8 @@ import enum
 
 import msgspec
 
+from pydrm.core.commands.request import Command
+
 
 class Publisher(msgspec.Struct, frozen=True, gc=False):
     """Names the handler that publishes, by the resource that it holds and its token."""
@@ -15,7 +17,7 @@ class Publisher(msgspec.Struct, frozen=True, gc=False):
     token: int
 
 
-class Publish(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+class Publish(Command, frozen=True, omit_defaults=True):
     """
     Have an event delivered to every subscription that matches its topic now.
 
@@ -50,7 +52,7 @@ class Claim(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     once: bool = False
 
 
-class ClaimDeliveries(msgspec.Struct, frozen=True, gc=False):
+class ClaimDeliveries(Command, frozen=True):
     """Claim these deliveries for the node. The state shows which claims were granted."""
 
     node: str
@@ -86,7 +88,7 @@ class Settlement(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     early: bool = False
 
 
-class SettleDeliveries(msgspec.Struct, frozen=True, gc=False):
+class SettleDeliveries(Command, frozen=True):
     """End claims of the node. Settlements of claims that it does not have, or no longer has, are ignored."""
 
     node: str
@@ -94,13 +96,13 @@ class SettleDeliveries(msgspec.Struct, frozen=True, gc=False):
     settlements: tuple[Settlement, ...]
 
 
-class ReplayDeliveries(msgspec.Struct, frozen=True, gc=False):
+class ReplayDeliveries(Command, frozen=True):
     """Try these dead deliveries again, each a (resource, event number)."""
 
     deliveries: tuple[tuple[str, int], ...]
 
 
-class ForgetPublished(msgspec.Struct, frozen=True, gc=False):
+class ForgetPublished(Command, frozen=True):
     """Forget the ids of events up to number *through*, which are older than the window."""
 
     through: int

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import msgspec
 
+from pydrm.core.commands.request import Command
 from pydrm.core.state.records.nodes import Role
 
 
-class Join(msgspec.Struct, frozen=True, gc=False):
+class Join(Command, frozen=True):
     """
     Begin a new incarnation of *node*, in place of incarnation *replaces* (0: there was none).
 
@@ -27,7 +28,7 @@ class Join(msgspec.Struct, frozen=True, gc=False):
     role: Role = Role.VOTER
 
 
-class Renew(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+class Renew(Command, frozen=True, omit_defaults=True):
     """
     Extend a lease. Never retried: each try has a count of its own.
 
@@ -43,7 +44,7 @@ class Renew(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     wall_ms: int = 0
 
 
-class Expire(msgspec.Struct, frozen=True, gc=False):
+class Expire(Command, frozen=True):
     """End a lease whose newest renewal is still *count*: compare and set, so the order of the log decides."""
 
     node: str
@@ -51,41 +52,41 @@ class Expire(msgspec.Struct, frozen=True, gc=False):
     count: int
 
 
-class Drain(msgspec.Struct, frozen=True, gc=False):
+class Drain(Command, frozen=True):
     """Have the node hand over all its resources, and place none on it. It proposes this itself, in order to stop."""
 
     node: str
     incarnation: int
 
 
-class Resign(msgspec.Struct, frozen=True, gc=False):
+class Resign(Command, frozen=True):
     """End the lease of the node that proposes this. It does so once it has nothing open any more."""
 
     node: str
     incarnation: int
 
 
-class Even(msgspec.Struct, frozen=True, gc=False):
+class Even(Command, frozen=True):
     """Give each node its share of the resources; refused if an incarnation newer than *through* has joined."""
 
     through: int
 
 
-class Trust(msgspec.Struct, frozen=True, gc=False):
+class Trust(Command, frozen=True):
     """Pass *node* over no longer; refused if it has lost its lease again since the loss *number*."""
 
     node: str
     number: int
 
 
-class ForgetNode(msgspec.Struct, frozen=True, gc=False):
+class ForgetNode(Command, frozen=True):
     """Drop the record of a node that left, whose newest incarnation is still *incarnation*."""
 
     node: str
     incarnation: int
 
 
-class Describe(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+class Describe(Command, frozen=True, omit_defaults=True):
     """
     Tell the kinds, callbacks, labels and capacity of a node; `core.state.records.traits` describes the fields.
 
@@ -98,11 +99,11 @@ class Describe(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     kinds: tuple[str, ...]
     callbacks: tuple[str, ...] = ()
     hooks: tuple[str, ...] = ()
-    labels: dict[str, str] = {}
+    labels: dict[str, str] = msgspec.field(default_factory=dict)
     capacity: int = 1000
 
 
-class Assess(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+class Assess(Command, frozen=True, omit_defaults=True):
     """
     Report whether the node that proposes this is impaired; see `decide.impairments`.
 
@@ -119,7 +120,7 @@ class Assess(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     trial: str = ""
 
 
-class Cordon(msgspec.Struct, frozen=True, gc=False):
+class Cordon(Command, frozen=True):
     """
     Give *node* nothing new until `Uncordon`, whatever its process.
 
@@ -131,7 +132,7 @@ class Cordon(msgspec.Struct, frozen=True, gc=False):
     drains: bool = False
 
 
-class Uncordon(msgspec.Struct, frozen=True, gc=False):
+class Uncordon(Command, frozen=True):
     """End the cordon of *node*."""
 
     node: str

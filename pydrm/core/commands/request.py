@@ -1,5 +1,5 @@
 """
-`Request`: a command as the log carries it; and `Command`, the union of all commands.
+`Request`: a command as the log carries it; and `Command`, the base class of all commands.
 
 A command that comes with a `RequestId` takes effect once, however often it is delivered. Form, Join, Renew, Expire,
 Place, EndQuarantine, EndHoldback, EndHour, ForgetNode, Even, Trust and the commands about voters, protocol and recovery
@@ -11,94 +11,9 @@ from __future__ import annotations
 
 import msgspec
 
-from pydrm.core.commands.budgets import EndHoldback, EndHour, HoldBack, ReturnPermits, SetBudget, TakePermits
-from pydrm.core.commands.handles import GiveUp, RaiseWatermark, Release, Report, SaveCheckpoints
-from pydrm.core.commands.ledger import (
-    ClaimDeliveries,
-    ForgetPublished,
-    Publish,
-    ReplayDeliveries,
-    SettleDeliveries,
-)
-from pydrm.core.commands.nodes import (
-    Assess,
-    Cordon,
-    Describe,
-    Drain,
-    Even,
-    Expire,
-    ForgetNode,
-    Join,
-    Renew,
-    Resign,
-    Trust,
-    Uncordon,
-)
-from pydrm.core.commands.resources import (
-    AddResources,
-    EndQuarantine,
-    ForceRelease,
-    Move,
-    PauseResources,
-    Place,
-    RemoveResources,
-    ResumeResources,
-)
-from pydrm.core.commands.settings import (
-    AddVoter,
-    ChangeSettings,
-    ConfirmLog,
-    EndRecovery,
-    Form,
-    RaiseProtocol,
-    RemoveVoter,
-)
 
-Command = (
-    Form
-    | Join
-    | Renew
-    | Expire
-    | Drain
-    | Resign
-    | AddResources
-    | RemoveResources
-    | Release
-    | Report
-    | ForceRelease
-    | Place
-    | AddVoter
-    | RemoveVoter
-    | ConfirmLog
-    | RaiseProtocol
-    | EndRecovery
-    | SaveCheckpoints
-    | RaiseWatermark
-    | PauseResources
-    | ResumeResources
-    | GiveUp
-    | EndQuarantine
-    | Publish
-    | ClaimDeliveries
-    | SettleDeliveries
-    | ReplayDeliveries
-    | ForgetPublished
-    | SetBudget
-    | TakePermits
-    | ReturnPermits
-    | HoldBack
-    | EndHoldback
-    | EndHour
-    | ForgetNode
-    | ChangeSettings
-    | Even
-    | Trust
-    | Cordon
-    | Describe
-    | Uncordon
-    | Move
-    | Assess
-)
+class Command(msgspec.Struct, frozen=True, gc=False):
+    """Base class of all commands. Each has a row in `core.command_table`."""
 
 
 class RequestId(msgspec.Struct, frozen=True, gc=False):

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import msgspec
-
 from pydrm.core.commands.handles import HandleRef
+from pydrm.core.commands.request import Command
 from pydrm.core.state.records.definitions import Definition
 
 
-class AddResources(msgspec.Struct, frozen=True, gc=False):
+class AddResources(Command, frozen=True):
     """
     Put resources under management, all or none.
 
@@ -22,7 +21,7 @@ class AddResources(msgspec.Struct, frozen=True, gc=False):
     source: HandleRef | None = None
 
 
-class RemoveResources(msgspec.Struct, frozen=True, gc=False):
+class RemoveResources(Command, frozen=True):
     """
     Take resources out of management.
 
@@ -34,27 +33,27 @@ class RemoveResources(msgspec.Struct, frozen=True, gc=False):
     source: HandleRef | None = None
 
 
-class PauseResources(msgspec.Struct, frozen=True, gc=False):
+class PauseResources(Command, frozen=True):
     """Leave these resources without a holder until they are resumed."""
 
     ids: tuple[str, ...]
     reason: str = ""
 
 
-class ResumeResources(msgspec.Struct, frozen=True, gc=False):
+class ResumeResources(Command, frozen=True):
     """End the pause or the quarantine of these resources."""
 
     ids: tuple[str, ...]
 
 
-class EndQuarantine(msgspec.Struct, frozen=True, gc=False):
+class EndQuarantine(Command, frozen=True):
     """End quarantine *number*, whose time is over. A later quarantine of the resource has another number."""
 
     resource: str
     number: int
 
 
-class ForceRelease(msgspec.Struct, frozen=True, gc=False):
+class ForceRelease(Command, frozen=True):
     """Take an assignment from its holder without waiting for it; an exception to "one holder"."""
 
     resource: str
@@ -63,12 +62,12 @@ class ForceRelease(msgspec.Struct, frozen=True, gc=False):
     reason: str
 
 
-class Move(msgspec.Struct, frozen=True, gc=False):
+class Move(Command, frozen=True):
     """Have another node take a resource over: *node*. Its holder closes it when that one is ready to open it."""
 
     resource: str
     node: str
 
 
-class Place(msgspec.Struct, frozen=True, gc=False):
+class Place(Command, frozen=True):
     """Go on with placing and moving where an earlier command reached its limit."""

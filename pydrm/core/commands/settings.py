@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import msgspec
-
+from pydrm.core.commands.request import Command
 from pydrm.core.state.records.settings import Voter
 
 
-class Form(msgspec.Struct, frozen=True, gc=False):
+class Form(Command, frozen=True):
     """Form the cluster, once in its life: bind the voters to their replica ids and fix the settings."""
 
     cluster_id: str
@@ -15,7 +14,7 @@ class Form(msgspec.Struct, frozen=True, gc=False):
     lease_ttl_ms: int
 
 
-class AddVoter(msgspec.Struct, frozen=True, gc=False):
+class AddVoter(Command, frozen=True):
     """
     Give a vote to one more node.
 
@@ -29,7 +28,7 @@ class AddVoter(msgspec.Struct, frozen=True, gc=False):
     revision: int
 
 
-class RemoveVoter(msgspec.Struct, frozen=True, gc=False):
+class RemoveVoter(Command, frozen=True):
     """Take the vote from one node, which is named with its replica id. *revision* as in `AddVoter`."""
 
     name: str
@@ -37,7 +36,7 @@ class RemoveVoter(msgspec.Struct, frozen=True, gc=False):
     revision: int
 
 
-class ConfirmLog(msgspec.Struct, frozen=True, gc=False):
+class ConfirmLog(Command, frozen=True):
     """
     Record that a voter has every entry up to *index* on its disk, and that they are committed.
 
@@ -53,13 +52,13 @@ class ConfirmLog(msgspec.Struct, frozen=True, gc=False):
     index: int
 
 
-class RaiseProtocol(msgspec.Struct, frozen=True, gc=False):
+class RaiseProtocol(Command, frozen=True):
     """Allow everything that came with protocols up to *to*, for ever; refused while a node could not apply it."""
 
     to: int
 
 
-class ChangeSettings(msgspec.Struct, frozen=True, gc=False):
+class ChangeSettings(Command, frozen=True):
     """
     Change settings of the running cluster.
 
@@ -70,7 +69,7 @@ class ChangeSettings(msgspec.Struct, frozen=True, gc=False):
     lease_ttl_ms: int = 0
 
 
-class EndRecovery(msgspec.Struct, frozen=True, gc=False):
+class EndRecovery(Command, frozen=True):
     """Assign resources again. Proposed when every lease that the lost log may have granted is over."""
 
     cluster_id: str

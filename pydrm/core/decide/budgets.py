@@ -25,11 +25,11 @@ from math import isfinite
 from msgspec.structs import replace
 
 from pydrm.core.commands.budgets import EndHoldback, EndHour, HoldBack, ReturnPermits, SetBudget, Take, TakePermits
+from pydrm.core.decide.decision import Decision, current, refused
+from pydrm.core.decide.draft import Draft
+from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.protocol import in_force
-from pydrm.core.decide.transitions.decision import Decision, current, refused
-from pydrm.core.decide.transitions.draft import Draft
-from pydrm.core.decide.transitions.handoff import Trigger
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import BudgetChanged, BudgetDropped, Cause, Change
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase

@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from pydrm.core.commands.handles import HandleRef, HandleReport, Release, Report
+from pydrm.core.commands.handles import HandleRef, HandleReport, RaiseWatermark, Release, Report, SaveCheckpoints
 from pydrm.core.commands.resources import Place
-from pydrm.core.decide.checkpoints import save_one
-from pydrm.core.decide.transitions.decision import Decision, current
-from pydrm.core.decide.transitions.draft import Draft
-from pydrm.core.decide.transitions.handoff import Trigger
-from pydrm.core.state.answers import Done, Refused
-from pydrm.core.state.changes import Cause
-from pydrm.core.state.records.assignments import Condition
+from pydrm.core.decide.decision import Decision, current, refused
+from pydrm.core.decide.draft import Draft
+from pydrm.core.decide.handoff import Trigger
+from pydrm.core.state.answers import Done, Reason, Refused
+from pydrm.core.state.changes import Cause, WatermarkRaised
+from pydrm.core.state.records.assignments import AssignmentKey, Condition
+from pydrm.core.state.records.checkpoints import CHECKPOINT_BYTES_MAX, Checkpoint, Watermark
 from pydrm.core.state.records.nodes import Incarnation
 from pydrm.core.state.state import State
 
@@ -82,3 +82,56 @@ def _report_one(draft: Draft, by: Incarnation, report: HandleReport) -> None:
 def decide_place(state: State, command: Place) -> Decision:
     # The stages run after every command, and `Place` only makes them run.
     return Decision(Done())
+
+
+def decide_save(state: State, command: SaveCheckpoints) -> Decision:
+    """
+    Save checkpoints, which record the progress of a handler for the next holder.
+
+    Only the holder may save, under its fencing token, so a former holder cannot change anything. With overlap there are
+    briefly two holders. The checkpoint with the newer token then wins, for as long as that holder exists.
+    """
+    node = current(state, command.node, command.incarnation)
+    if isinstance(node, Refused):
+        return Decision(node)
+    long = [save.resource for save in command.saves if len(save.value) > CHECKPOINT_BYTES_MAX]
+    if long:
+        return refused(Reason.INVALID, f"the checkpoint of {long[0]} is longer than {CHECKPOINT_BYTES_MAX} bytes")
+    draft = Draft(state)
+    missing = []
+    for save in command.saves:
+        if not save_one(draft, (node.name, node.incarnation), (save.resource, save.slot), save.token, save.value):
+            missing.append(str(save.token))
+    return Decision(Done(missing=tuple(missing)), tuple(draft.changes))
+
+
+def save_one(draft: Draft, by: Incarnation, key: AssignmentKey, token: int, value: bytes) -> bool:
+    """Save one checkpoint; returns False if incarnation *by* may not save it."""
+    held = draft.held_by(by, key, token)
+    if held is None or len(value) > CHECKPOINT_BYTES_MAX:
+        return False
+    assignment, holder = held
+    if holder in assignment.excluded:
+        return False
+    old = draft.checkpoint(key)
+    if old is not None and old.token > token and assignment.holder_under(old.token) is not None:
+        return False
+    draft.save(Checkpoint(*key, token, value))
+    return True
+
+
+def decide_raise_watermark(state: State, command: RaiseWatermark) -> Decision:
+    """
+    Record the time up to which a node is going to act.
+
+    This spares a node with thousands of scheduled resources from saving a checkpoint before each action. The next
+    holder gets the watermark along with the last checkpoint if the node dies, if the resource is force-released, or if
+    the node releases it without a final checkpoint.
+    """
+    node = current(state, command.node, command.incarnation)
+    if isinstance(node, Refused):
+        return Decision(node)
+    old = state.watermarks.get((node.name, node.incarnation))
+    if old is not None and old.until_us >= command.until_us:
+        return Decision(Done())
+    return Decision(Done(), (WatermarkRaised(Watermark(node.name, node.incarnation, command.until_us)),))

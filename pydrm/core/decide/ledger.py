@@ -30,14 +30,15 @@ from pydrm.core.commands.ledger import (
     Settlement,
     Verdict,
 )
+from pydrm.core.decide.decision import Decision, current, refused
 from pydrm.core.decide.protocol import in_force
-from pydrm.core.decide.transitions.decision import Decision, current, refused
-from pydrm.core.decide.transitions.ledger_draft import LedgerDraft
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Change
 from pydrm.core.state.indexes.topics import topic_problem
 from pydrm.core.state.ledger_changes import (
     CleanupDone,
+    DeliveryChanged,
+    DeliveryDropped,
     EventKept,
     IdForgotten,
     IdRemembered,
@@ -45,9 +46,10 @@ from pydrm.core.state.ledger_changes import (
 from pydrm.core.state.records import events
 from pydrm.core.state.records.assignments import Holder, Phase
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
-from pydrm.core.state.records.events import Delivery, DeliveryState, Event, Published
+from pydrm.core.state.records.events import Delivery, DeliveryKey, DeliveryState, Event, Published
 from pydrm.core.state.state import State
 
+_DROPPED_MAX = 3000
 # Deliveries keep these texts, so they are in the digest and must not change: see `protocol`, rule 4.
 UNKNOWN = "unknown: whoever tried it did not say what became of it"
 BEHIND = f"the subscription had {events.BACKLOG_MAX} others to deliver already"
@@ -230,3 +232,97 @@ def _gets_events(state: State, name: str) -> bool:
 
 def _is(holder: Holder | None, node: str, incarnation: int, token: int) -> bool:
     return holder is not None and (holder.node, holder.incarnation, holder.token) == (node, incarnation, token)
+
+
+class LedgerDraft:
+    """
+    The changes of one decision.
+
+    Reads show the ledger with these changes applied; the state itself stays as it is.
+    """
+
+    def __init__(self, state: State) -> None:
+        self.changes: list[Change] = []
+        self._ledger = state.ledger
+        self._next_number = state.next_number
+        self._deliveries: dict[DeliveryKey, Delivery | None] = {}
+        self._dead = len(state.ledger.dead)
+        self._oldest_dead = iter(state.ledger.dead.values())
+
+    def number(self) -> int:
+        self._next_number += 1
+        return self._next_number - 1
+
+    def delivery(self, key: DeliveryKey) -> Delivery | None:
+        return self._deliveries[key] if key in self._deliveries else self._ledger.delivery(*key)
+
+    def change(self, delivery: Delivery) -> None:
+        self._deliveries[delivery.key] = delivery
+        self.changes.append(DeliveryChanged(delivery))
+
+    def drop(self, key: DeliveryKey) -> None:
+        self._deliveries[key] = None
+        self.changes.append(DeliveryDropped(*key))
+
+    def kill(self, delivery: Delivery, reason: str) -> None:
+        """
+        Make the delivery dead, so that it is not tried any more.
+
+        If there are too many dead ones, drop the oldest.
+        """
+        self.change(
+            Delivery(
+                delivery.resource,
+                delivery.event,
+                DeliveryState.DEAD,
+                attempt=delivery.attempt,
+                reason=reason[:REASON_CHARACTERS_MAX],
+                number=self.number(),
+                series=delivery.series,
+            )
+        )
+        self._dead += 1
+        if self._dead > events.DEAD_MAX:
+            self._drop_oldest_dead()
+
+    def make_room(self, payload_bytes: int, deliveries: int) -> str:
+        """
+        Drop dead deliveries until one more event fits.
+
+        If it does not fit, returns the bound that is reached, in words.
+        """
+        ledger = self._ledger
+        size, events_count, count = ledger.payload_bytes, len(ledger.events), len(ledger.by_subscription)
+        released: dict[int, int] = {}
+        for _ in range(_DROPPED_MAX):
+            full = _full(size + payload_bytes, events_count + 1, count + deliveries)
+            if not full:
+                return ""
+            key = self._drop_oldest_dead()
+            if key is None:
+                break
+            count -= 1
+            released[key[1]] = released.get(key[1], 0) + 1
+            if released[key[1]] == ledger.references[key[1]]:
+                events_count -= 1
+                size -= len(ledger.events[key[1]].payload)
+        return _full(size + payload_bytes, events_count + 1, count + deliveries)
+
+    def _drop_oldest_dead(self) -> DeliveryKey | None:
+        for key in self._oldest_dead:
+            delivery = self.delivery(key)
+            if delivery is not None and delivery.state is DeliveryState.DEAD:
+                self.drop(key)
+                self._dead -= 1
+                return key
+        return None
+
+
+def _full(size: int, events_count: int, deliveries: int) -> str:
+    if size > events.PAYLOADS_BYTES_MAX:
+        return f"the ledger is full: all payloads together may have {events.PAYLOADS_BYTES_MAX} bytes"
+    if events_count > events.EVENTS_MAX:
+        return f"the ledger is full: it holds {events.EVENTS_MAX} events that are not delivered yet"
+    if deliveries > events.DELIVERIES_MAX:
+        return f"the ledger is full: it holds {events.DELIVERIES_MAX} deliveries that are not over yet"
+    return ""

@@ -1,20 +1,37 @@
-"""Decisions about nodes: joining, leases, draining and leaving."""
+"""Decisions about nodes: joins, leases, shutdown, traits, cordons, and forgetting nodes that are down."""
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
-from pydrm.core.commands.nodes import Drain, Expire, Join, Renew, Resign
-from pydrm.core.decide.forgetting import surplus
-from pydrm.core.decide.placement.rebalance_delay import after_join, after_loss, changes_to
+from pydrm.core.commands.nodes import Cordon, Describe, Drain, Expire, ForgetNode, Join, Renew, Resign, Uncordon
+from pydrm.core.decide.decision import Decision, current, refused
+from pydrm.core.decide.placement.rebalance_delay import after_join, after_loss, after_uncordon, changes_to
+from pydrm.core.decide.protocol import in_force
 from pydrm.core.decide.settings import is_name
 from pydrm.core.decide.timeline import after_renewal
-from pydrm.core.decide.transitions.decision import Decision, current, refused
 from pydrm.core.state.answers import Done, Reason, Refused
-from pydrm.core.state.changes import Change, ClockRead, LeaseEnded, NodeChanged, SessionEnded, WatermarkDropped
+from pydrm.core.state.changes import (
+    Change,
+    ClockRead,
+    Cordoned,
+    Described,
+    LeaseEnded,
+    NodeChanged,
+    NodeForgotten,
+    SessionEnded,
+    Uncordoned,
+    WatermarkDropped,
+)
+from pydrm.core.state.records import cordons
 from pydrm.core.state.records.nodes import Node, NodeState, Role
+from pydrm.core.state.records.requirements import labels_of
 from pydrm.core.state.records.settings import Settings
+from pydrm.core.state.records.traits import Traits
 from pydrm.core.state.state import State
+
+LEFT_KEPT = 100
+CAPACITY_MAX = 1_000_000
 
 
 def decide_join(state: State, command: Join) -> Decision:
@@ -121,3 +138,114 @@ def end_lease(node: Node) -> tuple[Change, ...]:
         LeaseEnded(replace(node, state=NodeState.LEFT)),
         SessionEnded(node.name, node.incarnation),
     )
+
+
+def decide_describe(state: State, command: Describe) -> Decision:
+    """
+    Record the traits of a node: its kinds, callbacks, labels and capacity. Since protocol 2.
+
+        Rule 1.  A node reports its traits in a separate command after each join, and whenever they change.
+        Rule 2.  A node that has not reported may hold any resource, except one that requires labels: once other nodes
+                 have reported theirs, it is not assumed to have them.
+        Rule 3.  Traits are stored by node name, until the next process reports different ones. Since protocol 3, that
+                 process gets no resource that requires labels before it has reported, because it may run elsewhere.
+
+    `placement.candidates` applies these rules.
+    """
+    node = current(state, command.node, command.incarnation)
+    if isinstance(node, Refused):
+        return Decision(node)
+    if labels_of(command.labels) is None:
+        return refused(Reason.INVALID, f"the labels of {command.node} are no table of short texts")
+    if not 1 <= command.capacity <= CAPACITY_MAX:
+        return refused(Reason.INVALID, f"the capacity of {command.node} is not from 1 to {CAPACITY_MAX} thousandths")
+    traits = traits_of(command)
+    if state.traits.get(command.node) == traits:
+        return Decision(Done(unchanged=1))
+    return Decision(Done(updated=1), (Described(traits),))
+
+
+def traits_of(command: Describe) -> Traits:
+    """Return the traits in *command*, as the state keeps them."""
+    kinds, callbacks, hooks = [tuple(sorted({*names})) for names in (command.kinds, command.callbacks, command.hooks)]
+    labels = tuple(sorted(command.labels.items()))
+    return Traits(command.node, command.incarnation, kinds, callbacks, hooks, labels, command.capacity)
+
+
+def decide_cordon(state: State, command: Cordon) -> Decision:
+    """
+    Take a node out of service temporarily, while its process keeps running. Since protocol 2.
+
+        Rule 1.  A cordoned node gets no resource that another node can hold. A resource that only cordoned nodes can
+                 hold still goes to one of them, because leaving it unassigned is worse.
+        Rule 2.  A cordoned node keeps its resources, and is excluded from rebalancing. Each resource of a drained node
+                 moves as soon as an uncordoned node can hold it.
+        Rule 3.  A cordon is stored by node name, so it survives restarts. It ends with `Uncordon`, or when the node is
+                 forgotten.
+        Rule 4.  After an uncordon, rebalancing is delayed as it is after a join: see `placement.rebalance_delay`.
+    """
+    voters = state.settings.voters if state.settings is not None else ()
+    known = sorted({*state.nodes, *(voter.name for voter in voters)})
+    if command.node not in known:
+        return refused(Reason.NOT_FOUND, f"no node is called {command.node}; there are {', '.join(known)}")
+    old = state.cordons.get(command.node)
+    if old is not None and old.drains == command.drains:
+        return Decision(Done(unchanged=1))
+    since_ms = old.since_ms if old is not None else state.wall_ms
+    return Decision(Done(updated=1), (Cordoned(cordons.Cordon(command.node, command.drains, since_ms)),))
+
+
+def decide_uncordon(state: State, command: Uncordon) -> Decision:
+    if command.node not in state.cordons:
+        if command.node in state.nodes:
+            return Decision(Done(unchanged=1))
+        return refused(Reason.NOT_FOUND, f"no node is called {command.node}")
+    return Decision(
+        Done(updated=1), (Uncordoned(command.node), *changes_to(state, after_uncordon(state, command.node)))
+    )
+
+
+def decide_forget_node(state: State, command: ForgetNode) -> Decision:
+    node = state.nodes.get(command.node)
+    if node is None:
+        return refused(Reason.NOT_FOUND, f"no node is called {command.node}")
+    if node.incarnation != command.incarnation:
+        return refused(Reason.STALE, f"{node.name} is at incarnation {node.incarnation}")
+    if state.settings is not None and state.settings.voter(node.name) is not None:
+        return refused(Reason.INVALID, f"{node.name} has a vote: pydrm nodes remove {node.name}")
+    if node.lives:
+        return refused(Reason.INVALID, f"{node.name} is alive: stop it first")
+    if node.name in _with_handles(state):
+        return refused(Reason.INVALID, f"{node.name} may still have resources open; try again when others hold them")
+    return Decision(Done(removed=1), _forget(state, [node]))
+
+
+def surplus(state: State, joining: str) -> tuple[Change, ...]:
+    """
+    Return the changes that forget all but the newest `LEFT_KEPT` non-voting nodes that are down.
+
+    A non-voting node may have a new name at each start, so their records would otherwise accumulate.
+    """
+    settings = state.settings
+    if settings is None or not in_force(settings, 2) or len(state.nodes) <= LEFT_KEPT:
+        return ()
+    kept = {joining, *(voter.name for voter in settings.voters)}
+    left = [node for node in state.nodes.values() if not node.lives and node.name not in kept]
+    if len(left) <= LEFT_KEPT:
+        return ()
+    busy = _with_handles(state)
+    oldest = sorted(left, key=lambda node: node.incarnation)[:-LEFT_KEPT]
+    return _forget(state, [node for node in oldest if node.name not in busy])
+
+
+def _with_handles(state: State) -> set[str]:
+    """The names of the nodes that may have a handle for a resource, also one that was taken from them by force."""
+    return {name for name, _ in state.index.handles}
+
+
+def _forget(state: State, nodes: list[Node]) -> tuple[Change, ...]:
+    if not nodes:
+        return ()
+    names = {node.name for node in nodes}
+    watermarks = sorted(by for by in state.watermarks if by[0] in names)
+    return (*(WatermarkDropped(*by) for by in watermarks), *(NodeForgotten(node.name) for node in nodes))

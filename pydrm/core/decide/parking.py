@@ -18,12 +18,12 @@ from msgspec.structs import replace
 
 from pydrm.core.commands.handles import GiveUp
 from pydrm.core.commands.resources import EndQuarantine, PauseResources, ResumeResources
+from pydrm.core.decide.decision import Decision, current, refused
+from pydrm.core.decide.draft import Draft
+from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.placement.rebalance_delay import impaired
 from pydrm.core.decide.protocol import in_force
-from pydrm.core.decide.transitions.decision import Decision, current, refused
-from pydrm.core.decide.transitions.draft import Draft
-from pydrm.core.decide.transitions.handoff import Trigger
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Cause, ImpairmentChanged
 from pydrm.core.state.records.assignments import Assignment, Phase

@@ -16,56 +16,20 @@ The protocol: which commands may be in the log while nodes of different versions
              node can go back to its former version. `agent.leader.upgrade` counts that day. It need not end if no
              node ever was older (`seen_since`), and an operator can end it.
 
-To add a command: a class in `core.commands`, its `decide_*` and its row in `machine`, a number in `codec`, and a row in
-`SINCE`. A method of the app that proposes it needs nothing more: before the protocol is in force, the call is refused
-with the reason "unsupported". Code that proposes it without being asked checks `speaks` first.
+`core.command_table` has the protocol of each command, and explains how to add one.
 """
 
 from __future__ import annotations
 
-from pydrm.core.commands.nodes import Assess, Cordon, Describe, Even, ForgetNode, Trust, Uncordon
-from pydrm.core.commands.resources import Move
-from pydrm.core.commands.settings import ChangeSettings, ConfirmLog
-from pydrm.core.state.answers import Reason, Refused
 from pydrm.core.state.records.settings import Settings
 from pydrm.core.state.state import State
 
 PROTOCOL = 3
 
-# Commands that came after protocol 1, and the protocol that they came with.
-SINCE: dict[type, int] = {
-    ForgetNode: 2,
-    ConfirmLog: 2,
-    ChangeSettings: 2,
-    Even: 2,
-    Trust: 2,
-    Cordon: 2,
-    Describe: 2,
-    Uncordon: 2,
-    Move: 2,
-    Assess: 3,
-}
-
 
 def in_force(settings: Settings | None, protocol: int) -> bool:
     """Whether *protocol* or a later one is in force. For new decisions about old commands, and for new fields."""
     return settings is not None and settings.protocol >= protocol
-
-
-def speaks(settings: Settings | None, command: type) -> bool:
-    """Whether a command of this type may be proposed under the protocol in force."""
-    return SINCE.get(command, 1) <= (settings.protocol if settings is not None else 1)
-
-
-def rejection_reason(settings: Settings | None, command: type) -> Refused | None:
-    """The refusal of a command whose type is newer than the protocol in force; None if it is not."""
-    if speaks(settings, command):
-        return None
-    detail = (
-        f"{command.__name__} needs protocol {SINCE[command]}, which comes into force a day after all nodes can apply "
-        "it; to have it now: pydrm upgrade finish"
-    )
-    return Refused(Reason.UNSUPPORTED, detail)
 
 
 def exceeds(settings: Settings | None) -> bool:

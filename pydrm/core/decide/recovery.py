@@ -18,7 +18,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from pydrm.core.commands.settings import EndRecovery
-from pydrm.core.decide.transitions.decision import Decision, refused
+from pydrm.core.decide.decision import Decision, refused
 from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.changes import RecoveryBegun, RecoveryEnded
 from pydrm.core.state.state import State

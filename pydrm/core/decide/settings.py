@@ -12,8 +12,8 @@ import re
 from msgspec.structs import replace
 
 from pydrm.core.commands.settings import AddVoter, ChangeSettings, ConfirmLog, Form, RaiseProtocol, RemoveVoter
+from pydrm.core.decide.decision import Decision, refused
 from pydrm.core.decide.protocol import seen_since
-from pydrm.core.decide.transitions.decision import Decision, refused
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Formed, SettingsChanged, VotersChanged
 from pydrm.core.state.records.settings import Settings, Voter

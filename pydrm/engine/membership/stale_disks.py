@@ -22,8 +22,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from pydrm.core.codec import CodecError, decode_entry
+from pydrm.core.command_table import speaks
 from pydrm.core.commands.settings import ConfirmLog
-from pydrm.core.decide.protocol import speaks
 from pydrm.core.state.records.settings import Settings, Voter
 from pydrm.core.state.state import State
 from pydrm.engine.disk.entries import REGULAR

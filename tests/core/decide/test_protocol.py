@@ -15,15 +15,15 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from pydrm.core import machine
+from pydrm.core.command_table import COMMANDS, Moves, Row, speaks
 from pydrm.core.commands.nodes import Join
 from pydrm.core.commands.request import Command, Request
 from pydrm.core.commands.resources import AddResources, RemoveResources
 from pydrm.core.commands.settings import Form, RaiseProtocol
 from pydrm.core.decide import protocol
-from pydrm.core.decide.protocol import exceeds, speaks
+from pydrm.core.decide.decision import Decision
+from pydrm.core.decide.protocol import exceeds
 from pydrm.core.decide.resources import decide_add, decide_remove
-from pydrm.core.decide.transitions.decision import Decision
 from pydrm.core.machine import Outcome, apply
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.state import State
@@ -61,10 +61,8 @@ class Version:
     def installed(self) -> Iterator[None]:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(protocol, "PROTOCOL", self.protocol)
-            for command, since in self.since.items():
-                patch.setitem(protocol.SINCE, command, since)
             for command, decider in self.deciders.items():
-                patch.setitem(machine._DECIDERS, command, decider)
+                patch.setitem(COMMANDS, command, Row(0, decider, self.since.get(command, 1), Moves.FEW))
             yield
 
 

@@ -15,10 +15,10 @@ All of this counts from protocol 3 on.
 from __future__ import annotations
 
 from pydrm.core.commands.nodes import Assess
+from pydrm.core.decide.decision import Decision, current, refused
+from pydrm.core.decide.draft import Draft
+from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates
-from pydrm.core.decide.transitions.decision import Decision, current, refused
-from pydrm.core.decide.transitions.draft import Draft
-from pydrm.core.decide.transitions.handoff import Trigger
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Cause, ImpairmentChanged
 from pydrm.core.state.records.assignments import Holder, Phase

@@ -21,9 +21,10 @@ from itertools import chain, islice
 
 from msgspec.structs import replace
 
+from pydrm.core.decide.draft import Draft
+from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.placement.loads import Loads
-from pydrm.core.decide.placement.orphans import sweep
 from pydrm.core.decide.placement.rebalance import (
     begin_move,
     correct,
@@ -35,7 +36,6 @@ from pydrm.core.decide.placement.rebalance import (
     takers,
 )
 from pydrm.core.decide.placement.rebalance_delay import waits
-from pydrm.core.decide.transitions.draft import Draft
 from pydrm.core.state.changes import Cause, Change
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 from pydrm.core.state.records.nodes import NodeState
@@ -64,6 +64,34 @@ def admit(state: State, draft: Draft, newcomers: Sequence[Assignment]) -> None:
         for newcomer in newcomers:
             if not draft.touched(newcomer.key):
                 draft.change(newcomer, Cause.ADDED)
+
+
+def sweep(state: State, limit: int) -> list[Change]:
+    """
+    Remove orphans, oldest first: the resources of sources that were removed.
+
+    They are removed like any other resource, in batches. Each loses its owner first, so it is visited only once. A
+    source that is added again under the same id in the meantime still owns the remaining resources.
+    """
+    if not state.ownership.gone or (state.settings is not None and state.settings.recovering):
+        return []
+    draft = Draft(state)
+    left = limit
+    for source in sorted(state.ownership.gone):
+        for resource in list(islice(state.ownership.by_source[source].oldest_first(), left)):
+            left -= 1
+            _remove(draft, resource, source)
+        if left <= 0:
+            break
+    return draft.changes
+
+
+def _remove(draft: Draft, resource: str, source: str) -> None:
+    record = draft.record(resource)
+    assert record is not None
+    definition = replace(record.definition, source="") if record.definition.source == source else record.definition
+    draft.define(replace(record, definition=definition, following=None))
+    draft.happen((resource, 0), Trigger.REMOVED, Cause.REMOVED)
 
 
 def reclaim(state: State, limit: int) -> list[Change]:

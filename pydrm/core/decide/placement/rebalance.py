@@ -19,11 +19,11 @@ from functools import partial
 from itertools import islice
 
 from pydrm.core.decide.budgets import takes_turns
+from pydrm.core.decide.draft import Draft
+from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates, accepts
 from pydrm.core.decide.placement.loads import Loads, difference, distribute
 from pydrm.core.decide.placement.rebalance_delay import unsteady
-from pydrm.core.decide.transitions.draft import Draft
-from pydrm.core.decide.transitions.handoff import Trigger
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.indexes.assignments import Lot, is_movable
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase

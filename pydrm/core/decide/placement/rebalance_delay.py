@@ -25,9 +25,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from pydrm.core.commands.nodes import Even, Trust
+from pydrm.core.decide.decision import Decision, refused
 from pydrm.core.decide.placement.isolation import isolated, still_noted, suspects_after
 from pydrm.core.decide.protocol import in_force
-from pydrm.core.decide.transitions.decision import Decision, refused
 from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.changes import Change, EvennessChanged
 from pydrm.core.state.records.nodes import Node, NodeState

@@ -9,8 +9,8 @@ import pytest
 from pydrm.core.commands.request import Request
 from pydrm.core.commands.resources import AddResources
 from pydrm.core.decide import resources as decide_resources
+from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.placement import placement
-from pydrm.core.decide.transitions.draft import Draft
 from pydrm.core.machine import Outcome, apply
 from pydrm.core.state.changes import AssignmentChanged, Cause
 from pydrm.core.state.records.assignments import Assignment, Phase

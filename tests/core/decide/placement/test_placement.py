@@ -11,12 +11,12 @@ from hypothesis import strategies as st
 from pydrm.core.commands.handles import HandleReport, Report
 from pydrm.core.commands.nodes import Expire
 from pydrm.core.commands.resources import EndQuarantine, PauseResources, Place, RemoveResources
+from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.placement import rebalance as evening_out
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.placement.loads import distribute
 from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.decide.placement.rebalance import held
-from pydrm.core.decide.transitions.draft import Draft
 from pydrm.core.machine import apply
 from pydrm.core.state.changes import AssignmentChanged, Cause
 from pydrm.core.state.indexes.assignments import Lot, is_movable

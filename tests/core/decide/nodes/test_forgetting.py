@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from pydrm.core.commands.nodes import ForgetNode, Resign
 from pydrm.core.commands.settings import RaiseProtocol
-from pydrm.core.decide.forgetting import LEFT_KEPT
+from pydrm.core.decide.nodes import LEFT_KEPT
 from pydrm.core.decide.placement.placement import STEP_ASSIGNMENTS_MAX
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.state.answers import Done, Reason

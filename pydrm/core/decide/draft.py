@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from pydrm.core.decide.transitions.handoff import HookOverrides, Trigger, after
+from pydrm.core.decide.handoff import HookOverrides, Trigger, after
 from pydrm.core.state.changes import (
     AssignmentChanged,
     AssignmentDropped,

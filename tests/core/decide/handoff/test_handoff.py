@@ -11,7 +11,7 @@ from itertools import product
 import pytest
 from msgspec.structs import replace
 
-from pydrm.core.decide.transitions.handoff import IGNORED, TABLE, HookOverrides, Trigger, after
+from pydrm.core.decide.handoff import IGNORED, TABLE, HookOverrides, Trigger, after
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 
 A = Holder("a", incarnation=1, token=10, revision=5)

@@ -1,0 +1,146 @@
+"""
+The table of all commands. The codec, the state machine and the protocol checks read it.
+
+To add a command, define a subclass of `Command` in `core.commands`, write its `decide_*` function in `core.decide`, and
+add a row here with an unused number and a protocol that is not released yet. Until that protocol is active, an API call
+that proposes the command fails with the reason "unsupported". Background tasks must check `speaks` before they propose
+it. `decide.protocol` has the compatibility rules.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from pydrm.core.commands import budgets, handles, ledger, nodes, resources, settings
+from pydrm.core.commands.request import Command
+from pydrm.core.decide.budgets import (
+    decide_end_holdback,
+    decide_end_hour,
+    decide_hold_back,
+    decide_return,
+    decide_set_budget,
+    decide_take,
+)
+from pydrm.core.decide.decision import Decision
+from pydrm.core.decide.handles import decide_place, decide_raise_watermark, decide_release, decide_report, decide_save
+from pydrm.core.decide.ledger import decide_claim, decide_forget, decide_publish, decide_replay, decide_settle
+from pydrm.core.decide.nodes import (
+    decide_cordon,
+    decide_describe,
+    decide_drain,
+    decide_expire,
+    decide_forget_node,
+    decide_join,
+    decide_renew,
+    decide_resign,
+    decide_uncordon,
+)
+from pydrm.core.decide.parking import decide_end_quarantine, decide_give_up, decide_pause, decide_resume
+from pydrm.core.decide.placement.impairments import decide_assess
+from pydrm.core.decide.placement.rebalance_delay import decide_even, decide_trust
+from pydrm.core.decide.recovery import decide_end_recovery
+from pydrm.core.decide.resources import decide_add, decide_force, decide_move, decide_remove
+from pydrm.core.decide.settings import (
+    decide_add_voter,
+    decide_change_settings,
+    decide_confirm_log,
+    decide_form,
+    decide_raise_protocol,
+    decide_remove_voter,
+)
+from pydrm.core.state.answers import Reason, Refused
+from pydrm.core.state.records.settings import Settings
+from pydrm.core.state.state import State
+
+
+class Moves(enum.Enum):
+    """How many resources a command can cause to be placed or moved. This limits the stages that run after it."""
+
+    NONE = enum.auto()
+    """The placement stages are skipped."""
+    FEW = enum.auto()
+    """The stages do work in proportion to the changes of the command."""
+    MANY = enum.auto()
+    """The stages run a full step."""
+
+
+class Row(NamedTuple):
+    """
+    The description of one command.
+
+    Attributes:
+        number: Identifies the command in the Raft log. Below 128, and never changed or reused.
+        decider: Returns the response and the changes, without modifying the state.
+        protocol: The protocol that introduced the command.
+        moves: Its effect on placement. Replicas must agree on it, so it cannot change after a release.
+    """
+
+    number: int
+    decider: Callable[[State, Any], Decision]
+    protocol: int
+    moves: Moves
+
+
+COMMANDS: dict[type[Command], Row] = {
+    settings.Form: Row(1, decide_form, 1, Moves.NONE),
+    nodes.Join: Row(2, decide_join, 1, Moves.MANY),
+    nodes.Renew: Row(3, decide_renew, 1, Moves.NONE),
+    nodes.Expire: Row(4, decide_expire, 1, Moves.MANY),
+    nodes.Drain: Row(5, decide_drain, 1, Moves.MANY),
+    nodes.Resign: Row(6, decide_resign, 1, Moves.MANY),
+    resources.AddResources: Row(7, decide_add, 1, Moves.FEW),
+    resources.RemoveResources: Row(8, decide_remove, 1, Moves.FEW),
+    handles.Release: Row(9, decide_release, 1, Moves.FEW),
+    handles.Report: Row(10, decide_report, 1, Moves.NONE),
+    resources.ForceRelease: Row(11, decide_force, 1, Moves.FEW),
+    resources.Place: Row(12, decide_place, 1, Moves.MANY),
+    settings.AddVoter: Row(13, decide_add_voter, 1, Moves.NONE),
+    settings.RemoveVoter: Row(14, decide_remove_voter, 1, Moves.NONE),
+    settings.RaiseProtocol: Row(15, decide_raise_protocol, 1, Moves.NONE),
+    settings.EndRecovery: Row(16, decide_end_recovery, 1, Moves.MANY),
+    handles.SaveCheckpoints: Row(17, decide_save, 1, Moves.NONE),
+    resources.PauseResources: Row(18, decide_pause, 1, Moves.FEW),
+    resources.ResumeResources: Row(19, decide_resume, 1, Moves.FEW),
+    handles.GiveUp: Row(20, decide_give_up, 1, Moves.FEW),
+    resources.EndQuarantine: Row(21, decide_end_quarantine, 1, Moves.FEW),
+    ledger.Publish: Row(22, decide_publish, 1, Moves.NONE),
+    ledger.ClaimDeliveries: Row(23, decide_claim, 1, Moves.NONE),
+    ledger.SettleDeliveries: Row(24, decide_settle, 1, Moves.NONE),
+    ledger.ReplayDeliveries: Row(25, decide_replay, 1, Moves.NONE),
+    ledger.ForgetPublished: Row(26, decide_forget, 1, Moves.NONE),
+    handles.RaiseWatermark: Row(27, decide_raise_watermark, 1, Moves.NONE),
+    budgets.SetBudget: Row(30, decide_set_budget, 1, Moves.NONE),
+    budgets.TakePermits: Row(31, decide_take, 1, Moves.NONE),
+    budgets.HoldBack: Row(32, decide_hold_back, 1, Moves.NONE),
+    budgets.EndHoldback: Row(33, decide_end_holdback, 1, Moves.NONE),
+    budgets.EndHour: Row(34, decide_end_hour, 1, Moves.NONE),
+    budgets.ReturnPermits: Row(35, decide_return, 1, Moves.NONE),
+    nodes.ForgetNode: Row(36, decide_forget_node, 2, Moves.NONE),
+    settings.ChangeSettings: Row(37, decide_change_settings, 2, Moves.NONE),
+    nodes.Even: Row(38, decide_even, 2, Moves.MANY),
+    nodes.Trust: Row(39, decide_trust, 2, Moves.MANY),
+    settings.ConfirmLog: Row(40, decide_confirm_log, 2, Moves.NONE),
+    nodes.Cordon: Row(41, decide_cordon, 2, Moves.MANY),
+    nodes.Uncordon: Row(42, decide_uncordon, 2, Moves.MANY),
+    resources.Move: Row(43, decide_move, 2, Moves.FEW),
+    nodes.Describe: Row(44, decide_describe, 2, Moves.MANY),
+    nodes.Assess: Row(50, decide_assess, 3, Moves.MANY),
+}
+
+
+def speaks(settings: Settings | None, command: type[Command]) -> bool:
+    """Return whether the active protocol allows commands of this type."""
+    return COMMANDS[command].protocol <= (settings.protocol if settings is not None else 1)
+
+
+def rejection_reason(settings: Settings | None, command: type[Command]) -> Refused | None:
+    """Return the rejection of a command that is newer than the active protocol, or None if it is allowed."""
+    if speaks(settings, command):
+        return None
+    detail = (
+        f"{command.__name__} needs protocol {COMMANDS[command].protocol}, which comes into force a day after all nodes "
+        "can apply it; to have it now: pydrm upgrade finish"
+    )
+    return Refused(Reason.UNSUPPORTED, detail)

@@ -1,1 +1,0 @@
-"""Decisions, the drafts that collect their changes, and the handoff table."""
