@@ -111,4 +111,4 @@ def test_a_class_describes_the_fields_that_its_kind_reads():
     kinds = [WebsocketKind, HttpPollKind, RedisStreamKind, RedisPubsubKind, WebhookKind]
 
     for described, kind in zip(KINDS, kinds, strict=False):
-        assert fields_of(described) == kind.fields | getattr(kind, "newer_fields", frozenset()), described
+        assert fields_of(described) == set(kind.table.rows), described

@@ -12,7 +12,7 @@ import json
 import re
 from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
-from typing import Any, TypeVar
+from typing import TypeVar
 from urllib.parse import SplitResult, urlsplit
 
 from pydrm.agent.handles.hold import Hold
@@ -21,6 +21,7 @@ from pydrm.errors import InvalidResource, Temporary
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.fields.secrets import Secrets, begun_url
 from pydrm.handlers.fields.template import TemplateError, TemplateValues, blame, in_url, render
+from pydrm.text.parsing import duration_s
 
 T = TypeVar("T")
 
@@ -124,13 +125,6 @@ def read_held(hold: Hold, secrets: Secrets, read: Callable[[FieldReader], T]) ->
         raise Temporary(f"a template cannot be used with its current values: {error}") from None
 
 
-def names_read(read: Callable[[FieldReader], object], **example: Any) -> frozenset[str]:
-    """Return the names of all fields that *read* reads. It is called with a resource that has the fields *example*."""
-    fields = FieldReader(Resource("example", kind="example", **example))
-    read(fields)
-    return frozenset(fields.names)
-
-
 def _placeholders(resource: Resource, names: Iterable[str]) -> Values:
     """Return a placeholder for each secret in the fields *names*. Raises InvalidResource for a malformed reference."""
     try:
@@ -185,6 +179,23 @@ def seconds_or_off(default: float | None, most: float = 86_400.0) -> Read[float 
             return read_seconds(value, values)
         except InvalidField as error:
             raise InvalidField(f'{error}; or "off"') from None
+
+    return read
+
+
+def duration(default: float | None, most_s: float, *, allow_zero: bool = False) -> Read[float | None]:
+    """Accept a positive number of seconds up to *most_s*, or a string such as "10s"."""
+    limit = f"{most_s / 86_400:g} days" if most_s > 86_400 else f"{most_s:g} seconds"
+
+    def read(value: Json, values: Values) -> float | None:
+        if value is None:
+            return default
+        given = duration_s(value) if isinstance(value, str) else value
+        if isinstance(given, bool) or not isinstance(given, (int, float)) or not 0 <= given <= most_s:
+            raise InvalidField(f"must be a duration of up to {limit}, not {value!r}")
+        if given == 0 and not allow_zero:
+            raise InvalidField(f"must be a positive duration of up to {limit}, not {value!r}")
+        return float(given)
 
     return read
 

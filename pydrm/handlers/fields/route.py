@@ -1,13 +1,12 @@
 """
-`Route`: the fields `proxy` and `tls_ca`, which say how a third party is reached.
+`Route`: the fields `proxy` and `tls_ca`, which configure how a server is reached.
 
-In version 0.1.0 only websockets had these fields. In polled urls and webhooks they were values for templates, and could
-be anything. There a field that cannot be used, or that a template of the resource contains, still is such a value.
+In version 0.1.0 only websockets had these fields, so they are lenient for http_poll and webhook; see `table`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from typing import Any, Literal
 from urllib.parse import urlsplit
 
@@ -17,7 +16,8 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.handlers.fields.reader import FieldReader, InvalidField, Read, Values, read_held
 from pydrm.handlers.fields.secrets import Secrets, is_reference
-from pydrm.handlers.fields.template import TemplateError, is_in_template, quoted, render
+from pydrm.handlers.fields.table import lenient
+from pydrm.handlers.fields.template import quoted, render
 
 # The url of a proxy; True: the proxy that the environment names; None: no proxy.
 ProxySetting = str | Literal[True] | None
@@ -43,9 +43,7 @@ def proxy_setting(value: Json, values: Values) -> ProxySetting:
     except ValueError:
         raise InvalidField(f"{value!r} cannot be read as a url") from None
     if parts.scheme not in PROXY_SCHEMES or not parts.hostname:
-        raise InvalidField(
-            f'must be "env", or begin with one of {", ".join(PROXY_SCHEMES)} and :// and a host: {value!r}'
-        )
+        raise InvalidField(f'must be "env" or a URL with a host and scheme {", ".join(PROXY_SCHEMES)}, not {value!r}')
     return url
 
 
@@ -59,6 +57,8 @@ def tls_ca_path(value: Json, values: Values) -> str:
 
 
 ROUTE_FIELDS: dict[str, Read[Any]] = {"proxy": proxy_setting, "tls_ca": tls_ca_path}
+
+_NEEDS_HTTPS = "requires an https:// URL"
 
 
 @attrs.frozen
@@ -75,7 +75,7 @@ class Route:
     def read(cls, read: FieldReader, names: Collection[str] = ROUTE_FIELDS) -> Route:
         """Read the fields *names*. Raises InvalidResource if one cannot be used."""
         if "tls_ca" in names and read.resource.get("tls_ca") is not None and _is_plain(read.resource):
-            raise read.wrong("tls_ca", "is for https:// only")
+            raise read.wrong("tls_ca", _NEEDS_HTTPS)
         return cls(**{name: read.field(name, of) for name, of in ROUTE_FIELDS.items() if name in names})
 
     @classmethod
@@ -95,33 +95,27 @@ class Route:
 DIRECT = Route()
 
 
+def _check_proxy(resource: Resource) -> None:
+    value = resource["proxy"]
+    proxy_setting(value, FieldReader.of(resource, secrets=Secrets.unread([value])).values)
+
+
+def _check_tls_ca(resource: Resource) -> None:
+    if _is_plain(resource):
+        raise InvalidField(_NEEDS_HTTPS)
+    tls_ca_path(resource["tls_ca"], {})
+
+
+# Rows for the field tables of http_poll and webhook.
+LENIENT_ROUTE = {
+    "proxy": lenient(proxy_setting, check=_check_proxy),
+    "tls_ca": lenient(tls_ca_path, check=_check_tls_ca),
+}
+
+
 def route_fields(resource: Resource) -> tuple[str, ...]:
-    """Return which of the two fields *resource* has, without those that are values of the app's own."""
-    return tuple(name for name in _of_route(resource) if not _problem(resource, name))
-
-
-def route_problems(resource: Resource) -> Iterator[str]:
-    """Yield a sentence for each of the two fields that *resource* has and that cannot be used."""
-    for name in _of_route(resource):
-        problem = _problem(resource, name)
-        if problem:
-            yield f"{name!r} is not used: it {problem}"
-
-
-def _of_route(resource: Resource) -> list[str]:
-    return [name for name in ROUTE_FIELDS if name in resource.fields and not is_in_template(resource, name)]
-
-
-def _problem(resource: Resource, name: str) -> str:
-    """Return why the field *name* cannot be used; "" if it can."""
-    if name == "tls_ca" and _is_plain(resource):
-        return "is for https:// only"
-    value = resource[name]
-    try:
-        ROUTE_FIELDS[name](value, FieldReader.of(resource, secrets=Secrets.unread([value])).values)
-    except (InvalidField, TemplateError) as error:
-        return str(error)
-    return ""
+    """Return the names of the route fields that *resource* sets and that are not ignored."""
+    return tuple(name for name, field in LENIENT_ROUTE.items() if field.applies(resource, name))
 
 
 def _is_plain(resource: Resource) -> bool:

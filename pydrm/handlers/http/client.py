@@ -34,18 +34,17 @@ from yarl import URL
 from pydrm.agent.handles.hold import Hold
 from pydrm.errors import Fenced
 from pydrm.handlers.fields.route import DIRECT, Route
-from pydrm.handlers.http.decompression import Decompressor
-from pydrm.handlers.http.response import BodyTooLong, HttpResponse, RequestFailed, read_head
+from pydrm.handlers.http.response import BodyTooLong, Decompressor, HttpResponse, RequestFailed, read_head
 from pydrm.handlers.net.abort import stop_sending
 from pydrm.handlers.net.connect import (
     ProxyRefused,
     Target,
+    TlsContexts,
     connect_to,
     connect_to_proxy,
     proxy_authorization,
     proxy_for,
 )
-from pydrm.handlers.net.tls_contexts import TlsContexts
 from pydrm.handlers.net.urls import as_sent
 from pydrm.system.dns import Address, numeric_host, resolve
 

@@ -20,12 +20,11 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.fields.rate_limit_key import held_back_as
-from pydrm.handlers.fields.reader import FieldReader, names_read, read_held
-from pydrm.handlers.fields.route import ROUTE_FIELDS, Route, route_fields, route_problems
+from pydrm.handlers.fields.reader import FieldReader, callback_name, read_held
+from pydrm.handlers.fields.route import Route, route_fields
 from pydrm.handlers.fields.secrets import Secrets
-from pydrm.handlers.fields.warnings import remark
 from pydrm.handlers.http_poll.circuit_breakers import CircuitBreakers
-from pydrm.handlers.http_poll.plan import MAY_HOLD_SECRETS, PollPlan, fresh_max_s
+from pydrm.handlers.http_poll.plan import FIELDS, MAY_HOLD_SECRETS, PollPlan
 from pydrm.handlers.http_poll.poller import Poller
 from pydrm.system.clock import Clock, Random
 
@@ -47,8 +46,8 @@ class HttpPollKind:
     # Connections are guarded, and a handler acts through nothing else.
     only_guarded_sockets = True
 
-    fields = names_read(PollPlan.of, url="http://localhost/", interval=1)
-    newer_fields = frozenset({*ROUTE_FIELDS, "max_fresh"})
+    table = FIELDS
+    fields = FIELDS.strict
 
     def __init__(self, callbacks: Callbacks, *, clock: Clock, random: Random, counts: Counts | None = None) -> None:
         self.counts = counts or Counts()
@@ -60,10 +59,13 @@ class HttpPollKind:
         self._users: Counter[Route] = Counter()
 
     def validate(self, resource: Resource) -> None:
-        PollPlan.of(FieldReader.of(resource, may_hold_secrets=MAY_HOLD_SECRETS), self._callbacks)
+        read = FieldReader.of(resource, may_hold_secrets=MAY_HOLD_SECRETS)
+        PollPlan.of(read)
+        for name in ("on_change", "on_response", "next_request"):
+            read.field(name, callback_name(self._callbacks))
 
     def remark_on(self, resource: Resource) -> str:
-        return remark(resource, filter(None, (*route_problems(resource), fresh_max_s(resource)[1])))
+        return FIELDS.warning(resource)
 
     def group(self, resource: Resource) -> str:
         """Return the host of the url; "" if it has a template, because each resource may have another host then."""

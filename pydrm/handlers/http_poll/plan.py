@@ -11,22 +11,23 @@ from collections.abc import Mapping
 import attrs
 
 from pydrm.core.state.records.resource import Json, Resource
-from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.delivery.decoding import DECODES
 from pydrm.handlers.fields.reader import (
     FieldReader,
-    InvalidField,
     Values,
+    anything,
     callback_name,
     choice,
+    duration,
     headers,
     number,
     url,
     whole_number,
 )
-from pydrm.handlers.fields.template import is_in_template, render, render_json
+from pydrm.handlers.fields.route import LENIENT_ROUTE
+from pydrm.handlers.fields.table import FieldTable, lenient, strict
+from pydrm.handlers.fields.template import render, render_json
 from pydrm.handlers.http.retry_after import RETRY_AFTER_S_MAX
-from pydrm.text.parsing import duration_s
 
 METHODS = ("GET", "HEAD", "POST")
 INTERVAL_LEAST_S = 0.01
@@ -74,65 +75,26 @@ class PollPlan:
     digest: str
 
     @classmethod
-    def of(cls, read: FieldReader, callbacks: Callbacks | None = None) -> PollPlan:
-        """
-        Read all fields.
-
-        Args:
-            callbacks: The registered callbacks, if the names of callbacks are to be checked.
-
-        Raises:
-            InvalidResource: A field cannot be used; it is named.
-        """
-        address, parts = read.field("url", url("http", "https"))
+    def of(cls, read: FieldReader) -> PollPlan:
+        """Read all fields. Raises InvalidResource if one is invalid."""
+        values = FIELDS.read(read)
+        address, parts = values.pop("url")
         if parts.username is not None or parts.password is not None:
-            raise read.wrong("url", "must not have a user or password in it; send an Authorization header")
-        method = read.field("method", choice(*METHODS))
-        interval_s = read.field("interval", number(None, INTERVAL_LEAST_S, INTERVAL_MOST_S, unit="seconds"))
-        sent = read.field("headers", headers)
-        body = read.field("body", _body)
-        if body is not None and method != "POST":
-            raise read.wrong("body", f"cannot be sent with {method}; it needs the method POST")
-        if body is not None and not isinstance(read.resource["body"], str):
-            sent = {"Content-Type": "application/json"} | sent
-        wait_max_s = read.field("max_wait", number(RETRY_AFTER_S_MAX, 0, INTERVAL_MOST_S, unit="seconds"))
-        fresh_otherwise_s = wait_max_s if read.resource.get("max_wait") is not None else FRESH_MAX_S
+            raise read.wrong("url", "must not contain a username or password; use an Authorization header")
+        if values["body"] is not None and values["method"] != "POST":
+            raise read.wrong("body", f"cannot be sent with {values['method']}; it requires the method POST")
+        if values["body"] is not None and not isinstance(read.resource["body"], str):
+            values["headers"] = {"Content-Type": "application/json"} | values["headers"]
+        if values["fresh_max_s"] is None:
+            values["fresh_max_s"] = FRESH_MAX_S if read.resource.get("max_wait") is None else values["wait_max_s"]
+        values["jitter_s"] = read.field("jitter", number(0.0, 0, values["interval_s"], unit="seconds"))
         return cls(
             id=read.resource.id,
             url=address,
             origin=f"{parts.scheme}://{parts.hostname}:{parts.port or (443 if parts.scheme == 'https' else 80)}",
-            method=method,
-            headers=sent,
-            body=body,
-            interval_s=interval_s,
-            jitter_s=read.field("jitter", number(0.0, 0, interval_s, unit="seconds")),
-            timeout_s=read.field("timeout", number(TIMEOUT_S, 0.01, 3600, unit="seconds")),
-            bytes_max=read.field("max_bytes", whole_number(BYTES_MAX, 0, 2**31)),
-            wait_max_s=wait_max_s,
-            fresh_max_s=fresh_max_s(read.resource, fresh_otherwise_s)[0],
-            decode=read.field("decode", choice(*DECODES)),
-            on_change=read.field("on_change", callback_name(callbacks)),
-            on_response=read.field("on_response", callback_name(callbacks)),
-            next_request=read.field("next_request", callback_name(callbacks)),
-            pages_max=read.field("max_pages", whole_number(PAGES_MAX, 1, 100_000)),
             digest=_digest(read.resource),
+            **values,
         )
-
-
-def fresh_max_s(resource: Resource, otherwise_s: float = FRESH_MAX_S) -> tuple[float, str]:
-    """
-    Return the field `max_fresh`, or else *otherwise_s*; and a sentence if the field is there and cannot be used.
-
-    The first version had no such field, so a program may have a value of its own under this name.
-    """
-    value = resource.get("max_fresh")
-    if value is None or is_in_template(resource, "max_fresh"):
-        return otherwise_s, ""
-    seconds = duration_s(value) if isinstance(value, str) else None
-    try:
-        return number(None, 0, INTERVAL_MOST_S, unit="seconds")(value if seconds is None else seconds, {}), ""
-    except InvalidField as error:
-        return otherwise_s, f"'max_fresh' is not used: it {error}"
 
 
 def _body(value: Json, values: Values) -> bytes | None:
@@ -148,3 +110,24 @@ def _digest(resource: Resource) -> str:
     # Of the templates, not of their values: a token differs with each holder, and a secret may be renewed.
     asked = [resource.get(name) for name in ("url", "method", "body", "next_request")]
     return hashlib.sha256(json.dumps(asked, sort_keys=True).encode()).hexdigest()[:16]
+
+
+FIELDS = FieldTable(
+    url=strict(url("http", "https")),
+    method=strict(choice(*METHODS)),
+    interval=strict(number(None, INTERVAL_LEAST_S, INTERVAL_MOST_S, unit="seconds"), "interval_s"),
+    headers=strict(headers),
+    body=strict(_body),
+    # Validated by `PollPlan.of`, because the interval is its upper limit.
+    jitter=strict(anything, "jitter_s"),
+    timeout=strict(number(TIMEOUT_S, 0.01, 3600, unit="seconds"), "timeout_s"),
+    max_bytes=strict(whole_number(BYTES_MAX, 0, 2**31), "bytes_max"),
+    max_wait=strict(number(RETRY_AFTER_S_MAX, 0, INTERVAL_MOST_S, unit="seconds"), "wait_max_s"),
+    decode=strict(choice(*DECODES)),
+    on_change=strict(callback_name()),
+    on_response=strict(callback_name()),
+    next_request=strict(callback_name()),
+    max_pages=strict(whole_number(PAGES_MAX, 1, 100_000), "pages_max"),
+    max_fresh=lenient(duration(None, INTERVAL_MOST_S, allow_zero=True), "fresh_max_s"),
+    **LENIENT_ROUTE,
+)

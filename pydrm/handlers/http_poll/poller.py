@@ -40,12 +40,10 @@ from pydrm.handlers.delivery.log_fields import log_fields
 from pydrm.handlers.http.response import BodyTooLong, HttpResponse, RequestFailed
 from pydrm.handlers.http.retry_after import OVERLOADED, asked_wait_s, may_soon_pass
 from pydrm.handlers.http_poll.circuit_breakers import CircuitBreakers
-from pydrm.handlers.http_poll.freshness import fresh_s
 from pydrm.handlers.http_poll.plan import TIMEOUT_S, PollPlan
-from pydrm.handlers.http_poll.position import PollPosition
+from pydrm.handlers.http_poll.position import Following, PollPosition, following, url_of
 from pydrm.handlers.http_poll.response import Response
-from pydrm.handlers.http_poll.schedule import SLEW, due_after_s, next_due_s, phase_after_s
-from pydrm.handlers.http_poll.target import Following, following, url_of
+from pydrm.handlers.http_poll.schedule import SLEW, due_after_s, fresh_s, next_due_s, phase_after_s
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import event, get_logger
 

@@ -1,18 +1,24 @@
 """
 `PollPosition`: the progress of a poller, saved in its checkpoint. Pure.
+
+A target is a URL returned by a `next_request` callback. It is stored relative to the definition's URL, so that a secret
+in that URL, such as an API key in the query, is not saved in the checkpoint.
 """
 
 from __future__ import annotations
 
 import hashlib
+import json
 from collections.abc import Mapping
 from typing import Any
+from urllib.parse import urlsplit
 
 import msgspec
 from msgspec.structs import replace
 
 from pydrm.core.state.records.resource import Json
 from pydrm.handlers.http.conditional import validators
+from pydrm.handlers.net.urls import linked_url, server_of, with_parameters
 
 # All of it must fit into a checkpoint, which may have 4,096 bytes.
 TARGET_BYTES_MAX = 2048
@@ -119,3 +125,43 @@ class PollPosition(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 def _digest(content: bytes) -> str:
     return hashlib.blake2b(content, digest_size=16).hexdigest()
+
+
+# A target, and whether it is requested at the next poll rather than at once.
+Following = tuple[str, bool]
+
+
+def following(returned: object, base: str) -> Following | None:
+    """
+    Read the result of a callback: None, a url, or {"url": ..., "params": {...}, "later": bool}, all optional.
+
+    Raises:
+        ValueError: *returned* is something else, leads to another server than *base*, or is too long for a checkpoint.
+    """
+    if returned is None:
+        return None
+    if isinstance(returned, str):
+        returned = {"url": returned}
+    if not isinstance(returned, Mapping) or set(returned) - {"url", "params", "later"}:
+        raise ValueError(f"must be None, a url, or an object with url, params and later, not {returned!r}")
+    url, params, later = returned.get("url", ""), returned.get("params", {}), returned.get("later", False)
+    if not isinstance(url, str) or not isinstance(later, bool) or not isinstance(params, Mapping):
+        raise ValueError("url must be a string, params an object, and later true or false")
+    values = {str(name): value if isinstance(value, str) else json.dumps(value) for name, value in params.items()}
+    target = json.dumps([url, values], ensure_ascii=False, separators=(",", ":")) if url or values else ""
+    if len(target.encode()) > TARGET_BYTES_MAX:
+        raise ValueError(f"is longer than {TARGET_BYTES_MAX} bytes")
+    # Otherwise the author of a response could have the definition's headers sent to a server of their own.
+    leads_to = url_of(target, base)
+    if server_of(leads_to) != server_of(base) or urlsplit(leads_to).username is not None:
+        raise ValueError(f"{url!r} leads to another host than the url of the definition")
+    return target, later
+
+
+def url_of(target: str, base: str) -> str:
+    """Return the url of *target*; *base* is the definition's url."""
+    if not target:
+        return base
+    reference, params = json.loads(target)
+    url = linked_url(base, reference)
+    return with_parameters(url, params) if params else url

@@ -1,7 +1,7 @@
 """
-`connect_to`: connects to a third party, directly or through a proxy, for websockets and HTTP alike.
+`connect_to`: connects to a server, directly or through a proxy and with or without TLS, for websockets and HTTP.
 
-Either way the socket is that of `dial`: it is guarded before it connects, and its name is looked up on pydrm's threads.
+The socket always comes from `dial`, so it is guarded before it connects, and hostnames are resolved on pydrm's threads.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import re
 import ssl
 import sys
 from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
 from typing import TypeVar, cast
 
 import attrs
@@ -27,7 +28,6 @@ from pydrm.handlers.http.response import HttpResponse
 from pydrm.handlers.net.abort import abort
 from pydrm.handlers.net.dial import LookUp, dial
 from pydrm.handlers.net.socks import ask_socks
-from pydrm.handlers.net.tls_contexts import TlsContexts
 from pydrm.handlers.net.urls import as_sent
 from pydrm.system.dns import resolve
 
@@ -40,8 +40,6 @@ _VARIABLES = {
 }
 
 _STATUS = re.compile(rb"HTTP/1\.[01] ([1-5][0-9][0-9])\b")
-
-_to_proxies = TlsContexts()
 
 P = TypeVar("P", bound=asyncio.Protocol)
 
@@ -223,3 +221,37 @@ def _proxy_of_environment(scheme: str, host: str, port: int) -> str | None:
     name = next((name for name in _VARIABLES[scheme] if name in proxies), "")
     # Settings of an operating system have the scheme "http" for each proxy.
     return proxies[name].replace("http://", "socks5h://", 1) if name == "socks" else proxies.get(name)
+
+
+class TlsContexts:
+    """
+    Args:
+        protocols: Offered to servers by ALPN (RFC 7301).
+    """
+
+    def __init__(self, *protocols: str) -> None:
+        self._protocols = protocols
+        self._known: dict[str, tuple[int, ssl.SSLContext]] = {}
+
+    def of(self, ca: str = "") -> ssl.SSLContext:
+        """Return the context for the PEM file *ca*, or for the system's CAs. Raises OSError if it cannot be read."""
+        if not ca:
+            changed = 0
+        else:
+            try:
+                changed = Path(ca).stat().st_mtime_ns
+            except OSError as error:
+                raise OSError(f"tls_ca {ca}: {error.strerror}") from None
+        known = self._known.get(ca)
+        if known is None or known[0] != changed:
+            try:
+                context = ssl.create_default_context(cafile=ca or None)
+            except OSError as error:
+                raise OSError(f"tls_ca {ca}: {error}") from None
+            if self._protocols:
+                context.set_alpn_protocols(list(self._protocols))
+            known = self._known[ca] = (changed, context)
+        return known[1]
+
+
+_to_proxies = TlsContexts()

@@ -1,11 +1,13 @@
 """
-`RedisHub`: one connection to a server, shared by all subscriptions of this node to it.
+`RedisHub`: one connection to a server, shared by all `ChannelSubscription` objects of this node for that server.
 
-Redis answers the commands of a connection in order, and sends messages between the answers. So the hub has a queue of
-the commands that were sent, and each answer belongs to the first of them.
+Redis replies to commands in order, and pushes messages between the replies. So the hub queues the commands that it has
+sent, and matches each reply to the oldest one.
 
-If the connection is lost, all resources show that, and each subscribes again when the agent runs its handler again. The
-first of them connects for all. The hub has a backoff of its own, so many resources do not make it connect more often.
+A slow callback must not block the other subscriptions, so each has a bounded queue that drops its oldest message.
+
+If the connection is lost, all resources report it, and each resubscribes when the agent restarts its handler. The first
+one reconnects for all. The hub has its own backoff, so the reconnect rate does not depend on the number of resources.
 """
 
 from __future__ import annotations
@@ -18,9 +20,7 @@ import attrs
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.reports.backoff import Backoff
-from pydrm.handlers.redis.address import RedisAddress
-from pydrm.handlers.redis.errors import CommandRefused, ConnectionLost
-from pydrm.handlers.redis.subscription import ChannelSubscription, PublishedMessage, Topic
+from pydrm.handlers.redis.server import CommandRefused, ConnectionLost, RedisAddress
 from pydrm.system.clock import Clock, Random
 
 if TYPE_CHECKING:
@@ -240,3 +240,58 @@ class RedisHub:
             answered.set_result(None)
         else:
             answered.set_exception(refused)
+
+
+# "SUBSCRIBE", "PSUBSCRIBE" or "SSUBSCRIBE", and a channel or a pattern.
+Topic = tuple[str, bytes]
+
+
+@attrs.frozen
+class PublishedMessage:
+    """
+    Attributes:
+        pattern: The pattern that matched; b"" if the channel itself is subscribed.
+    """
+
+    channel: bytes
+    pattern: bytes
+    data: bytes
+
+
+class ChannelSubscription:
+    """
+    Attributes:
+        overrun: How many messages were dropped for newer ones.
+    """
+
+    def __init__(self, topics: tuple[Topic, ...], queue_max: int) -> None:
+        self.topics = topics
+        self.overrun = 0
+        self._queue: deque[PublishedMessage] = deque(maxlen=queue_max)
+        self._any = asyncio.Event()
+        self._lost = ""
+
+    def put(self, heard: PublishedMessage) -> None:
+        if len(self._queue) == self._queue.maxlen:
+            self.overrun += 1
+        self._queue.append(heard)
+        self._any.set()
+
+    def lose(self, why: str) -> None:
+        """Note that the connection is lost. Messages in the queue can still be read."""
+        self._lost = self._lost or why
+        self._any.set()
+
+    async def next(self) -> PublishedMessage:
+        """
+        Wait for the oldest message and return it.
+
+        Raises:
+            ConnectionLost: The queue is empty and the connection is lost.
+        """
+        while not self._queue:
+            if self._lost:
+                raise ConnectionLost(self._lost)
+            self._any.clear()
+            await self._any.wait()
+        return self._queue.popleft()

@@ -21,8 +21,7 @@ from redis.exceptions import AskError, AuthenticationError, MovedError, RedisErr
 from pydrm.agent.handles.hold import Hold
 from pydrm.handlers.net.abort import abort
 from pydrm.handlers.net.dial import dial
-from pydrm.handlers.redis.address import RedisAddress
-from pydrm.handlers.redis.errors import CommandRefused, ConnectionLost, Moved
+from pydrm.handlers.redis.server import CommandRefused, ConnectionLost, Moved, RedisAddress
 
 # In the answer of a server that has as many connections as its `maxclients` allows.
 _FULL = "max number of clients"

@@ -29,17 +29,21 @@ from pydrm.handlers.fields.reader import (
     FieldReader,
     callback_name,
     choice,
-    names_read,
     read_held,
     texts,
     whole_number,
 )
 from pydrm.handlers.fields.secrets import Secrets
-from pydrm.handlers.fields.warnings import remark
-from pydrm.handlers.redis.address import MAY_HOLD_SECRETS, RedisAddress
-from pydrm.handlers.redis.errors import MISSING, ConnectionLost, is_installed
-from pydrm.handlers.redis.hub import RedisHub
-from pydrm.handlers.redis.subscription import ChannelSubscription, PublishedMessage, Topic
+from pydrm.handlers.fields.table import FieldTable, strict
+from pydrm.handlers.redis.hub import ChannelSubscription, PublishedMessage, RedisHub, Topic
+from pydrm.handlers.redis.server import (
+    ADDRESS_FIELDS,
+    MAY_HOLD_SECRETS,
+    MISSING,
+    ConnectionLost,
+    RedisAddress,
+    is_installed,
+)
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import event, get_logger
 
@@ -47,6 +51,16 @@ logger = get_logger(__name__)
 
 QUEUE_MESSAGES = 1000
 TOPICS_MAX = 1000
+
+FIELDS = FieldTable(
+    channels=strict(texts),
+    patterns=strict(texts),
+    sharded=strict(texts),
+    **ADDRESS_FIELDS,
+    on_message=strict(callback_name()),
+    decode=strict(choice(*DECODES)),
+    queue=strict(whole_number(QUEUE_MESSAGES, 1, 1_000_000), "queue_max"),
+)
 
 
 @attrs.frozen
@@ -70,20 +84,15 @@ class _PubsubPlan:
     queue_max: int
 
     @classmethod
-    def of(cls, read: FieldReader, callbacks: Callbacks | None = None) -> _PubsubPlan:
+    def of(cls, read: FieldReader) -> _PubsubPlan:
+        values = FIELDS.read(read, [name for name in FIELDS.rows if name not in ADDRESS_FIELDS])
         names = {"SUBSCRIBE": "channels", "PSUBSCRIBE": "patterns", "SSUBSCRIBE": "sharded"}
-        topics = tuple((word, text.encode()) for word, name in names.items() for text in read.field(name, texts))
+        topics = tuple((word, text.encode()) for word, name in names.items() for text in values.pop(name))
         if not topics:
-            raise read.wrong("channels", "is missing; there are no patterns and no sharded channels either")
+            raise read.wrong("channels", "is missing; set at least one of channels, patterns and sharded")
         if len(topics) > TOPICS_MAX:
-            raise read.wrong("channels", f"are {len(topics)} with patterns and sharded ones, more than {TOPICS_MAX}")
-        return cls(
-            address=RedisAddress.of(read),
-            topics=topics,
-            on_message=read.field("on_message", callback_name(callbacks)),
-            decode=read.field("decode", choice(*DECODES)),
-            queue_max=read.field("queue", whole_number(QUEUE_MESSAGES, 1, 1_000_000)),
-        )
+            raise read.wrong("channels", f"too many channels and patterns: {len(topics)}; the limit is {TOPICS_MAX}")
+        return cls(address=RedisAddress.of(read), topics=topics, **values)
 
 
 class RedisPubsubKind:
@@ -99,7 +108,8 @@ class RedisPubsubKind:
     # The shared connection is guarded, and a handler does nothing else.
     only_guarded_sockets = True
 
-    fields = names_read(_PubsubPlan.of, url="redis://localhost", channels="c")
+    table = FIELDS
+    fields = FIELDS.strict
 
     def __init__(self, callbacks: Callbacks, *, clock: Clock, random: Random, counts: Counts | None = None) -> None:
         self.counts = counts or Counts()
@@ -112,12 +122,14 @@ class RedisPubsubKind:
         self._returns: dict[RedisAddress, asyncio.Future[None]] = {}
 
     def validate(self, resource: Resource) -> None:
-        _PubsubPlan.of(FieldReader.of(resource, may_hold_secrets=MAY_HOLD_SECRETS), self._callbacks)
+        read = FieldReader.of(resource, may_hold_secrets=MAY_HOLD_SECRETS)
+        _PubsubPlan.of(read)
+        read.field("on_message", callback_name(self._callbacks))
         if not is_installed():
             raise InvalidResource(MISSING, resource=resource.id, field="kind")
 
     def remark_on(self, resource: Resource) -> str:
-        return remark(resource)
+        return FIELDS.warning(resource)
 
     def held_back_as(self, resource: Resource) -> str:
         return held_back_as(resource)

@@ -27,17 +27,23 @@ from pydrm.handlers.fields.reader import (
     FieldReader,
     callback_name,
     choice,
-    names_read,
     read_held,
     template,
     texts,
     whole_number,
 )
 from pydrm.handlers.fields.secrets import Secrets
-from pydrm.handlers.fields.warnings import remark
-from pydrm.handlers.redis.address import MAY_HOLD_SECRETS, RedisAddress
-from pydrm.handlers.redis.errors import MISSING, CommandRefused, Moved, is_installed
+from pydrm.handlers.fields.table import FieldTable, strict
 from pydrm.handlers.redis.position import NONE, Mark, StreamInfo, StreamPosition, is_entry_id
+from pydrm.handlers.redis.server import (
+    ADDRESS_FIELDS,
+    MAY_HOLD_SECRETS,
+    MISSING,
+    CommandRefused,
+    Moved,
+    RedisAddress,
+    is_installed,
+)
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
@@ -56,6 +62,15 @@ LOOK_AGAIN_S = 1.0
 
 # How many nodes of a Redis cluster are asked for the streams before the resource counts as failed.
 NODES_MAX = 5
+
+FIELDS = FieldTable(
+    streams=strict(texts),
+    start=strict(template("$")),
+    **ADDRESS_FIELDS,
+    on_message=strict(callback_name()),
+    decode=strict(choice(*DECODES)),
+    count=strict(whole_number(COUNT, 1, 10_000)),
+)
 
 
 @attrs.frozen
@@ -82,27 +97,19 @@ class _StreamPlan:
     digest: str
 
     @classmethod
-    def of(cls, read: FieldReader, callbacks: Callbacks | None = None) -> _StreamPlan:
-        streams = read.field("streams", texts)
+    def of(cls, read: FieldReader) -> _StreamPlan:
+        values = FIELDS.read(read, [name for name in FIELDS.rows if name not in ADDRESS_FIELDS])
+        streams, start = values["streams"], values["start"]
         if not streams:
             raise read.wrong("streams", "is missing")
         # The positions in all streams must fit into one checkpoint.
         if len(streams) > STREAMS_MAX or any(len(stream.encode()) > STREAM_BYTES_MAX for stream in streams):
-            raise read.wrong("streams", f"must be at most {STREAMS_MAX}, of {STREAM_BYTES_MAX} bytes each")
-        start = read.field("start", template("$"))
+            raise read.wrong("streams", f"must be at most {STREAMS_MAX} names of up to {STREAM_BYTES_MAX} bytes each")
         if start not in ("$", "0") and not is_entry_id(start):
-            raise read.wrong("start", f'must be "$" (what is new), "0" (all there is) or an id, not {start!r}')
+            raise read.wrong("start", f'must be "$" (new entries), "0" (all entries) or an entry id, not {start!r}')
         address = RedisAddress.of(read)
         where = [address.host, address.port, address.database, *streams]
-        return cls(
-            address=address,
-            streams=streams,
-            start=start,
-            on_message=read.field("on_message", callback_name(callbacks)),
-            decode=read.field("decode", choice(*DECODES)),
-            count=read.field("count", whole_number(COUNT, 1, 10_000)),
-            digest=hashlib.sha256(json.dumps(where).encode()).hexdigest()[:16],
-        )
+        return cls(address=address, digest=hashlib.sha256(json.dumps(where).encode()).hexdigest()[:16], **values)
 
 
 class RedisStreamKind:
@@ -120,7 +127,8 @@ class RedisStreamKind:
     # Connections are guarded, and a handler acts through nothing else.
     only_guarded_sockets = True
 
-    fields = names_read(_StreamPlan.of, url="redis://localhost", streams="s")
+    table = FIELDS
+    fields = FIELDS.strict
 
     def __init__(self, callbacks: Callbacks, *, clock: Clock, counts: Counts | None = None) -> None:
         self.counts = counts or Counts()
@@ -128,12 +136,14 @@ class RedisStreamKind:
         self._clock = clock
 
     def validate(self, resource: Resource) -> None:
-        _StreamPlan.of(FieldReader.of(resource, may_hold_secrets=MAY_HOLD_SECRETS), self._callbacks)
+        read = FieldReader.of(resource, may_hold_secrets=MAY_HOLD_SECRETS)
+        _StreamPlan.of(read)
+        read.field("on_message", callback_name(self._callbacks))
         if not is_installed():
             raise InvalidResource(MISSING, resource=resource.id, field="kind")
 
     def remark_on(self, resource: Resource) -> str:
-        return remark(resource)
+        return FIELDS.warning(resource)
 
     def held_back_as(self, resource: Resource) -> str:
         return held_back_as(resource)

@@ -37,8 +37,7 @@ from pydrm.handlers.fields.route import DIRECT, Route
 from pydrm.handlers.http.retry_after import OVERLOADED, asked_wait_s
 from pydrm.handlers.webhook.poster import NotSent, OutcomeUnknown, Post, Poster, Reply
 from pydrm.handlers.webhook.schedule import delay_s
-from pydrm.handlers.webhook.signature import signature
-from pydrm.handlers.webhook.subscription import WebhookSubscription
+from pydrm.handlers.webhook.subscription import WebhookSubscription, signature
 from pydrm.system.clock import Clock, Random
 
 LEAVE_TIMEOUT_S = 1.0

@@ -15,13 +15,11 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import Permanent
 from pydrm.handlers.fields.rate_limit_key import held_back_as
-from pydrm.handlers.fields.reader import FieldReader, names_read
-from pydrm.handlers.fields.route import ROUTE_FIELDS, Route, route_fields, route_problems
-from pydrm.handlers.fields.warnings import remark
+from pydrm.handlers.fields.reader import FieldReader
+from pydrm.handlers.fields.route import Route, route_fields
 from pydrm.handlers.webhook.dispatcher import Dispatcher, Envelope
 from pydrm.handlers.webhook.poster import Poster
-from pydrm.handlers.webhook.signature import key_of
-from pydrm.handlers.webhook.subscription import WebhookSubscription, read_secret
+from pydrm.handlers.webhook.subscription import FIELDS, WebhookSubscription, key_of, read_secret
 from pydrm.system.clock import Clock, Random
 
 # How many requests of all subscriptions together a node may send at once.
@@ -38,8 +36,8 @@ class WebhookKind:
     # Connections are guarded, and a handler acts through nothing else.
     only_guarded_sockets = True
 
-    fields = names_read(WebhookSubscription.of, url="http://localhost", topics="a", secret="{env:A}")
-    newer_fields = frozenset(ROUTE_FIELDS)
+    table = FIELDS
+    fields = FIELDS.strict
 
     def __init__(self, clock: Clock, random: Random) -> None:
         self._clock = clock
@@ -57,7 +55,7 @@ class WebhookKind:
         WebhookSubscription.of(FieldReader(resource))
 
     def remark_on(self, resource: Resource) -> str:
-        return remark(resource, route_problems(resource))
+        return FIELDS.warning(resource)
 
     def topics(self, resource: Resource) -> tuple[str, ...]:
         """See `intake.Subscriber`."""

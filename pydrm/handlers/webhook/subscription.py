@@ -1,10 +1,17 @@
 """
-`WebhookSubscription`: the fields of a webhook resource, checked. Pure, except for `read_secret`.
+`WebhookSubscription`: the validated fields of a webhook resource, and request signing. Pure, except for `read_secret`.
+
+Signatures follow Standard Webhooks 1.0, "Signature scheme", with symmetric keys (`whsec_`, version v1, HMAC-SHA256).
+Each request is signed with every key, so a receiver can rotate keys at any time while both are in the definition.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import hmac
+from base64 import b64decode, b64encode
+from binascii import Error
+from collections.abc import Iterable, Mapping
+from urllib.parse import urlsplit
 
 import attrs
 
@@ -21,9 +28,10 @@ from pydrm.handlers.fields.reader import (
     plain_headers,
     seconds,
 )
+from pydrm.handlers.fields.route import LENIENT_ROUTE
 from pydrm.handlers.fields.secrets import SecretMissing, fetch_reference, is_reference
+from pydrm.handlers.fields.table import FieldTable, strict
 from pydrm.handlers.webhook.address_guard import Network, address_problem, network_of
-from pydrm.handlers.webhook.signature import key_of
 
 PATTERNS_MAX = 32
 SECRETS_MAX = 8
@@ -57,30 +65,19 @@ class WebhookSubscription:
 
     @classmethod
     def of(cls, read: FieldReader) -> WebhookSubscription:
-        """
-        Read all fields.
-
-        Raises:
-            InvalidResource: A field cannot be used; it is named.
-        """
-        allowed = read.field("allow", _networks)
-        several = read.field("secrets", _secrets)
-        one = read.field("secret", _secret)
+        """Read all fields. Raises InvalidResource if one is invalid."""
+        values = FIELDS.read(read)
+        several, one, delivery = values.pop("secrets"), values.pop("secret"), values.pop("delivery")
         if several and one:
-            raise read.wrong("secrets", "is there, and secret too; use one")
+            raise read.wrong("secrets", "cannot be combined with secret; use only one of them")
         if not several and not one:
             raise read.wrong("secret", "is missing")
-        return cls(
-            url=read.field("url", lambda value, _: _url(value, allowed)),
-            topics=read.field("topics", _topics),
-            secrets=several or one,
-            once=read.field("delivery", choice("at_least_once", "at_most_once")) == "at_most_once",
-            ordered=read.field("ordered", flag),
-            timeout_s=read.field("timeout", seconds(15.0, most=120.0)),
-            disable_after_s=read.field("disable_after", seconds(5 * 86_400.0, most=30 * 86_400.0)),
-            allowed=allowed,
-            headers=read.field("headers", _headers),
-        )
+        host = str(urlsplit(values["url"]).hostname)
+        # Only an IP address can be checked now. A hostname is checked when connecting, after it is resolved.
+        is_address = ":" in host or host.replace(".", "").isdigit()
+        if is_address and (problem := address_problem(host, values["allowed"])):
+            raise read.wrong("url", f"is not an allowed destination: {problem}; see allow")
+        return cls(secrets=several or one, once=delivery == "at_most_once", **values)
 
 
 async def read_secret(value: str) -> str:
@@ -98,20 +95,14 @@ async def read_secret(value: str) -> str:
         raise Temporary(str(missing)) from None
 
 
-def _url(value: Json, allowed: tuple[Network, ...]) -> str:
+def _url(value: Json, values: Values) -> str:
     if not isinstance(value, str):
         raise InvalidField("is missing" if value is None else "must be a string")
     if not value.isascii():
         raise InvalidField("must be ASCII")
     parts = checked_url(value, ("http", "https"), shown=value)
     if parts.username is not None or parts.password is not None:
-        raise InvalidField("must not hold a user or a password; use headers")
-    host = str(parts.hostname)
-    if ":" in host or host.replace(".", "").isdigit():
-        # An address. The addresses of a name are checked when it is connected to.
-        problem = address_problem(host, allowed)
-        if problem:
-            raise InvalidField(f"must not be connected to: {problem}; see allow")
+        raise InvalidField("must not contain a username or password; use headers")
     return value
 
 
@@ -169,3 +160,46 @@ def _headers(value: Json, values: Values) -> dict[str, str]:
         if name.lower() in _OURS or name.lower().startswith("webhook-"):
             raise InvalidField(f"{name} cannot be set by a subscription")
     return given
+
+
+FIELDS = FieldTable(
+    allow=strict(_networks, "allowed"),
+    secrets=strict(_secrets),
+    secret=strict(_secret),
+    url=strict(_url),
+    topics=strict(_topics),
+    delivery=strict(choice("at_least_once", "at_most_once")),
+    ordered=strict(flag),
+    timeout=strict(seconds(15.0, most=120.0), "timeout_s"),
+    disable_after=strict(seconds(5 * 86_400.0, most=30 * 86_400.0), "disable_after_s"),
+    headers=strict(_headers),
+    **LENIENT_ROUTE,
+)
+
+
+_PREFIX = "whsec_"
+_KEY_BYTES = range(24, 65)
+
+
+def key_of(secret: str) -> bytes:
+    """
+    Decode the key in *secret*.
+
+    Raises:
+        ValueError: *secret* is malformed. The message does not show it.
+    """
+    if not secret.startswith(_PREFIX):
+        raise ValueError(f"must be {_PREFIX} and a key in base64")
+    try:
+        key = b64decode(secret.removeprefix(_PREFIX), validate=True)
+    except (Error, ValueError):
+        raise ValueError(f"must be {_PREFIX} and a key in base64") from None
+    if len(key) not in _KEY_BYTES:
+        raise ValueError(f"must hold a key of {_KEY_BYTES[0]} to {_KEY_BYTES[-1]} bytes, not {len(key)}")
+    return key
+
+
+def signature(keys: Iterable[bytes], id: str, timestamp: int, body: bytes) -> str:
+    """Return the header `webhook-signature`. *timestamp* is that of the header `webhook-timestamp`."""
+    signed = b"%s.%d.%s" % (id.encode(), timestamp, body)
+    return " ".join(f"v1,{b64encode(hmac.digest(key, signed, 'sha256')).decode()}" for key in keys)

@@ -12,7 +12,6 @@ import re
 from collections.abc import Mapping
 from functools import lru_cache
 from types import MappingProxyType
-from typing import Any
 
 import msgspec
 from websockets.exceptions import InvalidURI
@@ -20,17 +19,34 @@ from websockets.uri import WebSocketURI, parse_uri
 
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import InvalidResource
-from pydrm.handlers.fields.reader import FieldReader, InvalidField, Read, Values, headers
-from pydrm.handlers.fields.route import ProxySetting, proxy_setting
+from pydrm.handlers.fields.reader import (
+    FieldReader,
+    InvalidField,
+    Values,
+    anything,
+    callback_name,
+    choice,
+    duration,
+    headers,
+    seconds,
+    seconds_or_off,
+    text,
+    whole_number,
+)
+from pydrm.handlers.fields.route import ProxySetting, proxy_setting, tls_ca_path
 from pydrm.handlers.fields.secrets import Secrets, begun_url
+from pydrm.handlers.fields.table import FieldTable, lenient, strict
 from pydrm.handlers.fields.template import blame, in_url, quoted, render, render_json
 from pydrm.handlers.net.urls import as_sent
-from pydrm.handlers.websocket.options import OPTION_FIELDS, WebsocketOptions, options_of
+from pydrm.handlers.websocket.options import WebsocketOptions, off_or, position_of, subprotocols, text_pongs
 
 # RFC 3986, section 3: the scheme and the authority.
 _BEFORE_PATH = re.compile(r"[^/?#]*://[^/?#]*")
 
 MAY_HOLD_SECRETS = ("url", "headers", "subscribe", "unsubscribe", "proxy")
+
+_CACHED_OPTIONS_MAX = 256
+_cached_options: dict[tuple[object, ...], WebsocketOptions] = {}
 
 
 # A struct that Python's garbage collector skips, because each of thousands of connections has one.
@@ -81,13 +97,48 @@ class Endpoint(msgspec.Struct, frozen=True, gc=False, kw_only=True):
             secrets=secrets,
             more={} if "checkpoint" in resource.fields else {"checkpoint": _checkpoint_text(resource, checkpoint)},
         )
-        url, uri = read.field("url", _url)
+        url, uri = FIELDS.read(read, ["url"])["url"]
         return cls(
             url=url,
             uri=uri,
-            options=options_of(resource, read, secure=uri.secure),
-            **{name: read.field(name, of) for name, of in _TEMPLATES.items() if name in resource.fields},
+            options=_options(read, secure=uri.secure),
+            **FIELDS.read(read, [name for name in _TEMPLATES if name in resource.fields]),
         )
+
+
+def _options(read: FieldReader, *, secure: bool) -> WebsocketOptions:
+    """
+    Return the options of a resource. Raises InvalidResource if one is invalid.
+
+    Equal options are cached and shared: thousands of resources may have the same ones, and reading them is a large part
+    of the cost of opening a connection.
+    """
+    fields = read.resource.fields
+    # Lenient fields are keyed by their result, which depends on the templates. The types matter because True equals 1.
+    key = (
+        secure,
+        *FIELDS.read(read, filter(FIELDS.lenient.__contains__, fields)).items(),
+        *((name, type(value), value) for name, value in fields.items() if name in _STRICT_OPTIONS),
+    )
+    try:
+        if key in _cached_options:
+            return _cached_options[key]
+    except TypeError:  # lists are not hashable
+        return _read_options(read, secure=secure)
+    options = _read_options(read, secure=secure)
+    if len(_cached_options) >= _CACHED_OPTIONS_MAX:
+        _cached_options.clear()
+    _cached_options[key] = options
+    return options
+
+
+def _read_options(read: FieldReader, *, secure: bool) -> WebsocketOptions:
+    options = WebsocketOptions(**FIELDS.read(read, _OPTIONS))
+    if options.position is not None and not options.decodes:
+        raise read.wrong("checkpoint_field", 'requires decode = "json"')
+    if options.tls_ca and not secure:
+        raise read.wrong("tls_ca", "requires a wss:// URL")
+    return options
 
 
 def _checkpoint_text(resource: Resource, checkpoint: Json | bytes) -> str:
@@ -172,11 +223,35 @@ def _message(template: Json, values: Values) -> str:
     return render(template, values) if isinstance(template, str) else message_text(render_json(template, values))
 
 
-_TEMPLATES: dict[str, Read[Any]] = {
-    "headers": headers,
-    "subscribe": _messages,
-    "unsubscribe": _messages,
-    "proxy": proxy_setting,
-}
+FIELDS = FieldTable(
+    url=strict(_url),
+    headers=strict(headers),
+    subscribe=strict(_messages),
+    unsubscribe=strict(_messages),
+    proxy=strict(proxy_setting),
+    # Validated by `_checkpoint_text`.
+    checkpoint_start=strict(anything),
+    subprotocols=strict(subprotocols),
+    on_message=strict(callback_name()),
+    open_timeout=strict(seconds(10.0), "open_timeout_s"),
+    ping_interval=strict(seconds_or_off(20.0), "ping_interval_s"),
+    ping_timeout=strict(seconds_or_off(20.0), "ping_timeout_s"),
+    idle_timeout=strict(seconds_or_off(None), "idle_timeout_s"),
+    queue=strict(whole_number(16, 1, 1_000_000)),
+    when_full=strict(choice("wait", "drop_oldest", "disconnect")),
+    decode=strict(off_or("json"), "decodes"),
+    checkpoint_field=strict(position_of, "position"),
+    max_size=strict(whole_number(1024 * 1024, 1, 256 * 1024 * 1024)),
+    compression=strict(off_or("deflate"), "compresses"),
+    tls_ca=strict(tls_ca_path),
+    on_connect=lenient(callback_name()),
+    max_age=lenient(duration(None, 30 * 86_400.0), "max_age_s"),
+    text_ping=lenient(text("")),
+    text_ping_every=lenient(duration(20.0, 300.0), "text_ping_every_s"),
+    text_pongs=lenient(text_pongs),
+)
 
-FIELDS = frozenset({"url", "checkpoint_start", *_TEMPLATES, *OPTION_FIELDS})
+# These fields are attributes of `Endpoint`. All others, except `url` and `checkpoint_start`, are `WebsocketOptions`.
+_TEMPLATES = ("headers", "subscribe", "unsubscribe", "proxy")
+_OPTIONS = tuple(name for name in FIELDS.rows if name not in ("url", "checkpoint_start", *_TEMPLATES))
+_STRICT_OPTIONS = FIELDS.strict.intersection(_OPTIONS)

@@ -19,26 +19,21 @@ from pydrm.errors import HandlerError, InvalidResource, Reconnect, Temporary
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.fields.rate_limit_key import held_back_as
-from pydrm.handlers.fields.reader import COMMON_FIELDS, FieldReader, callback_name
+from pydrm.handlers.fields.reader import FieldReader, callback_name
 from pydrm.handlers.fields.secrets import Secrets
-from pydrm.handlers.fields.warnings import remark
-from pydrm.handlers.net.tls_contexts import TlsContexts
+from pydrm.handlers.net.connect import TlsContexts
 from pydrm.handlers.websocket.connect_hook import ConnectHooks
 from pydrm.handlers.websocket.endpoint import FIELDS, MAY_HOLD_SECRETS, Endpoint
 from pydrm.handlers.websocket.hook_overrides import Hidden, connect_of, given
-from pydrm.handlers.websocket.lenient_fields import NEWER_FIELDS, newer_options, newer_problems
 from pydrm.handlers.websocket.retry_policy import NotNow, refusal
 from pydrm.handlers.websocket.session import Session, leave
-from pydrm.handlers.websocket.text_pings import with_text_pings
 from pydrm.handlers.websocket.transports.choice import Transport, connect_by
 from pydrm.handlers.websocket.transports.connection import WebsocketConnection
+from pydrm.handlers.websocket.transports.pings import with_text_pings
 from pydrm.system.clock import Clock, Random, SystemClock
 
 AGE_SPREAD = 0.1
 HELD_BACK_S = 0.1
-
-# The fields that are no misspelt newer ones.
-_KNOWN = FIELDS.union(COMMON_FIELDS)
 
 
 class WebsocketKind:
@@ -64,8 +59,8 @@ class WebsocketKind:
     # `dial` guards each connection, and a handler acts through nothing else.
     only_guarded_sockets = True
 
-    fields = FIELDS
-    newer_fields = NEWER_FIELDS
+    table = FIELDS
+    fields = FIELDS.strict
 
     def __init__(
         self,
@@ -86,18 +81,17 @@ class WebsocketKind:
         self._tls = TlsContexts()
 
     def validate(self, resource: Resource) -> None:
-        hook = Endpoint.of(resource, node="node", token=1).options.newer.on_connect
+        hook = Endpoint.of(resource, node="node", token=1).options.on_connect
         FieldReader(resource).field("on_message", callback_name(self._callbacks))
         # An app without any hook may be older than they are. It must still be able to add its resources.
         if hook and hook not in self.hooks and [*self.hooks]:
             raise InvalidResource(self._missing(hook), resource=resource.id, field="on_connect")
 
     def remark_on(self, resource: Resource) -> str:
-        problems = [*newer_problems(resource, _KNOWN)]
-        hook = newer_options(resource).on_connect
+        hook = FIELDS.read(FieldReader(resource), ["on_connect"])["on_connect"]
         if hook and hook not in self.hooks:
-            problems.append(f"{self._missing(hook)}, so another node has to hold the resource")
-        return remark(resource, problems)
+            return FIELDS.warning(resource, f"{self._missing(hook)}, so another node has to hold the resource")
+        return FIELDS.warning(resource)
 
     def _missing(self, hook: str) -> str:
         return f"no on_connect {hook!r} is registered on this node (registered: {', '.join(self.hooks) or 'none'})"
@@ -117,7 +111,7 @@ class WebsocketKind:
         secrets = await Secrets.held(hold, MAY_HOLD_SECRETS)
         endpoint = self._endpoint(hold, secrets)
         callback = self._callbacks.named_by(hold, endpoint.options.on_message)
-        hook = self.hooks.enclosing(hold, endpoint.options.newer.on_connect)
+        hook = self.hooks.enclosing(hold, endpoint.options.on_connect)
         connection: WebsocketConnection | None = None
         session: Session | None = None
         try:
@@ -133,7 +127,7 @@ class WebsocketKind:
             async with asyncio.timeout(endpoint.options.open_timeout_s):
                 tls = self._tls.of(endpoint.options.tls_ca) if endpoint.uri.secure else None
                 connection = await self._connect(hold, endpoint, tls)
-                connection = with_text_pings(connection, endpoint.options.newer)
+                connection = with_text_pings(connection, endpoint.options)
                 session = Session(connection, endpoint, hold, callback, self.counts)
                 if hook is not None:
                     hook.cuts(session.cut)
@@ -158,7 +152,7 @@ class WebsocketKind:
 
     def _age_s(self, endpoint: Endpoint) -> float | None:
         """Return after how many seconds to replace a connection: up to a tenth sooner, so that not all are at once."""
-        max_age_s = endpoint.options.newer.max_age_s
+        max_age_s = endpoint.options.max_age_s
         return max_age_s * (1 - AGE_SPREAD * self._random.random()) if max_age_s is not None else None
 
     def _failure(

@@ -1,5 +1,7 @@
 """
-`WebsocketOptions`: the fields of a websocket resource that have no templates.
+`WebsocketOptions`: the fields of a websocket resource that are not templates, and the readers specific to them.
+
+The defaults and limits are in the table `endpoint.FIELDS`.
 """
 
 from __future__ import annotations
@@ -8,103 +10,54 @@ from typing import Any
 
 import attrs
 
-from pydrm.core.state.records.resource import Json, Resource
-from pydrm.handlers.fields.reader import (
-    TOKEN,
-    FieldReader,
-    InvalidField,
-    Read,
-    Values,
-    callback_name,
-    choice,
-    seconds,
-    seconds_or_off,
-    whole_number,
-)
-from pydrm.handlers.fields.route import tls_ca_path
-from pydrm.handlers.websocket.lenient_fields import NO_NEWER_OPTIONS, NewerOptions, newer_options
-from pydrm.handlers.websocket.position_path import PositionPath, position_of
-
-OPEN_TIMEOUT_S = 10.0
-PING_S = 20.0
-QUEUE_DEFAULT = 16
-QUEUE_MAX = 1_000_000
-MESSAGE_BYTES_DEFAULT = 1024 * 1024
-MESSAGE_BYTES_MAX = 256 * 1024 * 1024
-
-_KNOWN_OPTIONS_MAX = 256
-_known_options: dict[tuple[object, ...], WebsocketOptions] = {}
+from pydrm.core.state.records.resource import Json
+from pydrm.handlers.fields.reader import TOKEN, InvalidField, Read, Values, choice
 
 
 @attrs.frozen
 class WebsocketOptions:
     """
+    Options of a connection. Resources with equal options share one instance.
+
     Attributes:
-        on_message: The name of the callback that gets messages; "": messages are dropped.
-        open_timeout_s: How long connecting and subscribing may take.
-        ping_interval_s: None: no pings are sent.
-        ping_timeout_s: How long the answer to a ping may take; None: for ever.
-        idle_timeout_s: The connection is cut after this time without a message; None: never.
-        queue: How many messages (of one frame each) may wait for the callback.
-        when_full: What to do if the queue is full: "wait", "drop_oldest" or "disconnect".
+        on_message: The name of the message callback; if empty, messages are dropped.
+        open_timeout_s: Timeout for connecting and subscribing.
+        ping_interval_s: Interval between pings; None disables them.
+        ping_timeout_s: Timeout for a pong; None disables it.
+        idle_timeout_s: The connection is aborted after this time without a message; None disables the timeout.
+        queue: The maximum number of single-frame messages waiting for the callback.
+        when_full: The overflow policy of the queue: "wait", "drop_oldest" or "disconnect".
         decodes: Whether messages are decoded from JSON.
-        position: Where a decoded message has the position of the stream; None: nowhere.
-        compresses: Whether messages may be compressed.
-        tls_ca: A PEM file with the CAs to trust; "": those of the system.
-        newer: The options that were no options in the first version.
+        position: The path to the stream position in a decoded message, if any.
+        compresses: Whether compression is offered.
+        tls_ca: A PEM file with the CAs to trust; if empty, the system CAs are used.
+        on_connect: The name of the hook that wraps each connection, if any.
+        max_age_s: The age at which a connection is replaced; None means never.
+        text_ping: A text message to send every `text_ping_every_s`, if any.
+        text_pongs: Pairs of a keepalive message and its reply, which may be empty. Not a dict, to stay hashable.
     """
 
-    subprotocols: tuple[str, ...] = ()
-    on_message: str = ""
-    open_timeout_s: float = OPEN_TIMEOUT_S
-    ping_interval_s: float | None = PING_S
-    ping_timeout_s: float | None = PING_S
-    idle_timeout_s: float | None = None
-    queue: int = QUEUE_DEFAULT
-    when_full: str = "wait"
-    decodes: bool = False
-    position: PositionPath | None = None
-    max_size: int = MESSAGE_BYTES_DEFAULT
-    compresses: bool = False
-    tls_ca: str = ""
-    newer: NewerOptions = NO_NEWER_OPTIONS
+    subprotocols: tuple[str, ...]
+    on_message: str
+    open_timeout_s: float
+    ping_interval_s: float | None
+    ping_timeout_s: float | None
+    idle_timeout_s: float | None
+    queue: int
+    when_full: str
+    decodes: bool
+    position: PositionPath | None
+    max_size: int
+    compresses: bool
+    tls_ca: str
+    on_connect: str
+    max_age_s: float | None
+    text_ping: str
+    text_ping_every_s: float
+    text_pongs: tuple[tuple[str, str], ...]
 
 
-def options_of(resource: Resource, read: FieldReader, *, secure: bool) -> WebsocketOptions:
-    """
-    Return the options of *resource*. Equal options are read once and shared, because thousands of resources may have
-    the same ones, and reading them is a large part of the cost of opening a connection.
-
-    Raises:
-        InvalidResource: A field cannot be used; it is named.
-    """
-    newer = newer_options(resource)
-    # The key has the types too, because True equals 1.
-    key = (secure, newer, *((name, type(value), value) for name, value in resource.fields.items() if name in _READERS))
-    try:
-        if key in _known_options:
-            return _known_options[key]
-    except TypeError:  # a list cannot be part of a key
-        return _read_options(read, newer, secure=secure)
-    options = _read_options(read, newer, secure=secure)
-    if len(_known_options) >= _KNOWN_OPTIONS_MAX:
-        _known_options.clear()
-    _known_options[key] = options
-    return options
-
-
-def _read_options(read: FieldReader, newer: NewerOptions, *, secure: bool) -> WebsocketOptions:
-    options = WebsocketOptions(
-        **{attribute: read.field(name, of) for name, (attribute, of) in _READERS.items()}, newer=newer
-    )
-    if options.position is not None and not options.decodes:
-        raise read.wrong("checkpoint_field", 'needs decode = "json"')
-    if options.tls_ca and not secure:
-        raise read.wrong("tls_ca", "is for wss:// only")
-    return options
-
-
-def _subprotocols(value: Json, values: Values) -> tuple[str, ...]:
+def subprotocols(value: Json, values: Values) -> tuple[str, ...]:
     if value is None:
         return ()
     if not isinstance(value, list) or not value:
@@ -116,27 +69,65 @@ def _subprotocols(value: Json, values: Values) -> tuple[str, ...]:
     return tuple(dict.fromkeys(str(name) for name in value))
 
 
-def _chosen(word: str) -> Read[bool]:
+def off_or(word: str) -> Read[bool]:
     """Accept *word*, which becomes True, or "off", the default."""
     read = choice("off", word)
     return lambda value, values: read(value, values) == word
 
 
-# For each field: the attribute of `WebsocketOptions` that it sets, and its reader.
-_READERS: dict[str, tuple[str, Read[Any]]] = {
-    "subprotocols": ("subprotocols", _subprotocols),
-    "on_message": ("on_message", callback_name()),
-    "open_timeout": ("open_timeout_s", seconds(OPEN_TIMEOUT_S)),
-    "ping_interval": ("ping_interval_s", seconds_or_off(PING_S)),
-    "ping_timeout": ("ping_timeout_s", seconds_or_off(PING_S)),
-    "idle_timeout": ("idle_timeout_s", seconds_or_off(None)),
-    "queue": ("queue", whole_number(QUEUE_DEFAULT, 1, QUEUE_MAX)),
-    "when_full": ("when_full", choice("wait", "drop_oldest", "disconnect")),
-    "decode": ("decodes", _chosen("json")),
-    "checkpoint_field": ("position", position_of),
-    "max_size": ("max_size", whole_number(MESSAGE_BYTES_DEFAULT, 1, MESSAGE_BYTES_MAX)),
-    "compression": ("compresses", _chosen("deflate")),
-    "tls_ca": ("tls_ca", tls_ca_path),
-}
+def text_pongs(value: Json, values: Values) -> tuple[tuple[str, str], ...]:
+    if value is None:
+        return ()
+    if not isinstance(value, dict) or not all(isinstance(pong, str) for pong in value.values()):
+        raise InvalidField(f"must be a mapping of ping strings to reply strings, not {value!r}")
+    return tuple((ping, str(pong)) for ping, pong in value.items())
 
-OPTION_FIELDS = frozenset(_READERS)
+
+@attrs.frozen
+class PositionPath:
+    """
+    Attributes:
+        path: Names of members and numbers of items, from the outermost to the innermost.
+    """
+
+    path: tuple[str | int, ...]
+
+    def of(self, message: Any) -> Json:
+        """Return the position in *message*; None if there is none, or if it is neither a string nor a number."""
+        for step in self.path:
+            if isinstance(message, dict):
+                message = message.get(step)
+            elif (
+                isinstance(message, list)
+                and (number := _number(step)) is not None
+                and -len(message) <= number < len(message)
+            ):
+                message = message[number]
+            else:
+                return None
+        return message if isinstance(message, (str, int, float)) and not isinstance(message, bool) else None
+
+
+def position_of(value: Json, values: Values) -> PositionPath | None:
+    """
+    Read a path such as "data.id", or ["data", "id"] if a name contains a dot. A number stands for an item of a list.
+
+    Raises:
+        InvalidField: *value* is not a path.
+    """
+    if value is None:
+        return None
+    steps = value.split(".") if isinstance(value, str) else value
+    if not isinstance(steps, list) or not steps or not all(_is_step(step) for step in steps):
+        raise InvalidField(f'must be a path such as "data.id", or a list of names and numbers, not {value!r}')
+    return PositionPath(tuple(step if isinstance(step, (str, int)) else "" for step in steps))
+
+
+def _is_step(step: Json) -> bool:
+    return (isinstance(step, str) and step != "") or (isinstance(step, int) and not isinstance(step, bool))
+
+
+def _number(step: str | int) -> int | None:
+    if isinstance(step, int):
+        return step
+    return int(step) if step.removeprefix("-").isdecimal() and len(step) < 10 else None

@@ -37,7 +37,7 @@ def test_a_kind_knows_the_fields_that_its_page_lists(kind: type[Named], page: st
     cells = [line.split("|")[1] for line in table.splitlines() if line.startswith("| `")]
     listed = {name for cell in cells for name in re.findall("`([a-z_]+)`", cell)}
 
-    assert kind.fields | getattr(kind, "newer_fields", frozenset()) == listed - {"budget"}  # type: ignore[attr-defined]
+    assert set(kind.table.rows) == listed - {"budget"}  # type: ignore[attr-defined]
 
 
 @pytest.mark.parametrize(
@@ -76,12 +76,12 @@ def test_what_is_for_templates_may_have_any_other_name() -> None:
         ),
         (
             Resource("r", kind="http_poll", url="http://x.example/", interval=3, proxy="proxy.example:3128"),
-            "'proxy' is not used: it must be \"env\", or begin with one of http, https, socks5h, socks5, socks4a, "
-            "socks4 and :// and a host: 'proxy.example:3128'",
+            "ignoring proxy='proxy.example:3128': expected \"env\" or a URL with a host and scheme http, https, "
+            "socks5h, socks5, socks4a, socks4",
         ),
         (
             Resource("r", kind="http_poll", url="http://x.example/", interval=3, max_fresh="new"),
-            "'max_fresh' is not used: it must be a number of seconds from 0 to 2.592e+06, not 'new'",
+            "ignoring max_fresh='new': expected a duration of up to 30 days",
         ),
         (Resource("r", kind="http_poll", url="http://x.example/{topics}", interval=3, topics="p"), ""),
         (Resource("r", kind="http_poll", url="http://x.example/", interval=3, market="btc", budget="b"), ""),

@@ -23,7 +23,7 @@ from pydrm.handlers.http import client as http_client
 from pydrm.handlers.http_poll.kind import HttpPollKind
 from pydrm.handlers.net import connect as connecting
 from pydrm.handlers.net import dial as dialling
-from pydrm.handlers.net.tls_contexts import TlsContexts
+from pydrm.handlers.net.connect import TlsContexts
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
@@ -429,7 +429,7 @@ def test_what_was_a_value_for_templates_stays_one(fields: dict[str, Any]) -> Non
 def test_a_proxy_that_cannot_be_one_is_named_while_the_resource_is_open() -> None:
     async def scene() -> None:
         async with site() as at, held(resource("http_poll", at.here, proxy="127.0.0.1:3128")) as drm:
-            await until(lambda: detail(drm).startswith("'proxy' is not used: it must be"))
+            await until(lambda: detail(drm).startswith("ignoring proxy='127.0.0.1:3128': expected"))
             assert len(at.seen) >= 1
 
     play(scene)

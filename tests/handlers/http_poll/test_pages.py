@@ -10,8 +10,8 @@ from aiohttp import web
 
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.resource import Resource
+from pydrm.handlers.http_poll.position import following, url_of
 from pydrm.handlers.http_poll.response import Response
-from pydrm.handlers.http_poll.target import following, url_of
 from pydrm.testing.held import Held
 from tests.handlers.http_poll.test_kind import Inbox, claims_from, noted, play
 from tests.handlers.http_server import Site, site

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from random import Random
 from typing import Any
 
 import pytest
@@ -10,7 +11,9 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.fields.reader import FieldReader
+from pydrm.handlers.http_poll.kind import HttpPollKind
 from pydrm.handlers.http_poll.plan import MAY_HOLD_SECRETS, PollPlan
+from pydrm.system.clock import SystemClock
 
 
 def resource(**fields: Any) -> Resource:
@@ -18,8 +21,8 @@ def resource(**fields: Any) -> Resource:
     return Resource("r1", kind="http_poll", **{name: value for name, value in given.items() if value is not None})
 
 
-def plan_of(subject: Resource, callbacks: Callbacks | None = None, *, node: str = "a", token: int = 7) -> PollPlan:
-    return PollPlan.of(FieldReader.of(subject, node=node, token=token, may_hold_secrets=MAY_HOLD_SECRETS), callbacks)
+def plan_of(subject: Resource, *, node: str = "a", token: int = 7) -> PollPlan:
+    return PollPlan.of(FieldReader.of(subject, node=node, token=token, may_hold_secrets=MAY_HOLD_SECRETS))
 
 
 def test_what_is_left_out_has_a_default() -> None:
@@ -66,7 +69,7 @@ def test_what_is_left_out_has_a_default() -> None:
 )
 def test_a_field_that_cannot_be_used_is_named(field: str, value: Any) -> None:
     with pytest.raises(InvalidResource) as refused:
-        plan_of(resource(**{field: value}), callbacks=Callbacks())
+        HttpPollKind(Callbacks(), clock=SystemClock(), random=Random(7)).validate(resource(**{field: value}))
 
     assert refused.value.field == field
 

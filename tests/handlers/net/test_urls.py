@@ -20,7 +20,7 @@ from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.http.client import HttpClient
 from pydrm.handlers.net.connect import proxy_for
 from pydrm.handlers.net.urls import as_sent, linked_url, server_of
-from pydrm.handlers.redis.address import RedisAddress
+from pydrm.handlers.redis.server import RedisAddress
 from tests.waiting import until
 
 

@@ -12,10 +12,8 @@ import pytest
 
 from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.fields.reader import FieldReader
-from pydrm.handlers.redis.address import RedisAddress
-from pydrm.handlers.redis.errors import ConnectionLost
-from pydrm.handlers.redis.hub import RedisHub
-from pydrm.handlers.redis.subscription import ChannelSubscription
+from pydrm.handlers.redis.hub import ChannelSubscription, RedisHub
+from pydrm.handlers.redis.server import ConnectionLost, RedisAddress
 from tests.counterparts import redis_server
 
 

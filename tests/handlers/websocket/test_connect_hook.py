@@ -527,10 +527,10 @@ def test_a_name_that_the_templates_use_stays_a_value(fields: dict[str, Any]) -> 
     [
         (
             {"on_connect": 17},
-            "the field 'on_connect' is only a value for templates, and no option: it must be the name",
+            "ignoring on_connect=17: expected the name",
         ),
         ({"on_connect": "btc"}, "no on_connect 'btc' is registered on this node (registered: none), so another node"),
-        ({"on_conect": "btc"}, "the field 'on_conect' is only a value for templates; did you mean 'on_connect'?"),
+        ({"on_conect": "btc"}, "ignoring unknown field 'on_conect'; did you mean 'on_connect'?"),
     ],
 )
 def test_what_was_accepted_before_is_so_still_with_a_remark(fields: dict[str, Any], remark: str) -> None:

@@ -39,6 +39,11 @@ def test_a_url_alone_is_enough() -> None:
             max_size=1024 * 1024,
             compresses=False,
             tls_ca="",
+            on_connect="",
+            max_age_s=None,
+            text_ping="",
+            text_ping_every_s=20.0,
+            text_pongs=(),
         ),
     )
 

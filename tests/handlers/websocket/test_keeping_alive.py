@@ -15,7 +15,6 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.websocket.endpoint import Endpoint
 from pydrm.handlers.websocket.kind import WebsocketKind
-from pydrm.handlers.websocket.lenient_fields import NO_NEWER_OPTIONS, newer_options
 from pydrm.testing.held import Held
 from tests.waiting import PATIENCE_S, until
 
@@ -185,5 +184,8 @@ def test_connections_of_the_same_age_are_not_replaced_at_once() -> None:
 
 
 def test_a_duration_may_be_a_text() -> None:
-    assert newer_options(Resource("r1", kind="websocket", max_age="23h")).max_age_s == 23 * 3600
-    assert newer_options(Resource("r1", kind="websocket", max_age="old")) == NO_NEWER_OPTIONS
+    def max_age_s(value: str | None) -> float | None:
+        definition = Resource("r1", kind="websocket", url="ws://feed.example/", max_age=value)
+        return Endpoint.of(definition, node="a", token=1).options.max_age_s
+
+    assert [max_age_s(value) for value in ("23h", "old", None)] == [23 * 3600, None, None]

@@ -35,10 +35,15 @@ from pydrm.handlers.net.abort import stop_sending
 from pydrm.handlers.net.dial import dial
 from pydrm.handlers.websocket.endpoint import Endpoint
 from pydrm.handlers.websocket.transports import by_websockets
-from pydrm.handlers.websocket.transports.connection import LEAVE_TIMEOUT_S, WebsocketConnection, write_limit
+from pydrm.handlers.websocket.transports.connection import (
+    AHEAD_BYTES_MAX,
+    FRAME_BYTES,
+    LEAVE_TIMEOUT_S,
+    WebsocketConnection,
+    offer_of,
+    write_limit,
+)
 from pydrm.handlers.websocket.transports.pings import PING, Pings, pings_for
-from pydrm.handlers.websocket.transports.receive_buffer import AHEAD_BYTES_MAX, FRAME_BYTES
-from pydrm.handlers.websocket.transports.subprotocols import offer_of
 from pydrm.system.log import get_logger
 
 # picows makes a child of each logger that it is given, which would log again; it does not do so with an adapter.

@@ -21,11 +21,15 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.handlers.net.abort import abort
 from pydrm.handlers.net.connect import Target, connect_to, proxy_for
 from pydrm.handlers.websocket.endpoint import Endpoint
-from pydrm.handlers.websocket.transports.connection import LEAVE_TIMEOUT_S, WebsocketConnection, write_limit
+from pydrm.handlers.websocket.transports.connection import (
+    LEAVE_TIMEOUT_S,
+    ReceiveBuffer,
+    WebsocketConnection,
+    offer_of,
+    write_limit,
+)
 from pydrm.handlers.websocket.transports.handshake import NO_ANSWER, AnswerReader, request_of
 from pydrm.handlers.websocket.transports.pings import PING, Pings, pings_for
-from pydrm.handlers.websocket.transports.receive_buffer import ReceiveBuffer
-from pydrm.handlers.websocket.transports.subprotocols import offer_of
 from pydrm.system.log import get_logger
 
 # At level DEBUG, websockets logs each frame, which may contain secrets.

@@ -1,15 +1,22 @@
 """
-`WebsocketConnection`: the interface of a connection to a third party, for each library that can make one.
+`WebsocketConnection`: the interface that both transports implement, and their subprotocol and buffering rules.
 
-Errors are those of `websockets`, which is always installed: ConnectionClosed if a connection is lost, InvalidHandshake
-and its subclasses if the server refuses one, and OSError for errors of the network.
+Both raise the exceptions of `websockets`, which is always installed: ConnectionClosed if a connection is lost,
+InvalidHandshake or a subclass if the server rejects it, and OSError for network errors.
+
+A server's pings queue up behind its messages. If it gets no pong during a burst, it closes the connection, repeats the
+burst on the next one, and so on. So both transports read ahead beyond the `queue` limit, up to `AHEAD_BYTES_MAX`.
 """
 
 from __future__ import annotations
 
+import asyncio
 import ssl
+from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Protocol
+
+from websockets.frames import Frame, Opcode
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.handlers.websocket.endpoint import Endpoint
@@ -46,3 +53,71 @@ def write_limit(endpoint: Endpoint) -> int:
     # A plain transport of asyncio pauses above the mark. One with TLS pauses at the mark, so with 0 also when it is
     # empty, and until the third party sends something (`_control_app_writing` in asyncio.sslproto).
     return 1 if endpoint.uri.secure else 0
+
+
+_SUBPROTOCOL_HEADER = "sec-websocket-protocol"
+
+
+def offer_of(endpoint: Endpoint) -> tuple[list[str], dict[str, str]]:
+    """
+    Return the subprotocols to offer, each once, and the other headers of the definition.
+
+    A definition may name subprotocols in a header, too. The server may choose one of these as well, so they are offered
+    after those of the field (RFC 6455, section 11.3.4, has several headers as one list).
+    """
+    offered, headers = dict.fromkeys(endpoint.options.subprotocols), {}
+    for name, value in endpoint.headers.items():
+        if name.lower() == _SUBPROTOCOL_HEADER:
+            offered |= dict.fromkeys(filter(None, map(str.strip, value.split(","))))
+        else:
+            headers[name] = value
+    return [*offered], headers
+
+
+AHEAD_BYTES_MAX = 1024 * 1024
+
+# What Python needs for a frame beside its data.
+FRAME_BYTES = 200
+
+
+class ReceiveBuffer:
+    """
+    Puts the frames of `websockets` together, and queues the messages. Stops reading while the queue is full.
+
+    Attributes:
+        messages: Each whole message as one frame, the oldest first.
+    """
+
+    __slots__ = ("_begun", "_bytes", "_paused", "_size", "_transport", "messages")
+
+    def __init__(self, transport: asyncio.Transport, size: int) -> None:
+        self.messages: deque[Frame] = deque()
+        self._transport = transport
+        self._size = size
+        self._bytes = 0
+        self._paused = False
+        self._begun: tuple[Opcode, bytearray] | None = None
+
+    def put(self, frame: Frame) -> None:
+        """Add a frame of data. `websockets` has checked the order of the fragments and their total size."""
+        if self._begun is not None or not frame.fin:
+            opcode, data = self._begun = self._begun or (frame.opcode, bytearray())
+            data += frame.data
+            if not frame.fin:
+                return
+            frame, self._begun = Frame(opcode, data), None
+        self.messages.append(frame)
+        self._bytes += len(frame.data) + FRAME_BYTES
+        if self._bytes > AHEAD_BYTES_MAX and len(self.messages) > self._size and not self._paused:
+            self._paused = True
+            self._transport.pause_reading()
+
+    def take(self) -> Frame:
+        """Remove the oldest message and return it."""
+        frame = self.messages.popleft()
+        self._bytes -= len(frame.data) + FRAME_BYTES
+        if self._paused and len(self.messages) <= self._size // 4:
+            self._paused = False
+            if not self._transport.is_closing():
+                self._transport.resume_reading()
+        return frame

@@ -1,8 +1,11 @@
 """
-`Pings`: pings a third party, and fails the connection if no pong comes.
+Keepalive: `Pings` sends protocol pings and fails the connection if no pong arrives; `TextPings` uses text messages.
 
-While a callback runs, the connection is not read for long, so the pong waits unread behind the messages. That time does
-not count. One timer does all of it: a task for each of thousands of connections would cost more than their pings.
+While a callback runs, the connection is barely read, so the pong is stuck behind other messages. That time does not
+count towards the timeout. `Pings` uses a timer, because a task per connection would cost more than the pings.
+
+Text pings are for servers that do not use ping frames. Keepalive messages are handled here: the callback does not
+receive them, and they do not reset `idle_timeout`.
 """
 
 from __future__ import annotations
@@ -10,9 +13,11 @@ from __future__ import annotations
 import asyncio
 from typing import Protocol
 
+from websockets.exceptions import ConnectionClosed
 from websockets.frames import CloseCode
 
 from pydrm.handlers.websocket.options import WebsocketOptions
+from pydrm.handlers.websocket.transports.connection import WebsocketConnection
 
 # The data of each ping. A pong with other data was not asked for, and does not show that the third party reads.
 PING = b"pydrm"
@@ -81,3 +86,51 @@ class Pings:
             self._await_pong()
         else:
             self._connection.fail(CloseCode.INTERNAL_ERROR, "keepalive ping timeout")
+
+
+def with_text_pings(connection: WebsocketConnection, options: WebsocketOptions) -> WebsocketConnection:
+    """Return *connection* with the text pings of *options*; *connection* itself if there are none."""
+    return TextPings(connection, options) if options.text_ping or options.text_pongs else connection
+
+
+class TextPings:
+    """A `WebsocketConnection`. Abort it, because a task may send pings until then."""
+
+    def __init__(self, connection: WebsocketConnection, options: WebsocketOptions) -> None:
+        self._connection = connection
+        self._pongs = dict(options.text_pongs)
+        self._pings: asyncio.Task[None] | None = None
+        if options.text_ping:
+            self._pings = asyncio.create_task(self._ping(options.text_ping, options.text_ping_every_s))
+
+    @property
+    def is_open(self) -> bool:
+        return self._connection.is_open
+
+    async def recv(self) -> str | bytes:
+        while True:
+            data = await self._connection.recv()
+            pong = self._pongs.get(data) if isinstance(data, str) else None
+            if pong is None:
+                return data
+            if pong:
+                await self._connection.send(pong)
+
+    async def send(self, data: str | bytes) -> None:
+        await self._connection.send(data)
+
+    async def close(self) -> None:
+        await self._connection.close()
+
+    def abort(self) -> None:
+        if self._pings is not None:
+            self._pings.cancel()
+        self._connection.abort()
+
+    async def _ping(self, text: str, interval_s: float) -> None:
+        try:
+            while True:
+                await asyncio.sleep(interval_s)
+                await self._connection.send(text)
+        except ConnectionClosed:
+            pass

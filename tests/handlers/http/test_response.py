@@ -7,7 +7,7 @@ import zlib
 
 import pytest
 
-from pydrm.handlers.http.decompression import Decompressor
+from pydrm.handlers.http.response import Decompressor
 
 TEXT = bytes(range(256)) * 20
 

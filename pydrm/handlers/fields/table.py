@@ -1,0 +1,159 @@
+"""
+`FieldTable`: the fields of a built-in kind, how each is read, and what happens if its value is invalid.
+
+`add` accepts fields of any name, as values for templates and callbacks. So when a kind gains a field, an older program
+may already use that name for something else, and it must keep working.
+
+                    invalid value in the typed class    in a plain `Resource`    used for
+    Field(...)      rejected                            ignored with a warning   every new field
+    strict(...)     rejected                            rejected                 fields that a kind had from the start
+    lenient(...)    ignored with a warning              ignored with a warning   fields that were released like this
+
+A field that is not strict is also ignored, silently, if a template of the resource uses it. Warnings are logged when
+the resource is added, and shown in its detail while it is open.
+"""
+
+from __future__ import annotations
+
+import difflib
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import cache, lru_cache
+from typing import Any, Literal
+
+import attrs
+
+from pydrm.core.state.records.resource import Resource
+from pydrm.handlers.fields.reader import COMMON_FIELDS, FieldReader, InvalidField, Read
+from pydrm.handlers.fields.template import TemplateError, is_in_template
+from pydrm.kinds.described import DescribedResource, fields_of
+from pydrm.kinds.http_poll import HttpPoll
+from pydrm.kinds.redis import RedisPubsub, RedisStream
+from pydrm.kinds.webhook import Webhook
+from pydrm.kinds.websocket import Websocket
+from pydrm.text.parsing import whole
+
+_KINDS: tuple[type[DescribedResource], ...] = (Websocket, HttpPoll, RedisStream, RedisPubsub, Webhook)
+
+# The minimum similarity, according to `difflib`, for a name to count as a typo.
+_TYPO_RATIO = 0.8
+
+
+@attrs.frozen
+class Field:
+    """
+    One row of a `FieldTable`.
+
+    Attributes:
+        read: Validates and converts the value. Given None, it returns the default.
+        attribute: The key in the result of `FieldTable.read`; defaults to the name of the field.
+        lenient: The resources in which an invalid value is ignored instead of rejected.
+        check: Validates a field that depends on secrets or on other fields, which a field that is not strict cannot
+            otherwise do. `FieldTable.read` omits such a field: the handler reads it if it `applies`.
+    """
+
+    read: Read[Any]
+    attribute: str = ""
+    lenient: Literal["never", "plain", "always"] = "plain"
+    check: Callable[[Resource], object] | None = None
+
+    def applies(self, resource: Resource, name: str) -> bool:
+        """Return whether *resource* sets this field to a valid value that no template uses."""
+        return _is_option(resource, name) and not self.problem(resource, name)
+
+    def problem(self, resource: Resource, name: str) -> str:
+        """Return why the value of this field in *resource* is invalid, or an empty string."""
+        try:
+            if self.check is None:
+                self.read(whole(resource[name]), {})
+            else:
+                self.check(resource)
+        except (InvalidField, TemplateError) as error:
+            return str(error)
+        return ""
+
+
+def strict(read: Read[Any], attribute: str = "") -> Field:
+    """Declare a field that the kind had in its first release. An invalid value is always rejected."""
+    return Field(read, attribute, "never")
+
+
+def lenient(read: Read[Any], attribute: str = "", *, check: Callable[[Resource], object] | None = None) -> Field:
+    """Declare a field whose invalid values a release accepted even in the typed class. Not for new fields."""
+    return Field(read, attribute, "always", check)
+
+
+class FieldTable:
+    """
+    All fields of a kind, in the order in which they are validated.
+
+    Attributes:
+        rows: The fields by name.
+        strict: The names of the strict fields. `add` rejects typos of these, so this set must not grow.
+        lenient: The names of the other fields. Typos of these only cause a warning.
+    """
+
+    def __init__(self, **rows: Field) -> None:
+        self.rows: Mapping[str, Field] = rows
+        self.strict = frozenset(name for name, field in rows.items() if field.lenient == "never")
+        self.lenient = frozenset(rows) - self.strict
+
+    def read(self, reader: FieldReader, names: Iterable[str] | None = None) -> dict[str, Any]:
+        """
+        Read the fields *names*, or all fields, and return their values by attribute. Ignored fields get their default.
+
+        Raises:
+            InvalidResource: A field is invalid, and is not lenient for this resource.
+        """
+        resource, values = reader.resource, {}
+        for name in self.rows if names is None else names:
+            field = self.rows[name]
+            if field.lenient == "never":
+                values[field.attribute or name] = reader.field(name, field.read)
+                continue
+            if field.lenient == "plain" and isinstance(resource, DescribedResource) and name in resource.fields:
+                if is_in_template(resource, name):
+                    raise reader.wrong(name, "cannot be both an option and a template value")
+                if problem := field.problem(resource, name):
+                    raise reader.wrong(name, problem)
+            if field.check is None:
+                value = whole(resource[name]) if field.applies(resource, name) else None
+                values[field.attribute or name] = field.read(value, {})
+        return values
+
+    def warning(self, resource: Resource, *more: str) -> str:
+        """Describe the fields of *resource* that are ignored, followed by *more*. Return "" if there are none."""
+        return "; ".join([*self._ignored(resource), *more])
+
+    def _ignored(self, resource: Resource) -> Iterator[str]:
+        foreign = _fields_of_other_kinds(resource.kind)
+        for name, value in resource.fields.items():
+            if name in self.strict or name in COMMON_FIELDS:
+                continue
+            if name in self.lenient:
+                if _is_option(resource, name) and (problem := self.rows[name].problem(resource, name)):
+                    reason = re.sub("^must be ", "expected ", problem.removesuffix(f", not {value!r}"))
+                    yield f"ignoring {name}={value!r}: {reason}"
+            elif name in foreign:
+                if not is_in_template(resource, name):
+                    yield f"{name!r} is a field of {foreign[name]} and not of {resource.kind}, which ignores it"
+            elif (suggestion := _suggestion(name, self.lenient)) and not is_in_template(resource, name):
+                yield f"ignoring unknown field {name!r}; did you mean {suggestion!r}?"
+
+
+def _is_option(resource: Resource, name: str) -> bool:
+    return resource.get(name) is not None and not is_in_template(resource, name)
+
+
+@lru_cache(maxsize=1024)
+def _suggestion(name: str, known: frozenset[str]) -> str:
+    """Return the name in *known* of which *name* is probably a typo, or an empty string."""
+    return next(iter(difflib.get_close_matches(name, sorted(known), n=1, cutoff=_TYPO_RATIO)), "")
+
+
+@cache
+def _fields_of_other_kinds(kind: str) -> Mapping[str, str]:
+    """Map each field that *kind* does not have to the name of a kind that has it."""
+    own = next((fields_of(described) for described in _KINDS if kind == described.KIND), frozenset())
+    # Reversed, so that the first kind wins.
+    return {name: described.KIND for described in reversed(_KINDS) for name in fields_of(described) if name not in own}
