@@ -1,19 +1,11 @@
 """
-Tools for tests, for pydrm's own and for yours.
-    handler_check `check_handler`: a handler of your own in many random lives of such a cluster
-    fixtures      fixtures for pytest: a message, a hold, a node in memory
-    simulate      many random lives of such a cluster; `python -m pydrm.testing.simulate`
-    held          one handle of a kind on the real loop, without a cluster
-    conformance   the tests that every kind has to pass, run with a kind of your own
-    processes     a cluster of `pydrm run` processes on loopback: start, kill, freeze, stop, partition
-    links         TCP links between nodes that can be cut, both ways or one way
-    third_party   a websocket server that writes a diary of its connections
-    witness       that server in a process of its own, and its diary read from outside
-    diary         what the diary shows: gaps, overlaps, moves, loads, tokens
-    ports         free ports on loopback
-    demo          `pydrm demo`
+Tools for testing your handlers, and pydrm itself.
 
-These three names are imported when they are first asked for (PEP 562): the other tools need no Raft engine.
+Use `check_handler` or `SimulatedCluster` to test a handler under simulated faults, `pydrm.testing.conformance` to test
+a kind or source against a real server, and `pydrm.testing.processes` to run a cluster of real processes. The pytest
+fixtures are in `pydrm.testing.fixtures`.
+
+The names exported here are imported lazily (PEP 562), because the other tools do not need the Raft engine.
 """
 
 from __future__ import annotations

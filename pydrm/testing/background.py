@@ -1,4 +1,4 @@
-"""`Background`: runs nodes on an event loop in a thread, for tests that are not async or have loops of their own."""
+"""Run nodes on an event loop in a background thread, for tests that are synchronous or have their own loops."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _TIMEOUT_S = 60.0
 
 
 class Background:
-    """A context manager that stops all its nodes in the end."""
+    """Context manager that runs nodes in a background thread and stops them on exit."""
 
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
@@ -27,7 +27,8 @@ class Background:
         Start a node and return it. Its methods may be called from any loop, as in `asyncio.run(drm.add(...))`.
 
         Args:
-            manager: One of your app's. None: make a cluster of one in memory, with *settings* of `ResourceManager`.
+            manager: Your app's manager. If None, create a single-node in-memory cluster, passing *settings* to
+                `ResourceManager`.
         """
         alone: dict[str, Any] = {"cluster": "test", "node": "a", **settings}
         drm = manager if manager is not None else ResourceManager(**alone)

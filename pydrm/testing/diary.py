@@ -1,11 +1,11 @@
 """
-What a third party's diary shows about a cluster: gaps, overlaps, moves, loads, tokens.
+Analysis of the third party's connection log (the "diary"): gaps, overlaps, moves, loads and fencing tokens.
 
-What the nodes say does not count here. A resource is held from when the third party saw the connection open until it
-saw the connection closed. All functions are pure: they read no clock and no file.
+The nodes' own reports are ignored. A resource counts as held from the time the third party saw the connection open
+until it saw it close. All functions are pure: they read no clock and no file.
 
-All times are seconds on the clock of the third party (`time.monotonic()`, which all processes of one host share). A
-moment t belongs to a stay when from_s <= t < until_s.
+All times are seconds on the third party's clock (`time.monotonic()`, which all processes on a host share). A `Stay`
+covers time t if from_s <= t < until_s.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ class What(enum.Enum):
 @attrs.frozen
 class DiaryEntry:
     """
-    One line of the diary.
+    One entry of the connection log.
 
     Attributes:
-        connection: The number of the connection. A client that connects again gets a new one.
-        text: The shortened text of a MESSAGE.
+        connection: The connection number. A client that reconnects gets a new one.
+        text: The truncated text of a MESSAGE.
     """
 
     at_s: float
@@ -68,7 +68,7 @@ class DiaryEntry:
 
 @attrs.frozen
 class Stay:
-    """One connection. *until_s* is infinite while it lasts."""
+    """The lifetime of one connection. *until_s* is infinite while it is open."""
 
     connection: int
     resource: str
@@ -87,7 +87,7 @@ class Stay:
 
 @attrs.frozen
 class Overlap:
-    """A resource that was held twice; *first* connected before *second*."""
+    """A period during which a resource was held twice; *first* connected before *second*."""
 
     first: Stay
     second: Stay
@@ -108,7 +108,7 @@ class Overlap:
 
 @attrs.frozen
 class Gap:
-    """A resource without a holder. *until_s* is infinite if it has none yet."""
+    """A period during which a resource had no holder. *until_s* is infinite if it still has none."""
 
     resource: str
     from_s: float
@@ -121,7 +121,7 @@ class Gap:
 
 @attrs.frozen
 class Move:
-    """A resource that went from one node to another. *at_s* is when the new holder connected."""
+    """A move of a resource from one node to another. *at_s* is when the new holder connected."""
 
     resource: str
     source: str
@@ -131,7 +131,7 @@ class Move:
 
 class Diary:
     """
-    The events so far, and questions about them.
+    A connection log, with methods to query it.
 
     Events must be recorded in the order in which the third party wrote them.
     """
@@ -154,16 +154,16 @@ class Diary:
             case What.MESSAGE:
                 self._messages.append(event)
 
-    # The holders.
+    # Holders.
 
     def stays(self, *, since_s: float = -math.inf, nodes: Collection[str] | None = None) -> list[Stay]:
-        """Return each connection that was open at *since_s* or later, in the order in which they began."""
+        """Return the connections that were open at *since_s* or later, in the order in which they were opened."""
         return [
             stay for stay in self._stays.values() if stay.until_s > since_s and (nodes is None or stay.node in nodes)
         ]
 
     def held(self, at_s: float | None = None) -> dict[str, list[Stay]]:
-        """Return the connections for each resource at *at_s*, or now. Resources without a connection are left out."""
+        """Return the connections by resource at *at_s*, or now. Resources without a connection are omitted."""
         if at_s is None:
             stays: Iterable[Stay] = self._lasting.values()
         else:
@@ -174,7 +174,7 @@ class Diary:
         return held
 
     def loads(self, nodes: Iterable[str] = (), at_s: float | None = None) -> dict[str, int]:
-        """Return how many connections each node has at *at_s*, or now. Each of *nodes* is in it, also with none."""
+        """Return the number of connections per node at *at_s*, or now. All *nodes* are included, even with zero."""
         loads = dict.fromkeys(nodes, 0)
         for stays in self.held(at_s).values():
             for stay in stays:
@@ -184,10 +184,10 @@ class Diary:
     def messages(self, resource: str) -> list[DiaryEntry]:
         return [event for event in self._messages if event.resource == resource]
 
-    # The two promises.
+    # The two guarantees: at most one holder, and no long gaps.
 
     def overlaps(self, since_s: float = -math.inf, until_s: float = math.inf) -> list[Overlap]:
-        """Return when a resource was held twice within the window, by two nodes or by one, in order of time."""
+        """Return the periods in the window when a resource was held twice (even by one node), sorted by time."""
         overlaps = []
         for stays in self._by_resource().values():
             for index, second in enumerate(stays):
@@ -199,23 +199,23 @@ class Diary:
 
     def gaps(self, resources: Iterable[str], since_s: float, until_s: float = math.inf) -> list[Gap]:
         """
-        Return when one of *resources* had no holder within the window, in order of time.
+        Return the periods in the window when one of *resources* had no holder, sorted by time.
 
-        A gap that is under way at *since_s* begins there. A gap that has not ended by *until_s*, or by the end of the
-        diary, is endless, so that it fails every bound.
+        A gap in progress at *since_s* starts there. A gap that has not ended by *until_s*, or by the end of the log,
+        is infinitely long, so that it exceeds any bound.
         """
         stays = self._by_resource()
         gaps = [gap for resource in resources for gap in _gaps(resource, stays.get(resource, []), since_s, until_s)]
         return sorted(gaps, key=lambda gap: gap.from_s)
 
-    # The cost of a change of the cluster.
+    # The cost of a cluster change.
 
     def opened(self, since_s: float, until_s: float = math.inf) -> list[Stay]:
-        """Return the connections that began within the window."""
+        """Return the connections that were opened within the window."""
         return [stay for stay in self._stays.values() if since_s <= stay.from_s < until_s]
 
     def ended(self, since_s: float, until_s: float = math.inf, *, nodes: Collection[str] | None = None) -> list[Stay]:
-        """Return the connections, of *nodes* or of all, that were open at *since_s* and closed before *until_s*."""
+        """Return the connections open at *since_s* and closed before *until_s*, optionally only those of *nodes*."""
         return [
             stay
             for stay in self._stays.values()
@@ -223,7 +223,7 @@ class Diary:
         ]
 
     def moves(self, since_s: float, until_s: float = math.inf) -> list[Move]:
-        """Return each time within the window that a resource went to another node. There and back is two moves."""
+        """Return the moves between nodes within the window. A round trip counts as two moves."""
         moves = []
         for resource, stays in self._by_resource().items():
             for before, after in pairwise(stays):
@@ -233,10 +233,10 @@ class Diary:
 
     def settled(self, resources: Iterable[str], nodes: Iterable[str], since_s: float) -> float:
         """
-        Return since when, not before *since_s*, each resource is held once and the loads are at most one apart.
+        Return the time since which each resource has had exactly one holder and the loads have differed by at most one.
 
-        Returns infinity if that is not so at the end of the diary. It is not so while there is a connection of a node
-        that is not among *nodes*, or for a resource that is not among *resources*.
+        The result is never before *since_s*. It is infinity if the cluster is not settled at the end of the log, which
+        includes any open connection from a node outside *nodes* or for a resource outside *resources*.
         """
         wanted, expected = frozenset(resources), frozenset(nodes)
         holders: dict[str, int] = dict.fromkeys(wanted, 0)
@@ -257,9 +257,9 @@ class Diary:
 
     def tokens_out_of_order(self) -> list[tuple[Stay, Stay]]:
         """
-        Return the pairs of connections in which the later one does not have a higher token than the earlier one.
+        Return the pairs of connections in which the later one does not have the higher fencing token.
 
-        The same node may come back under the same token: its handle lost the connection and made a new one.
+        A node may reconnect with the same token, as it does after losing the connection.
         """
         wrong = []
         for stays in self._by_resource().values():
@@ -279,14 +279,14 @@ class Diary:
         return stays
 
     def _steps(self) -> Iterator[tuple[float, int, Stay]]:
-        """Yield each beginning (+1) and end (-1) in order of time. Ends come before beginnings of the same moment."""
+        """Yield each open (+1) and close (-1) in chronological order. At equal times, closes come first."""
         steps = [(stay.from_s, 1, stay) for stay in self._stays.values()]
         steps += [(stay.until_s, -1, stay) for stay in self._stays.values() if not stay.lasts]
         return iter(sorted(steps, key=lambda step: (step[0], step[1])))
 
 
 def _gaps(resource: str, stays: list[Stay], since_s: float, until_s: float) -> Iterator[Gap]:
-    """Yield the gaps between *stays*, which are in the order in which they began and may overlap."""
+    """Yield the gaps between *stays*, which are sorted by start time and may overlap."""
     unheld_from_s = since_s
     for stay in stays:
         if stay.until_s <= unheld_from_s:

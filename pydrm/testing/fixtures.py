@@ -1,7 +1,7 @@
 """
-Fixtures for pytest, which has them wherever pydrm is installed.
+pytest fixtures, available wherever pydrm is installed.
 
-They are not async: the async fixtures of pytest-asyncio and anyio cannot be used together.
+They are synchronous because the async fixtures of pytest-asyncio and anyio cannot be used together.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-# pytest imports this module at each start, so the rest is imported when a test needs it.
+# pytest imports this module on every run, so everything else is imported lazily.
 if TYPE_CHECKING:
     from pydrm.manager.manager import ResourceManager
     from pydrm.testing.recorded import RecordedHold, RecordedMessage
@@ -22,11 +22,11 @@ __all__ = ["pydrm_hold", "pydrm_message", "pydrm_node"]
 @pytest.fixture
 def pydrm_hold() -> Callable[..., RecordedHold]:
     """
-    Return a function that makes a `Hold` to call a handler with, and notes what the handler does with it.
+    Return a factory for a `Hold` that can be passed to a handler and records what the handler does with it.
 
         hold = pydrm_hold("account", kind="mine", url="...", token=7, checkpoint={"page": 3})
 
-    Further arguments are the fields of the resource.
+    Additional arguments become fields of the resource.
     """
     from pydrm import Resource
     from pydrm.testing.recorded import RecordedHold
@@ -42,7 +42,7 @@ def pydrm_hold() -> Callable[..., RecordedHold]:
 @pytest.fixture
 def pydrm_message(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., RecordedMessage]:
     """
-    Return a function that makes a `Message` to call a callback with. Other arguments than *data* are for its hold.
+    Return a factory for a `Message` that can be passed to a callback. Arguments other than *data* go to `pydrm_hold`.
 
         message = pydrm_message({"e": "filled"}, id="account", token=7)
     """
@@ -58,9 +58,9 @@ def pydrm_message(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., Reco
 @pytest.fixture
 def pydrm_node() -> Iterator[Callable[..., ResourceManager]]:
     """
-    Return a function that starts a cluster of one in memory, which ends with the test; see `Background.start`.
+    Return a function that starts a single-node in-memory cluster for the duration of the test; see `Background.start`.
 
-        drm = pydrm_node()              # or pydrm_node(drm) with the manager of your app
+        drm = pydrm_node()              # or pydrm_node(drm) with your app's manager
         asyncio.run(drm.add(Resource("r1", kind="mine")))
     """
     from pydrm.testing.background import Background

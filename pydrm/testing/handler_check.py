@@ -1,4 +1,4 @@
-"""`check_handler`: has a handler live through random faults, in simulated time."""
+"""Test a handler against random faults in simulated time."""
 
 from __future__ import annotations
 
@@ -21,17 +21,19 @@ def check_handler(
     seconds: float = 30.0,
 ) -> None:
     """
-    Have a cluster hold resources of *kind* while nodes are killed, frozen and cut off. A seed takes some seconds.
+    Simulate a cluster that holds resources of *kind* while nodes are killed, frozen and partitioned.
+
+    Each seed takes a few seconds.
 
     Args:
-        set_up: Registers the handler on the manager of a node, each time that a process of it starts. The handler
-            connects to the simulated third party by `host.connection(hold)`.
-        seeds: Each one is another life of the cluster, and always the same one.
-        profile: Which faults there are: a key of `pydrm.testing.simulation.profiles.PROFILES`.
-        seconds: How long each life has faults, in simulated seconds.
+        set_up: Registers the handler on a node's manager each time the node's process starts. The handler connects to
+            the simulated third party with `host.connection(hold)`.
+        seeds: Each seed produces a different, reproducible simulation run.
+        profile: The mix of faults: a key of `pydrm.testing.simulation.profiles.PROFILES`.
+        seconds: How long faults are injected in each run, in simulated seconds.
 
     Raises:
-        AssertionError: A promise was broken, such as that of one holder. The text names it, and the seed.
+        AssertionError: An invariant was violated, such as "one holder". The message includes the violation and seed.
     """
     for seed in seeds:
         life = live(seed, nodes=nodes, profile=profile, seconds=seconds, set_up=set_up, kind=kind)

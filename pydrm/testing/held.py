@@ -1,8 +1,8 @@
 """
-`Held`: one handle of a kind on the real event loop, without a cluster.
+Run a single handle of a kind on the real event loop, without a cluster.
 
-The handle, hold, lease and fence are the agent's; the test takes the place of the cluster. To be made on a running
-loop.
+The handle, hold, lease and fence are the agent's real classes; the test plays the role of the cluster. `Held` must be
+created on a running loop.
 """
 
 from __future__ import annotations
@@ -28,26 +28,26 @@ __all__ = ["Held", "until"]
 
 
 async def until(condition: Callable[[], bool], timeout_s: float = 10) -> None:
-    """Return once *condition* is true; raises TimeoutError after *timeout_s* seconds."""
+    """Wait until *condition* is true. Raise TimeoutError after *timeout_s* seconds."""
     async with asyncio.timeout(timeout_s):
-        while not condition():  # noqa: ASYNC110 (whatever it is, it announces nothing)
+        while not condition():  # noqa: ASYNC110 (an arbitrary condition has no event to wait on)
             await asyncio.sleep(0.001)
 
 
 class Held:
     """
-    *resource*, held by node "a" as incarnation 3, under a lease without end.
+    Holds *resource* as node "a", incarnation 3, with a lease that never expires.
 
     Args:
-        cluster: Gives events to a kind that delivers events, and takes what the kind publishes. The resource is then
-            held under the token and the incarnation that it has there.
-        saves: Whether checkpoints are saved at once. Otherwise a handler that waits for that waits until `save`.
+        cluster: Supplies events to a kind that delivers events, and receives the events that the kind publishes. Its
+            fencing token and incarnation are used for the hold.
+        saves: Whether checkpoints are saved immediately. If False, a handler that awaits one blocks until `save`.
 
     Attributes:
-        told: Each condition with its detail, as the cluster would have been told.
-        checkpoint: The newest checkpoint, encoded. At the beginning it is the one that an earlier holder has saved.
-        last_watermark_us: The watermark of an earlier holder's node that has died.
-        raised: The watermarks that the handler has asked for, in seconds.
+        told: Each condition and its detail, as they would have been reported to the cluster.
+        checkpoint: The latest checkpoint, encoded. Initially the one saved by a previous holder.
+        last_watermark_us: The watermark left by a previous holder whose node crashed.
+        raised: The watermarks that the handler requested, in seconds.
         waiter: Resolved by `save`, for a handler that waits for a checkpoint or a watermark.
     """
 
@@ -102,7 +102,7 @@ class Held:
         self.handle.run_by(self.task)
 
     def newest(self, key: AssignmentKey, token: int) -> bytes | None:
-        """Part of the handle's `CheckpointStore`."""
+        """Return the latest checkpoint. Implements `CheckpointStore`."""
         return self.checkpoint
 
     def note(
@@ -115,35 +115,35 @@ class Held:
         *,
         parting: bool = False,
     ) -> None:
-        """Part of the handle's `CheckpointStore`. The test decides whether the checkpoint is saved at once."""
+        """Record a checkpoint; the test controls when it is saved. Implements `CheckpointStore`."""
         self.checkpoint = value
         if waiter is not None:
-            self._have_wait(waiter)
+            self._set_waiter(waiter)
 
     def watermark_us(self, key: AssignmentKey) -> int:
-        """Part of the handle's `CheckpointStore`."""
+        """Return the previous holder's watermark. Implements `CheckpointStore`."""
         return self.last_watermark_us
 
     def raise_watermark(self, until_s: float, patience_s: float) -> Waiter:
-        """Part of the handle's `CheckpointStore`."""
+        """Record a request to raise the watermark. Implements `CheckpointStore`."""
         self.raised.append(until_s)
         waiter: Waiter = asyncio.get_running_loop().create_future()
-        self._have_wait(waiter)
+        self._set_waiter(waiter)
         return waiter
 
-    def _have_wait(self, waiter: Waiter) -> None:
+    def _set_waiter(self, waiter: Waiter) -> None:
         self.waiter = waiter
         if self._saves:
             self.save()
 
     def save(self) -> None:
-        """Save what was noted, and all that will be noted later."""
+        """Save the pending checkpoint, and save later ones immediately."""
         self._saves = True
         if self.waiter is not None and not self.waiter.done():
             self.waiter.set_result(None)
 
     def stop_saving(self) -> None:
-        """Let handlers wait for their checkpoints until `save`."""
+        """Block handlers that await a checkpoint until `save` is called."""
         self._saves = False
 
     @property
@@ -158,11 +158,11 @@ class Held:
         await until(lambda: self.is_open)
 
     async def release(self, close_timeout_s: float = 5.0) -> None:
-        """End the handle as the agent does when the resource goes to another node."""
+        """Close the handle as the agent does when the resource moves to another node."""
         await self.handle.end(close_timeout_s)
 
     async def end_lease(self) -> None:
-        """End the lease as the agent does: the deadline passes, the sockets are shut, then the handler is cancelled."""
+        """Expire the lease as the agent does: pass the deadline, shut down the sockets, then cancel the handler."""
         self.lease.deadline = 0.0
         self.hold.cut()
         self.handle.cut()

@@ -1,8 +1,8 @@
 """
-`HeldCluster`: a cluster of one in memory, for kinds that deliver events and for sources; see `Held`.
+A single-node in-memory cluster for testing sources and kinds that deliver events; see `Held`.
 
-It answers at once. The state machine and the ledger are the real ones, but nothing is on a disk, and the resources that
-a source brings are not opened. To be made on a running loop.
+Commands are applied immediately. The state machine and the event store are real, but nothing is written to disk, and
+resources owned by a source are not opened. `HeldCluster` must be created on a running loop.
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ EVERY_S = 0.05
 
 class HeldCluster:
     """
-    *resource*, of *kind*, added and held by node "a" under `token`.
+    A cluster to which *resource*, of *kind*, has been added and assigned to node "a".
 
-    If the kind delivers events, it gets one each twentieth of a second until this is closed.
+    If the kind delivers events, it receives one every 50 ms until the cluster is closed.
 
     Attributes:
-        incarnation, token: The incarnation and the token that the resource is held under.
+        incarnation, token: The holder's incarnation and fencing token.
     """
 
     def __init__(self, kind: Kind, resource: Resource) -> None:
@@ -56,7 +56,7 @@ class HeldCluster:
         self._apply(Join("a", "boot", 0, LEASE_TTL_MS))
         self._apply(AddResources((definition,)))
         holder = self.state.assignments[resource.id, 0].holder
-        assert holder is not None, "there is nobody else to hold it"
+        assert holder is not None, "the only node must be the holder"
         self.incarnation, self.token = holder.incarnation, holder.token
         self._deliveries = Deliveries(
             "a",
@@ -72,7 +72,7 @@ class HeldCluster:
         self._tasks += [asyncio.create_task(self._publish(_topic(pattern))) for pattern in definition.topics[:1]]
 
     async def propose(self, command: Command, *, timeout: float) -> Answer:
-        # On a real node this takes a moment, in which other tasks run.
+        # On a real node this takes some time, during which other tasks run.
         await asyncio.sleep(0)
         return self._apply(command)
 

@@ -1,9 +1,9 @@
 """
-TCP links between nodes that can be cut, without root and without a firewall.
+TCP proxies that simulate network partitions between nodes, without root or a firewall.
 
-For each ordered pair of nodes there is a port, which the one node dials in place of the other node's address. While a
-link is cut, its bytes are held back, as TCP does when the network drops segments. They go on when the cut ends; no byte
-is lost, and neither end gets an error. A dial over a cut link is accepted and gets no answer.
+Each ordered pair of nodes has a port, which the first node connects to instead of the second node's address. While a
+link is cut, data is delayed, as TCP does when the network drops segments. It is delivered when the link heals; nothing
+is lost, and neither end gets an error. A new connection over a cut link is accepted but gets no response.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ Direction = tuple[str, str]  # (from, to)
 
 class Links:
     """
-    Runs an event loop in a thread of its own. All methods may be called from any other thread.
+    Proxies between all pairs of nodes. They run in their own thread; methods may be called from any other thread.
 
-    A context manager: it closes all ports and connections when it is left.
+    Use as a context manager, which closes all ports and connections on exit.
     """
 
     def __init__(self, addresses: Mapping[str, str]) -> None:
-        """*addresses*: where each node really listens, as host:port."""
+        """*addresses* maps each node to its real listening address, as host:port."""
         self._addresses = dict(addresses)
         self._pairs = [(one, other) for one in addresses for other in addresses if one != other]
         self._ports: dict[Direction, int] = {}
         self._flowing: dict[Direction, asyncio.Event] = {}
-        self._carriers: dict[asyncio.Task[None], asyncio.StreamWriter] = {}  # with the near end of each
+        self._carriers: dict[asyncio.Task[None], asyncio.StreamWriter] = {}  # proxy task -> accepted connection
         self._loop = asyncio.new_event_loop()
         self._started = threading.Event()
         self._over = asyncio.Event()
@@ -47,11 +47,11 @@ class Links:
             raise RuntimeError("the links did not start")
 
     def address(self, dialler: str, dialled: str) -> str:
-        """Return the address that *dialler* has to use for *dialled*."""
+        """Return the address that *dialler* must use to reach *dialled*."""
         return f"127.0.0.1:{self._ports[dialler, dialled]}"
 
     def cut(self, source: str, target: str, *, one_way: bool = False) -> None:
-        """Hold back what *source* sends to *target*, and unless *one_way* what *target* sends to *source*."""
+        """Block traffic from *source* to *target*, and in the opposite direction too unless *one_way* is set."""
         self._loop.call_soon_threadsafe(self._flowing[source, target].clear)
         if not one_way:
             self._loop.call_soon_threadsafe(self._flowing[target, source].clear)
@@ -64,7 +64,7 @@ class Links:
                     self.cut(node, other)
 
     def heal(self) -> None:
-        """End all cuts. What was held back goes first."""
+        """Restore all links. Delayed data is delivered first."""
         for flowing in self._flowing.values():
             self._loop.call_soon_threadsafe(flowing.set)
 
@@ -82,7 +82,7 @@ class Links:
     def __exit__(self, *error: object) -> None:
         self.close()
 
-    # On the loop.
+    # These methods run on the loop.
 
     def _run(self) -> None:
         with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
@@ -93,13 +93,13 @@ class Links:
             servers = [await self._listen(pair, carriers) for pair in self._pairs]
             self._started.set()
             await self._over.wait()
-            # A connection that was just accepted has no carrier yet, and asyncio would lose it when its server closes.
+            # A connection that was just accepted has no task yet, and asyncio would leak it when its server closes.
             await asyncio.sleep(ACCEPT_S)
             for server in servers:
                 server.close()
             for carrier, near in self._carriers.items():
                 carrier.cancel()
-                near.transport.abort()  # a carrier that has not begun yet would not close it
+                near.transport.abort()  # a task that has not started yet would not close it
 
     async def _listen(self, pair: Direction, carriers: asyncio.TaskGroup) -> asyncio.Server:
         def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -125,14 +125,14 @@ class Links:
                 pumps.create_task(_pump(reader, far_writer, self._flowing[dialler, dialled]))
                 pumps.create_task(_pump(far_reader, writer, self._flowing[dialled, dialler]))
         except* OSError:
-            pass  # the far node is not there, or one end went: the other end sees its connection close
+            pass  # the target is down or one end disconnected; the other end sees its connection close
         finally:
             for end in ends:
                 end.close()
 
 
 async def _pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, flowing: asyncio.Event) -> None:
-    """Copy until the end of *reader*, which is then passed on; both only while *flowing*."""
+    """Forward data and then EOF from *reader* to *writer*, pausing while *flowing* is not set."""
     while data := await reader.read(CHUNK_BYTES):
         await flowing.wait()
         writer.write(data)

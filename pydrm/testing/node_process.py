@@ -1,7 +1,7 @@
 """
-`NodeProcess`: a node as a process of the operating system, `pydrm run` with a configuration file of its own.
+Run a node as a `pydrm run` subprocess with its own configuration file.
 
-A test sees the node as its operator does: by signals, the command line and the log.
+Tests interact with the node as an operator would: through signals, the command line and the logs.
 """
 
 from __future__ import annotations
@@ -44,16 +44,16 @@ class Answer:
 
 class NodeProcess:
     """
-    A node's configuration, data directory and log, and its process while one runs.
+    A node's configuration, data directory, log file and, while it is running, its process.
 
-    Each method that does something to the process returns the time just before, on `time.monotonic()`: the clock of the
-    third party's diary.
+    Methods that act on the process return the `time.monotonic()` value from just before the action. The third party's
+    connection log uses the same clock.
 
     Attributes:
         name: The node's name.
         admin: The URL of its admin API.
         data_dir: Its data directory.
-        start_process: What starts the process, with the arguments of `subprocess.Popen`.
+        start_process: The callable that starts the process. It takes the arguments of `subprocess.Popen`.
     """
 
     start_process: ClassVar[Callable[..., subprocess.Popen[bytes]]] = subprocess.Popen
@@ -70,8 +70,8 @@ class NodeProcess:
         Write the configuration file into *directory*. Nothing is started.
 
         Args:
-            settings: The content of the file, with `peers` and `resources`; `data_dir` is filled in.
-            data_dir: The data directory. Without it, there is one in *directory*.
+            settings: The contents of the file, including `peers` and `resources`; `data_dir` is filled in.
+            data_dir: The data directory. Defaults to a subdirectory of *directory*.
             program: The command to run in place of `pydrm`.
         """
         self.name: str = settings["node"]
@@ -90,13 +90,13 @@ class NodeProcess:
 
     @property
     def pid(self) -> int:
-        """The id of the process that runs or last ran; 0 before the first."""
+        """The PID of the current or most recent process; 0 before the first start."""
         return self._process.pid if self._process is not None else 0
 
     def start(self) -> float:
-        """Start the process, and return at once."""
+        """Start the process without waiting for it to be ready."""
         if self.running:
-            raise RuntimeError(f"node {self.name} runs already")
+            raise RuntimeError(f"node {self.name} is already running")
         environment = {name: value for name, value in os.environ.items() if not name.startswith("PYDRM_")}
         started_s = time.monotonic()
         with self._log_path.open("ab") as log:
@@ -111,13 +111,13 @@ class NodeProcess:
         return started_s
 
     def kill(self) -> float:
-        """Send SIGKILL, and return when the process has ended."""
+        """Send SIGKILL and wait for the process to exit."""
         killed_at_s = self._signal(signal.SIGKILL)
         self.wait(timeout_s=10)
         return killed_at_s
 
     def terminate(self) -> float:
-        """Send SIGTERM. `wait` returns when the process has ended."""
+        """Send SIGTERM. Use `wait` to wait for the process to exit."""
         return self._signal(signal.SIGTERM)
 
     def freeze(self) -> float:
@@ -126,15 +126,15 @@ class NodeProcess:
 
     def wait_frozen(self, *, timeout_s: float = 10.0) -> None:
         """
-        Return when all threads of the process are stopped, and their system calls are over.
+        Wait until all threads of the process have stopped and their system calls have finished.
 
         Raises:
-            TimeoutError: A thread still runs.
+            TimeoutError: A thread is still running.
         """
         deadline_s = time.monotonic() + timeout_s
         while any(_state(thread) != "T" for thread in Path(f"/proc/{self.pid}/task").iterdir()):
             if time.monotonic() > deadline_s:
-                raise TimeoutError(f"node {self.name} still runs after {timeout_s} s")
+                raise TimeoutError(f"node {self.name} is still running after {timeout_s} s")
             time.sleep(0.005)
 
     def thaw(self) -> float:
@@ -143,19 +143,19 @@ class NodeProcess:
 
     def wait(self, *, timeout_s: float) -> int:
         """
-        Return the exit code when the process has ended; it is negative after a signal.
+        Wait for the process to exit and return its exit code, which is negative if a signal killed it.
 
         Raises:
-            TimeoutError: The process still runs.
+            TimeoutError: The process is still running.
         """
         assert self._process is not None
         try:
             return self._process.wait(timeout_s)
         except subprocess.TimeoutExpired:
-            raise TimeoutError(f"node {self.name} still runs after {timeout_s} s:\n{self.log_tail()}") from None
+            raise TimeoutError(f"node {self.name} is still running after {timeout_s} s:\n{self.log_tail()}") from None
 
     def wipe(self) -> None:
-        """Delete the data directory, as if the disk was replaced. The process must not run."""
+        """Delete the data directory, as if the disk had been replaced. The process must not be running."""
         assert not self.running
         shutil.rmtree(self.data_dir)
 
@@ -164,14 +164,14 @@ class NodeProcess:
         return run_cli(*arguments, "--admin", self.admin, stdin=stdin, timeout_s=timeout_s)
 
     def status(self) -> ClusterStatus | None:
-        """Return the status by the node's admin API; None if that does not answer."""
+        """Return the status from the node's admin API, or None if the request fails."""
         try:
             return Client(self.admin, timeout=STATUS_TIMEOUT_S).status()
         except DrmError:
             return None
 
     def log(self) -> str:
-        """Return all that the node's processes have logged."""
+        """Return the node's log output, across all restarts."""
         return self._log_path.read_text(encoding="utf-8", errors="replace")
 
     def log_tail(self, lines: int = 30) -> str:
@@ -179,7 +179,7 @@ class NodeProcess:
 
     def _signal(self, number: signal.Signals) -> float:
         if not self.running or self._process is None:
-            raise RuntimeError(f"node {self.name} does not run:\n{self.log_tail()}")
+            raise RuntimeError(f"node {self.name} is not running:\n{self.log_tail()}")
         now_s = time.monotonic()
         self._process.send_signal(number)
         return now_s

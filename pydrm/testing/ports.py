@@ -1,12 +1,11 @@
 """
-Free ports on loopback, which stay reserved before and between the processes that use them.
+Reserve free loopback ports, and keep them reserved before and between the processes that use them.
 
-On Linux a reservation is a bound socket that does not listen, and that gets SO_REUSEADDR after its bind. It keeps all
-other reservations out, also those of other processes, and lets a listener in that sets SO_REUSEADDR, as asyncio's do.
-Elsewhere the port is only probed.
+On Linux, a reservation is a bound socket that does not listen and has SO_REUSEADDR set after binding. It blocks other
+reservations, including those of other processes, but admits a listener that sets SO_REUSEADDR, as asyncio does. On
+other platforms the port is only probed.
 
-All ports are below the ephemeral ranges of Linux (32768) and macOS (49152), from which outgoing connections take
-theirs.
+All ports are below the ephemeral ranges of Linux (32768) and macOS (49152), which outgoing connections use.
 """
 
 from __future__ import annotations
@@ -23,11 +22,11 @@ FIRST, LAST = 20_000, 32_000
 
 
 class Ports:
-    """Keeps reservations until `close`. A context manager."""
+    """Context manager that keeps ports reserved until it is closed."""
 
     def __init__(self) -> None:
         self._reserved: list[socket.socket] = []
-        # Each process begins at another port, so that two of them seldom try the same one.
+        # Each process starts at a different port to make collisions unlikely.
         self._candidates = itertools.chain(range(FIRST + os.getpid() * 37 % (LAST - FIRST), LAST), range(FIRST, LAST))
 
     def reserve(self) -> int:
@@ -35,7 +34,7 @@ class Ports:
         Return a free port on 127.0.0.1.
 
         Raises:
-            RuntimeError: There is none left.
+            RuntimeError: No port is free.
         """
         for port in self._candidates:
             reservation = socket.socket(socket.AF_INET, socket.SOCK_STREAM)

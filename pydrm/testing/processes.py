@@ -1,4 +1,4 @@
-"""`ProcessCluster`: a cluster of `pydrm run` processes on loopback."""
+"""A cluster of `pydrm run` processes on the loopback interface."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ LOOK_EVERY_S = 0.05
 
 class ProcessCluster:
     """
-    Nodes by name: `cluster["a"].kill()`.
+    A cluster of node processes, indexed by name: `cluster["a"].kill()`.
 
-    A context manager: when it is left, it kills its processes, frees its ports and deletes its files. Its methods
-    block, so it is not for an event loop.
+    Use as a context manager, which kills the processes, frees the ports and deletes the files on exit. Methods block,
+    so do not call them from an event loop.
     """
 
     def __init__(
@@ -44,11 +44,11 @@ class ProcessCluster:
 
         Args:
             resources: The resources in each node's configuration file. More can be added later.
-            directory: A directory for the files, which stay there. Without it, there is a temporary one.
+            directory: Where to put the files, which are then kept. Defaults to a temporary directory.
             data_dirs: The data directories by node, if they are not in *directory*.
-            program: The command to run in place of `pydrm`, for example with changed system calls.
-            even_after_s: When nodes get their share after they have joined; None leaves the setting out.
-            with_links: Whether the nodes reach each other through links that can be cut.
+            program: The command to run in place of `pydrm`, for example one that patches system calls.
+            even_after_s: The delay before rebalancing after a node joins; None omits the setting.
+            with_links: Whether the nodes connect through `Links`, so that they can be partitioned.
         """
         self.names = tuple(names)
         self.lease_ttl_s = lease_ttl_s
@@ -67,7 +67,7 @@ class ProcessCluster:
     @property
     def links(self) -> Links:
         if self._links is None:
-            raise RuntimeError("this cluster was made without links")
+            raise RuntimeError("this cluster has no links; create it with with_links=True")
         return self._links
 
     @property
@@ -83,7 +83,7 @@ class ProcessCluster:
         bind = advertise = self._binds[name]
         peers = dict(self._binds)
         if self._links is not None:
-            # No node listens there. Peers try it first, and then use the links, which differ for each of them.
+            # Nothing listens on this address. Peers try it first, then fall back to their own links.
             advertise = f"127.0.0.1:{self._ports.reserve()}"
             peers = {other: self._links.address(name, other) for other in self.names if other != name}
             peers[name] = advertise
@@ -101,12 +101,12 @@ class ProcessCluster:
 
     def add_stranger(self, name: str, **changes: Any) -> NodeProcess:
         """
-        Add a node that is not in the other nodes' configuration. Its own has the others and itself.
+        Add a node that the other nodes' configuration does not list. Its own configuration lists all nodes.
 
         Args:
-            changes: Settings that differ in its configuration, such as cluster="other".
+            changes: Overrides for its settings, such as cluster="other".
 
-        The node is not one of `names`, and is closed with the others.
+        The node is not included in `names`, but is closed with the cluster.
         """
         bind = f"127.0.0.1:{self._ports.reserve()}"
         settings = self.settings(self.names[0]) | {"node": name, "bind": bind, "advertise": bind}
@@ -116,34 +116,33 @@ class ProcessCluster:
         return stranger
 
     def add_worker(self, name: str) -> NodeProcess:
-        """Add a node without a vote, which has the others as voters. It is closed with them."""
+        """Add a non-voting node that uses the other nodes as voters. It is closed with the cluster."""
         return self.add_stranger(name, role="worker", peers=dict(self._binds))
 
     def start(self, *names: str) -> float:
-        """Start *names*, or all nodes, at the same moment; return when the last one was started."""
+        """Start *names*, or all nodes, together. Return the time at which the last one was started."""
         return max([self._nodes[name].start() for name in names or self.names])
 
     def wait_ready(self, *names: str, timeout_s: float = 30.0) -> None:
         """
-        Return when each of *names*, or every node, has joined, which means that it has applied all earlier entries of
-        the log.
+        Wait until *names*, or all nodes, have joined, which implies that they have applied all earlier log entries.
 
         Raises:
-            RuntimeError: A node ended.
-            TimeoutError: A node has not joined in time.
+            RuntimeError: A node exited.
+            TimeoutError: A node did not join in time.
         """
         deadline_s = time.monotonic() + timeout_s
         for name in names or self.names:
             node = self._nodes[name]
             while not self._ready(node):
                 if not node.running:
-                    raise RuntimeError(f"node {name} ended:\n{node.log_tail()}")
+                    raise RuntimeError(f"node {name} exited:\n{node.log_tail()}")
                 if time.monotonic() > deadline_s:
                     raise TimeoutError(f"node {name} is not ready after {timeout_s} s:\n{node.log_tail()}")
                 time.sleep(LOOK_EVERY_S)
 
     def leader(self) -> str:
-        """Return the leader that the first running node knows."""
+        """Return the leader according to the first running node that knows one."""
         for name in self.running():
             status = self._nodes[name].status()
             if status is not None and status["leader"]:

@@ -1,7 +1,7 @@
 """
-`RecordedHold` and `RecordedMessage`: what a callback or a handler is called with, for tests without a node.
+Test doubles for the `Hold` and `Message` passed to handlers and callbacks, for tests without a node.
 
-They need no event loop, and note what is done with them. The fixtures `pydrm_hold` and `pydrm_message` make them.
+They need no event loop and record the calls made on them. The `pydrm_hold` and `pydrm_message` fixtures create them.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ __all__ = ["RecordedHold", "RecordedMessage"]
 
 class RecordedHold(Hold):
     """
-    A hold that is valid until `end`.
+    A hold that is valid until `end` is called.
 
     Args:
-        checkpoint: What an earlier holder has saved last.
+        checkpoint: The last checkpoint saved by a previous holder.
 
     Attributes:
         checkpoints: The values that were saved, the newest last.
         published: The topic and the payload of each event that was published.
-        reconnects_asked: The reason of each other connection that was asked for.
-        sent: What was sent to the third party.
-        states: What was reported, such as "open" or "retrying", and its detail.
+        reconnects_asked: The reason for each requested reconnect.
+        sent: The messages sent to the third party.
+        states: Each reported state, such as "open" or "retrying", with its detail.
     """
 
     __slots__ = ("_saved", "checkpoints", "published", "reconnects_asked", "sent", "states")
@@ -44,7 +44,9 @@ class RecordedHold(Hold):
     def __init__(self, resource: Resource, *, token: int = 1, node: str = "a", checkpoint: Json | bytes = None) -> None:
         lease = Lease()
         lease.incarnation, lease.deadline = 1, float("inf")
-        super().__init__(resource, token, node, 1, lease=lease, fence=Fence(), clock=SystemClock(), owner=_Notes(self))
+        super().__init__(
+            resource, token, node, 1, lease=lease, fence=Fence(), clock=SystemClock(), owner=_Recorder(self)
+        )
         self._saved = None if checkpoint is None else encode_checkpoint(checkpoint)
         self.checkpoints: list[Any] = []
         self.published: list[tuple[str, Any]] = []
@@ -56,7 +58,7 @@ class RecordedHold(Hold):
         self._fence.opened(token, 1, guarded=True)
 
     def end(self) -> None:
-        """Have the lease end: the hold is not valid any more."""
+        """Expire the lease, which invalidates the hold."""
         self._lease.deadline = float("-inf")
 
     async def publish(
@@ -72,7 +74,7 @@ class RecordedHold(Hold):
 
 
 class RecordedMessage(Message):
-    """A message that came under a `RecordedHold`, which has everything else that was done."""
+    """A message received through a `RecordedHold`. All other calls are recorded on `hold`."""
 
     hold: RecordedHold
 
@@ -82,14 +84,14 @@ class RecordedMessage(Message):
         return self.hold.published
 
 
-class _Notes:
-    """The `HoldOwner` and the `CheckpointStore` of a recorded hold."""
+class _Recorder:
+    """Implements `HoldOwner` and `CheckpointStore` for a recorded hold."""
 
     def __init__(self, hold: RecordedHold) -> None:
         self._hold = hold
 
     @property
-    def checkpoints(self) -> _Notes:
+    def checkpoints(self) -> _Recorder:
         return self
 
     def report(self, condition: Condition, detail: str) -> None:

@@ -1,9 +1,9 @@
 """
-`python -m pydrm.testing.simulate --seeds 0-999`: many random lives of a cluster, and which of them broke a promise.
+Run simulations of a cluster under random faults, and report invariant violations.
 
-For each seed that fails it prints the broken promise and the command that replays the seed. The order is that of the
-seeds, with any number of processes. The last line has the simulated hours, and the simulated seconds per second of a
-core.
+For each failing seed, print the violation and the command that replays it. Results are printed in seed order,
+regardless of the number of processes. The last line shows the simulated hours, and the simulated seconds per CPU
+second. Example: python -m pydrm.testing.simulate --seeds 0-999
 """
 
 from __future__ import annotations
@@ -31,41 +31,41 @@ __all__ = ["main"]
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Simulate what *arguments* ask for; return 1 if any seed failed."""
+    """Run the simulations specified by the command-line *arguments*. Return 1 if any seed failed."""
     parser = _parser()
     options = parser.parse_args(arguments)
     if options.app and options.kind == "held":
-        parser.error("--app needs --kind: the kind of the handler that it registers")
+        parser.error("--app requires --kind, the kind of the handler that the app registers")
     try:
         if options.app:
             load_app(options.app)
     except ConfigurationError as error:
         parser.error(str(error))
     # A profile may raise the node count, so two requested sizes can be the same configuration.
-    sorts = dict.fromkeys((voter_count(n, profile), profile) for profile in options.profile for n in options.nodes)
+    configs = dict.fromkeys((voter_count(n, profile), profile) for profile in options.profile for n in options.nodes)
     with _workers(options) as begin:
-        # All are submitted at once, so that no process has to wait for the last seeds of one sort.
-        begun = [begin(_task(nodes, profile, options), options.seeds) for nodes, profile in sorts]
-        tallies = [_report(lives, *sort, options) for sort, lives in zip(sorts, begun, strict=True)]
+        # Submit everything at once, so that no process idles during the last seeds of a configuration.
+        begun = [begin(_task(nodes, profile, options), options.seeds) for nodes, profile in configs]
+        tallies = [_report(results, *config, options) for config, results in zip(configs, begun, strict=True)]
     if len(tallies) > 1:
         total = Tally(
             sum(tally.failed for tally in tallies),
             sum(tally.lived_s for tally in tallies),
             sum(tally.cpu_s for tally in tallies),
         )
-        print(f"all {len(tallies) * len(options.seeds)} of them: {total}", flush=True)
+        print(f"{len(tallies) * len(options.seeds)} runs in total: {total}", flush=True)
     return 1 if any(tally.failed for tally in tallies) else 0
 
 
 @attrs.define
 class Tally:
     """
-    The result of many seeds.
+    The combined result of several runs.
 
     Attributes:
-        failed: The number of seeds that broke a promise.
-        lived_s: The simulated seconds of all lives together.
-        cpu_s: The seconds of a core that they cost.
+        failed: The number of seeds that violated an invariant.
+        lived_s: The simulated seconds of all runs combined.
+        cpu_s: The CPU time that they took, in seconds.
     """
 
     failed: int = 0
@@ -75,24 +75,24 @@ class Tally:
     def __str__(self) -> str:
         return (
             f"{self.failed} failed; {self.lived_s / 3600:.2f} simulated hours, "
-            f"{self.lived_s / max(self.cpu_s, 1e-9):.0f} simulated seconds per second of one core"
+            f"{self.lived_s / max(self.cpu_s, 1e-9):.0f} simulated seconds per CPU second"
         )
 
 
-def _report(lives: Iterator[tuple[Life, float]], nodes: int, profile: str, options: argparse.Namespace) -> Tally:
-    """Print the result of each seed, and a line for all of them."""
+def _report(results: Iterator[tuple[Life, float]], nodes: int, profile: str, options: argparse.Namespace) -> Tally:
+    """Print the result of each seed, then a summary line."""
     seeds: range = options.seeds
     tally = Tally()
-    for seed, (life, took_s) in zip(seeds, lives, strict=True):
-        tally.lived_s += life.seconds
+    for seed, (run, took_s) in zip(seeds, results, strict=True):
+        tally.lived_s += run.seconds
         tally.cpu_s += took_s
         if options.trace:
-            print("\n".join(life.trace))
-            print(f"fingerprint {life.fingerprint}")
-        if life.violations:
+            print("\n".join(run.trace))
+            print(f"fingerprint {run.fingerprint}")
+        if run.violations:
             tally.failed += 1
-            more = f" (and {len(life.violations) - 1} more)" if life.violations[1:] else ""
-            print(f"seed {seed} failed: {life.violations[0]}{more}")
+            more = f" (and {len(run.violations) - 1} more)" if run.violations[1:] else ""
+            print(f"seed {seed} failed: {run.violations[0]}{more}")
             print(f"  replay: {_replay(seed, nodes, profile, options)}", flush=True)
         elif sys.stderr.isatty():
             print(f"\r{seed - seeds.start + 1} of {len(seeds)}", end="", file=sys.stderr)
@@ -109,9 +109,7 @@ Task = Callable[[int], tuple[Life, float]]
 
 @contextmanager
 def _workers(options: argparse.Namespace) -> Iterator[Callable[[Task, range], Iterator[tuple[Life, float]]]]:
-    """
-    Yield a `map` that calls a task for each seed, in as many processes as asked, and keeps the order of the seeds.
-    """
+    """Yield an order-preserving `map` that runs a task for each seed in `options.jobs` processes."""
     jobs = options.jobs or len(os.sched_getaffinity(0))
     if jobs == 1:
         yield map
@@ -149,42 +147,42 @@ def _one(
     app: str | None,
     kind: str,
 ) -> tuple[Life, float]:
-    """Simulate one seed; return its life, and how many seconds of a core that cost."""
+    """Simulate one seed. Return the result and the CPU time that it took."""
     if log:
         logging.basicConfig(level=logging.INFO, format="%(name)s %(message)s")
     former = logging.root.manager.disable
     logging.disable(logging.NOTSET if log else logging.CRITICAL)
     try:
         began = time.process_time()
-        # By name, because a function may not reach another process.
+        # The app is passed by name, because its function may not be picklable.
         own: Any = {"set_up": load_app(app), "kind": kind} if app else {}
-        life = live(seed, nodes=nodes, workers=workers, profile=profile, seconds=seconds, rest_s=rest_s, **own)
+        run = live(seed, nodes=nodes, workers=workers, profile=profile, seconds=seconds, rest_s=rest_s, **own)
         took_s = time.process_time() - began
     finally:
         logging.disable(former)
-    # The trace has thousands of lines, which would be sent from one process to the other.
-    return (life if traced else attrs.evolve(life, trace=[])), took_s
+    # The trace has thousands of lines, so avoid sending it between processes unless it is needed.
+    return (run if traced else attrs.evolve(run, trace=[])), took_s
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m pydrm.testing.simulate", description=__doc__)
-    parser.add_argument("--seeds", type=_seeds, default="0-99", help="one, or a range such as 0-999 (default: 0-99)")
-    parser.add_argument("--nodes", type=int, nargs="+", default=[3], help="also several, such as 3 5 (default: 3)")
-    parser.add_argument("--workers", type=int, default=0, help="nodes without a vote (default: 0)")
+    parser.add_argument("--seeds", type=_seeds, default="0-99", help="a seed, or a range such as 0-999 (default: 0-99)")
+    parser.add_argument("--nodes", type=int, nargs="+", default=[3], help="cluster sizes, such as 3 5 (default: 3)")
+    parser.add_argument("--workers", type=int, default=0, help="number of non-voting nodes (default: 0)")
     parser.add_argument(
         "--profile",
         choices=sorted(PROFILES),
         nargs="+",
         default=["everything"],
-        help="or several (default: everything)",
+        help="one or more fault profiles (default: everything)",
     )
     parser.add_argument("--app", metavar="MODULE:ATTR", help="a function that registers a handler; see check_handler")
     parser.add_argument("--kind", default="held", help="the kind of the handler that --app registers")
-    parser.add_argument("--seconds", type=float, default=30.0, help="of faults in each life (default: 30)")
-    parser.add_argument("--rest", type=float, default=0.0, help="seconds at the end in which nothing may move")
-    parser.add_argument("--jobs", type=int, default=1, help="processes; 0: one for each core (default: 1)")
-    parser.add_argument("--trace", action="store_true", help="print what was done and what happened")
-    parser.add_argument("--log", action="store_true", help="print what the nodes log")
+    parser.add_argument("--seconds", type=float, default=30.0, help="simulated seconds of faults per run (default: 30)")
+    parser.add_argument("--rest", type=float, default=0.0, help="final idle seconds in which nothing may move")
+    parser.add_argument("--jobs", type=int, default=1, help="number of processes; 0 for one per CPU (default: 1)")
+    parser.add_argument("--trace", action="store_true", help="print every action and event")
+    parser.add_argument("--log", action="store_true", help="print the nodes' logs")
     return parser
 
 
@@ -192,7 +190,7 @@ def _seeds(text: str) -> range:
     first, _, last = text.partition("-")
     seeds = range(int(first), int(last or first) + 1)
     if not seeds:
-        raise ValueError(f"{text} is no seed")
+        raise ValueError(f"empty seed range: {text}")
     return seeds
 
 

@@ -1,21 +1,20 @@
 """
-A websocket server that writes a diary of its connections.
+A websocket server that logs its connections.
 
-It is the third party that the nodes of a test connect to, and the diary decides the test. So the times
-must be right to the millisecond while 1,000 connections arrive at once:
+Nodes under test connect to it as their third party, and its connection log (the "diary") determines the test result.
+Timestamps must therefore be accurate to the millisecond, even when 1,000 connections arrive at once:
 
-- The server drives the Sans-I/O `ServerProtocol` of websockets itself, with one `asyncio.Protocol` for each connection
-  and no task. That costs half of `websockets.asyncio.server`.
-- It notes the end of a connection when the transport sees it, not after a closing handshake. So the connections of a
-  killed process end in the diary as soon as the kernel has closed them.
-- A connection is in the diary before its handshake is answered. So no client can believe that it is connected before
-  that.
-- One wake-up of the selector can bring the end of one connection and the request of the next, in any order. So the
-  request is handled two rounds of the loop later, after every end that was already there.
+- The server drives the Sans-I/O `ServerProtocol` of websockets directly, with one `asyncio.Protocol` per connection
+  and no task. This costs half as much as `websockets.asyncio.server`.
+- A disconnect is logged when the transport sees it, not after a closing handshake. The connections of a killed process
+  are therefore logged as closed as soon as the kernel closes them.
+- A connection is logged before the handshake response is sent, so no client can consider itself connected earlier.
+- One selector wake-up can report the close of one connection and the request of the next, in any order. Requests are
+  therefore handled two loop iterations later, after all pending closes.
 
     python -m pydrm.testing.third_party --port 0 --diary diary.jsonl
 
-prints the port, appends one line of JSON for each event, and runs until SIGTERM or until its standard input ends.
+prints the port, appends one JSON line per event, and runs until SIGTERM or until standard input is closed.
 """
 
 from __future__ import annotations
@@ -53,17 +52,17 @@ _silent.disabled = True
 
 class ThirdParty:
     """
-    The server. All methods belong to the loop that it was started on.
+    The server. Its methods must be called on the loop that started it.
 
-    A client connects to `/r/{resource}?node={node}&token={token}`. *resource* may be percent-encoded, and node and
-    token may be left out. The server sends no pings and compresses nothing.
+    Clients connect to `/r/{resource}?node={node}&token={token}`. *resource* may be percent-encoded; node and token are
+    optional. The server does not send pings or use compression.
 
     Attributes:
-        diary: Everything so far.
+        diary: The connection log.
     """
 
     def __init__(self, *, listener: Callable[[DiaryEntry], None] | None = None) -> None:
-        """*listener* is called with each event after the diary has it."""
+        """*listener* is called with each event after it has been recorded."""
         self.diary = Diary()
         self._listener = listener
         self._connections: dict[int, _Connection] = {}
@@ -78,7 +77,7 @@ class ThirdParty:
 
     @property
     def url(self) -> str:
-        """The `url` field for a websocket resource that is to be held here."""
+        """The `url` field for a websocket resource that connects to this server."""
         return f"ws://127.0.0.1:{self.port}/r/{{id}}?node={{node}}&token={{token}}"
 
     @property
@@ -87,18 +86,18 @@ class ThirdParty:
         return len(self._connections)
 
     def send(self, resource: str | None, text: str) -> int:
-        """Send *text* to each connection for *resource*, or to all connections; return their number."""
+        """Send *text* to the connections for *resource*, or to all if it is None. Return how many there are."""
         return sum(connection.send(text) for connection in self._of(resource))
 
     def drop(self, resource: str) -> int:
-        """Cut each connection for *resource* without a closing handshake; return their number."""
+        """Abort the connections for *resource* without a closing handshake. Return how many there were."""
         dropped = self._of(resource)
         for connection in dropped:
             connection.abort()
         return len(dropped)
 
     async def close(self) -> None:
-        """Stop listening and cut every connection."""
+        """Stop listening and abort all connections."""
         if self._server is None:
             return
         self._server.close()
@@ -142,7 +141,7 @@ class ThirdParty:
 
 
 class _Connection(asyncio.Protocol):
-    """One TCP connection; *number* is 0 until it is in the diary."""
+    """One TCP connection; *number* is 0 until the connection is logged."""
 
     def __init__(self, third_party: ThirdParty) -> None:
         self._third_party = third_party
@@ -165,7 +164,7 @@ class _Connection(asyncio.Protocol):
         for event in self._protocol.events_received():
             if isinstance(event, Request):
                 loop = asyncio.get_running_loop()
-                loop.call_soon(loop.call_soon, self._answer, event)
+                loop.call_soon(loop.call_soon, self._respond, event)
             else:
                 self._received(event)
         self._flush()
@@ -187,7 +186,7 @@ class _Connection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
-    def _answer(self, request: Request) -> None:
+    def _respond(self, request: Request) -> None:
         if self._gone:
             return
         problem = self._read_target(request.path)
@@ -198,7 +197,7 @@ class _Connection(asyncio.Protocol):
         self._flush()
 
     def _read_target(self, target: str) -> str:
-        """Read resource, node and token from the target of the request; return what is wrong with it, or ""."""
+        """Parse the resource, node and token from the request target. Return an error message, or "" if it is valid."""
         parts = urlsplit(target)
         if not parts.path.startswith("/r/") or parts.path == "/r/":
             return "only /r/{resource}?node={node}&token={token} is served here"
@@ -216,7 +215,7 @@ class _Connection(asyncio.Protocol):
             return
         if frame.opcode in (Opcode.TEXT, Opcode.BINARY):
             self._message = b""
-        elif frame.opcode is not Opcode.CONT:  # ping, pong or close; ServerProtocol answers them
+        elif frame.opcode is not Opcode.CONT:  # ping, pong or close; ServerProtocol handles them
             return
         self._message = (self._message + bytes(frame.data))[: 4 * MESSAGE_CHARACTERS_MAX]
         if frame.fin:
@@ -227,8 +226,8 @@ class _Connection(asyncio.Protocol):
         if self._transport is None or self._gone:
             return
         for data in self._protocol.data_to_send():
-            # ServerProtocol says with b"" that the sending side is to be closed. The connection is over
-            # when the client has closed its side as well: until then the client may well believe in it.
+            # ServerProtocol yields b"" to request a half-close. The connection counts as closed only once the client
+            # has closed its side too, because until then the client may still consider it open.
             if data:
                 self._transport.write(data)
             elif self._transport.can_write_eof():
@@ -243,7 +242,7 @@ class _Connection(asyncio.Protocol):
 
 
 class _DiaryFile:
-    """Appends lines, and flushes them once in each round of the loop that brought some."""
+    """Appends events to a file, flushing at most once per loop iteration."""
 
     def __init__(self, path: Path, loop: asyncio.AbstractEventLoop) -> None:
         self._file = path.open("a", encoding="utf-8")
@@ -274,14 +273,14 @@ async def _serve(host: str, port: int, path: Path, send_every_s: float) -> None:
         third_party = ThirdParty(listener=file.append)
         await third_party.start(host, port)
         print(third_party.port, flush=True)
-        sending = asyncio.create_task(_send_again_and_again(third_party, send_every_s))
+        sending = asyncio.create_task(_send_periodically(third_party, send_every_s))
         await over.wait()
         sending.cancel()
         await third_party.close()
-        await asyncio.sleep(0)  # the ends of the connections that were just cut
+        await asyncio.sleep(0)  # let the aborted connections be logged as closed
 
 
-async def _send_again_and_again(third_party: ThirdParty, every_s: float) -> None:
+async def _send_periodically(third_party: ThirdParty, every_s: float) -> None:
     number = 0
     while every_s:
         await asyncio.sleep(every_s)
@@ -290,32 +289,32 @@ async def _send_again_and_again(third_party: ThirdParty, every_s: float) -> None
 
 
 async def _watch_input(over: asyncio.Event) -> None:
-    """Set *over* when standard input ends, which means that the process that started this one has ended."""
+    """Set *over* when standard input is closed, which means that the parent process has exited."""
 
     class Input(asyncio.Protocol):
         def connection_lost(self, error: Exception | None) -> None:
             over.set()
 
-    # Only a pipe is watched. With a terminal or a file as input, only signals end the server.
+    # Only a pipe is watched. If the input is a terminal or a file, only a signal stops the server.
     if stat.S_ISFIFO(os.fstat(sys.stdin.fileno()).st_mode):
         await asyncio.get_running_loop().connect_read_pipe(Input, sys.stdin)
 
 
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
-        prog="python -m pydrm.testing.third_party", description="A websocket server that keeps a diary."
+        prog="python -m pydrm.testing.third_party", description="A websocket server that logs its connections."
     )
     parser.add_argument("--host", default="127.0.0.1")
-    parser.add_argument("--port", type=int, default=0, help="0: any free one; it is printed")
-    parser.add_argument("--diary", type=Path, required=True, help="events are appended here, a line of JSON each")
+    parser.add_argument("--port", type=int, default=0, help="port to listen on; 0 picks a free port and prints it")
+    parser.add_argument("--diary", type=Path, required=True, help="file to append events to, as JSON lines")
     parser.add_argument(
-        "--send-every", type=float, default=0, metavar="SECONDS", help="send each client a message that often"
+        "--send-every", type=float, default=0, metavar="SECONDS", help="send each client a message at this interval"
     )
     options = parser.parse_args(arguments)
 
     # There may be more than 1,000 connections, and the soft limit is often 1,024 files.
     _, most = limits.getrlimit(limits.RLIMIT_NOFILE)
-    with contextlib.suppress(ValueError, OSError):  # macOS says "unlimited" and refuses it
+    with contextlib.suppress(ValueError, OSError):  # macOS reports "unlimited" but rejects that value
         limits.setrlimit(limits.RLIMIT_NOFILE, (most, most))
     asyncio.run(_serve(options.host, options.port, options.diary, options.send_every))
     return 0

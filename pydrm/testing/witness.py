@@ -1,7 +1,7 @@
 """
-`Witness`: the third party in a process of its own, and its diary as read from outside.
+Run the third-party server in a subprocess and read its connection log.
 
-In its own process the third party is not disturbed by the tests and the nodes, so the times in its diary are right.
+In a separate process, the server is not delayed by the tests or the nodes, so its timestamps are accurate.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ LOOK_EVERY_S = 0.02
 
 class Witness:
     """
-    Starts the third party, reads its diary, and stops it. A context manager.
+    Context manager that starts the third-party server, reads its connection log, and stops it.
 
-    Its methods block, so it is not for an event loop.
+    Methods block, so do not call them from an event loop.
     """
 
     def __init__(self, directory: Path) -> None:
-        """*directory* gets the diary, and what the process prints to stderr."""
+        """The connection log and the server's stderr are written to *directory*."""
         self._path = directory / "diary.jsonl"
         self._log_path = directory / "third_party.log"
         self._process: subprocess.Popen[str] | None = None
@@ -39,22 +39,22 @@ class Witness:
 
     @property
     def url(self) -> str:
-        """The `url` field for a websocket resource that is to be held at the third party."""
+        """The `url` field for a websocket resource that connects to the server."""
         return f"ws://127.0.0.1:{self.port}/r/{{id}}?node={{node}}&token={{token}}"
 
     @property
     def written_bytes(self) -> int:
-        """The length of the diary, which is known without reading it."""
+        """The size of the connection log, obtained without reading it."""
         return self._path.stat().st_size
 
     def resources(self, count: int, *, prefix: str = "r") -> list[dict[str, object]]:
-        """Return definitions of *count* websocket resources, r1, r2 and so on, to be held at the third party."""
+        """Return definitions of *count* websocket resources (r1, r2 and so on) that connect to the server."""
         return [{"id": f"{prefix}{number}", "kind": "websocket", "url": self.url} for number in range(1, count + 1)]
 
     def start(self) -> None:
         self._path.touch()
         with self._log_path.open("wb") as log:
-            # Its standard input is a pipe from this process. So it ends with this process, however that ends.
+            # Its standard input is a pipe from this process, so it exits with this process, even after a crash.
             self._process = subprocess.Popen(
                 [sys.executable, "-m", "pydrm.testing.third_party", "--port", "0", "--diary", str(self._path)],
                 stdin=subprocess.PIPE,
@@ -70,7 +70,7 @@ class Witness:
         self.port = int(line)
 
     def diary(self) -> Diary:
-        """Return all that has been written so far."""
+        """Read any new entries and return the connection log."""
         with self._path.open("rb") as file:
             file.seek(self._read_bytes)
             new = file.read()
@@ -81,7 +81,7 @@ class Witness:
         return self._diary
 
     def wait_until(self, condition: Callable[[Diary], bool], *, timeout_s: float) -> bool:
-        """Read the diary again and again; return whether *condition* became true within *timeout_s*."""
+        """Poll the connection log. Return whether *condition* became true within *timeout_s*."""
         deadline_s = time.monotonic() + timeout_s
         while not condition(self.diary()):
             if time.monotonic() > deadline_s:
@@ -92,7 +92,7 @@ class Witness:
     def wait_settled(
         self, resources: Collection[str], nodes: Collection[str], since_s: float, *, timeout_s: float
     ) -> float:
-        """Wait until *nodes* share *resources* evenly, each held once; return since when they do, or infinity."""
+        """Wait until *resources* are balanced across *nodes*, each held once. Return that time, or infinity."""
 
         def settled(diary: Diary) -> bool:
             # The number of connections is compared first, because that is cheap.
@@ -103,8 +103,9 @@ class Witness:
 
     def wait_back(self, resources: Collection[str], since_s: float, *, timeout_s: float) -> float:
         """
-        Wait until each of *resources* was lost after *since_s* and is held again; return when the last was, or
-        infinity.
+        Wait until each of *resources* has lost its holder after *since_s* and is held again.
+
+        Return the time at which the last one recovered, or infinity on timeout.
         """
 
         def back(diary: Diary) -> bool:
@@ -116,7 +117,7 @@ class Witness:
         return max(gap.until_s for gap in self._diary.gaps(resources, since_s))
 
     def watch(self, seconds: float) -> Diary:
-        """Return the diary after another *seconds*, to check what must not happen meanwhile."""
+        """Sleep for *seconds* and return the connection log. Useful to check that something does not happen."""
         time.sleep(seconds)
         return self.diary()
 

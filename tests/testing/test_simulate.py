@@ -41,14 +41,14 @@ def test_a_seed_that_fails_is_printed_with_the_command_that_replays_it(
         "  replay: python -m pydrm.testing.simulate --seeds 2 --nodes 5 --profile network --seconds 30 --trace"
     )
     assert last.startswith("3 seeds, 5 nodes, profile network: 1 failed; 0.03 simulated hours, ")
-    assert last.endswith(" simulated seconds per second of one core")
+    assert last.endswith(" simulated seconds per CPU second")
 
 
 def test_several_sizes_are_lived_through_one_after_the_other(capsys: pytest.CaptureFixture[str]):
     lines = printed(capsys, "--seeds", "1", "--nodes", "3", "4", "--seconds", "1")
 
     assert [line.split(",")[1] for line in lines[:-1]] == [" 3 nodes", " 4 nodes"]
-    assert lines[-1].startswith("all 2 of them: 0 failed; 0.00 simulated hours, ")
+    assert lines[-1].startswith("2 runs in total: 0 failed; 0.00 simulated hours, ")
 
 
 def test_so_are_several_profiles(capsys: pytest.CaptureFixture[str]):
@@ -82,7 +82,7 @@ def test_one_sort_that_fails_makes_the_run_fail(capsys: pytest.CaptureFixture[st
     monkeypatch.setattr(simulate, "live", live)
 
     assert simulate.main(["--seeds", "1-3", "--nodes", "3", "5"]) == 1
-    assert capsys.readouterr().out.splitlines()[-1].startswith("all 6 of them: 3 failed; ")
+    assert capsys.readouterr().out.splitlines()[-1].startswith("6 runs in total: 3 failed; ")
 
 
 def test_nodes_that_end_themselves_are_in_the_trace_and_print_nothing(capfd: pytest.CaptureFixture[str]):

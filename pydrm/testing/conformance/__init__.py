@@ -1,6 +1,4 @@
-"""
-Tests that every kind and every source has to pass, run with a kind or source of your own and its real counterpart.
-"""
+"""Conformance tests for kinds and sources. Run them with your own kind or source and the real server it uses."""
 
 from __future__ import annotations
 

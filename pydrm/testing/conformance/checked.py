@@ -1,6 +1,4 @@
-"""
-`Counterpart`, the server that a kind or source is tested with, and `Checked`, which holds a resource for one test.
-"""
+"""Shared parts of the conformance tests: the `Counterpart` protocol and the `Checked` helper."""
 
 from __future__ import annotations
 
@@ -15,25 +13,25 @@ from pydrm.testing.held_cluster import HeldCluster
 
 __all__ = ["PATIENCE_S", "Checked", "Counterpart"]
 
-# A promise that is not kept after this time is broken.
+# How long to wait for an expected condition before the test fails.
 PATIENCE_S = 20.0
 
 
 class Counterpart(Protocol):
-    """The server that the kind's resources are held at, or a stand-in for it."""
+    """The server that the kind connects to, or a stand-in for it."""
 
     async def start(self) -> None:
-        """Start to serve, also again after `stop`."""
+        """Start serving. May be called again after `stop`."""
 
     async def stop(self) -> None:
-        """Stop serving, and cut all connections."""
+        """Stop serving and abort all connections."""
 
     def is_held(self) -> bool:
-        """Return whether the resource is open there now. For a kind that polls: whether it still polls."""
+        """Return whether the resource is connected to the server. For a polling kind, whether it is still polling."""
 
 
 class Checked:
-    """The holds of *resource* in one test, and checks of them. Each check raises AssertionError."""
+    """Holds *resource* for one test and makes assertions about it. Failed checks raise AssertionError."""
 
     def __init__(self, kind: Kind, resource: Resource, counterpart: Counterpart, close_timeout_s: float = 5.0) -> None:
         self.kind = kind
@@ -46,11 +44,11 @@ class Checked:
     def check_fields(self, refused: Iterable[tuple[Resource, str]]) -> None:
         self.kind.validate(self.resource)
         for wrong, field in refused:
-            found = self._refusal(wrong)
-            assert found is not None, f"{wrong} is not refused, should be for {field!r}"
-            assert found.field == field, f"{wrong} is refused for {found.field!r}, should be for {field!r}: {found}"
+            found = self._validation_error(wrong)
+            assert found is not None, f"{wrong} was accepted; expected an error for {field!r}"
+            assert found.field == field, f"{wrong} was rejected for {found.field!r} instead of {field!r}: {found}"
 
-    def _refusal(self, wrong: Resource) -> InvalidResource | None:
+    def _validation_error(self, wrong: Resource) -> InvalidResource | None:
         try:
             self.kind.validate(wrong)
         except InvalidResource as error:
@@ -60,7 +58,7 @@ class Checked:
     def hold(self) -> Held:
         if not isinstance(self.kind, Subscriber):
             return Held(self.kind, self.resource)
-        # There are events also after the hold is over, so a kind that still sends them is found.
+        # Events keep arriving after the hold ends, to catch a kind that still delivers them.
         cluster = HeldCluster(self.kind, self.resource)
         self._clusters.append(cluster)
         return Held(self.kind, self.resource, cluster=cluster)
@@ -71,8 +69,8 @@ class Checked:
 
     async def hold_open(self) -> Held:
         held = self.hold()
-        await self.until(lambda: held.is_open, f"it is never open; it said {held.told}")
-        await self.until(self.counterpart.is_held, "it says that it is open, and the counterpart does not see it")
+        await self.until(lambda: held.is_open, f"the resource never opened; reported states: {held.told}")
+        await self.until(self.counterpart.is_held, "the resource is reported open, but the server does not see it")
         return held
 
     async def until(self, condition: Callable[[], bool], otherwise: str) -> None:

@@ -1,11 +1,11 @@
 """
-`check_kind`: tests that every kind has to pass, run with any kind and the real server that it talks to.
+Conformance tests that every kind must pass, run against the real server that the kind connects to.
 
     async def test_my_kind():
         await check_kind(MyKind(), Resource("r", kind="mine", url=server.url), server)
 
-Each test is of a promise that pydrm makes for all kinds, and that a kind can break. The counterpart decides whether it
-is kept, not what the kind reports.
+Each test covers a guarantee that pydrm makes for all kinds and that a kind can break. The result is based on what the
+server observes, not on what the kind reports.
 """
 
 from __future__ import annotations
@@ -39,27 +39,35 @@ async def check_kind(
     close_timeout_s: float = 5.0,
 ) -> None:
     """
-    Run all tests with *resource* of *kind*. *counterpart* is started and stopped meanwhile.
+    Run all tests on *resource*, which is of *kind*. The tests start and stop *counterpart*.
 
-    *kind* may also be what `ResourceManager.handler` takes: an async function, or a class or an object with hooks. A
-    kind that delivers events (it has a method `topics`) gets one each twentieth of a second.
+    *kind* may be anything that `ResourceManager.handler` accepts: an async function, or a class or object with hooks.
+    A kind that delivers events (one with a `topics` method) receives an event every 50 ms.
 
     Args:
-        refused: Resources that the kind must refuse, each with the field that the error has to name.
-        close_timeout_s: How long the kind may take to close in order.
+        refused: Resources that the kind must reject, each with the field that the error must name.
+        close_timeout_s: How long the kind may take to close gracefully.
 
     Raises:
-        AssertionError: A promise is broken; the message says which.
+        AssertionError: A test failed; the message describes the failure.
     """
     kind = kind_of(resource.kind, kind, clock=SystemClock(), random=SystemRandom())
     Checked(kind, resource, counterpart).check_fields(refused)
     await counterpart.start()
     try:
-        for scene in (_opens, _lets_go, _is_cut, _stays_away, _ends_while_it_opens, _comes_back, _waits_for_it):
-            logger.info("%s: %s", resource.kind, (scene.__doc__ or "").strip(), extra=event("check.passed"))
+        for scenario in (
+            _opens,
+            _closes_on_release,
+            _closes_on_expiry,
+            _does_not_open_after_expiry,
+            _released_while_opening,
+            _reconnects,
+            _retries_at_start,
+        ):
+            logger.info("%s: %s", resource.kind, (scenario.__doc__ or "").strip(), extra=event("check.passed"))
             checked = Checked(kind, resource, counterpart, close_timeout_s)
             try:
-                await scene(checked)
+                await scenario(checked)
             finally:
                 await checked.close()
     finally:
@@ -70,70 +78,72 @@ Scene = Callable[[Checked], Awaitable[None]]
 
 
 async def _opens(checked: Checked) -> None:
-    """The kind reports the resource as open, and the counterpart has it."""
+    """The kind reports the resource as open, and the server sees it."""
     held = await checked.hold_open()
     await held.release(checked.close_timeout_s)
 
 
-async def _lets_go(checked: Checked) -> None:
-    """When the resource is released, the handler ends in time and leaves nothing open."""
+async def _closes_on_release(checked: Checked) -> None:
+    """When the resource is released, the handler exits in time and leaves nothing open."""
     held = await checked.hold_open()
     began = asyncio.get_running_loop().time()
     await held.release(checked.close_timeout_s)
     took_s = asyncio.get_running_loop().time() - began
-    assert held.task.done(), "its handler does not end when it is told to"
-    assert took_s < checked.close_timeout_s, f"it took {took_s:.1f} s to close, and was cut off"
-    await checked.until_gone("it was released, and the counterpart still has it")
+    assert held.task.done(), "the handler did not exit when the resource was released"
+    assert took_s < checked.close_timeout_s, f"the handler took {took_s:.1f} s to close and was force-closed"
+    await checked.until_gone("the resource was released, but is still open on the server")
 
 
-async def _is_cut(checked: Checked) -> None:
-    """When the lease is over, nothing is open any more, whatever the handler does."""
+async def _closes_on_expiry(checked: Checked) -> None:
+    """When the lease expires, nothing stays open, whatever the handler does."""
     held = await checked.hold_open()
     await held.end_lease()
-    await checked.until_gone("the lease is over, and the counterpart still has it")
+    await checked.until_gone("the lease expired, but the resource is still open on the server")
 
 
-async def _stays_away(checked: Checked) -> None:
-    """Under a lease that is over the kind opens nothing."""
+async def _does_not_open_after_expiry(checked: Checked) -> None:
+    """The kind opens nothing after the lease has expired."""
     held = checked.hold()
     held.lease.deadline = 0.0
     await asyncio.sleep(QUIET_S)
-    assert not checked.counterpart.is_held(), "it was opened under a lease that is over"
+    assert not checked.counterpart.is_held(), "the resource was opened after the lease had expired"
     held.handle.cut()
     await asyncio.wait({held.task})
 
 
-async def _ends_while_it_opens(checked: Checked) -> None:
-    """When the resource is released at any moment of its opening, nothing stays open."""
+async def _released_while_opening(checked: Checked) -> None:
+    """When the resource is released at any point while it is opening, nothing stays open."""
     for steps in (0, 1, 2, 5, 10, 50):
         held = checked.hold()
         for _ in range(steps):
             await asyncio.sleep(0)
         await held.release(checked.close_timeout_s)
-        await checked.until_gone(f"it was released {steps} steps into being opened, and the counterpart has it")
+        await checked.until_gone(f"the resource was released {steps} steps into opening, but is open on the server")
 
 
-async def _comes_back(checked: Checked) -> None:
-    """When the counterpart stops, the kind reports that; when the counterpart is back, the resource is open again."""
+async def _reconnects(checked: Checked) -> None:
+    """The kind reports that the server has stopped, and reopens the resource when the server is back."""
     held = await checked.hold_open()
     await checked.counterpart.stop()
-    await checked.until(lambda: not held.is_open, "the counterpart is gone, and it still says that it is open")
+    await checked.until(lambda: not held.is_open, "the server is down, but the resource is still reported open")
     await checked.counterpart.start()
-    await checked.until(lambda: held.is_open, f"the counterpart is back, and it is not open; it said {held.told[-3:]}")
-    await checked.until(checked.counterpart.is_held, "it says that it is open again, and the counterpart differs")
+    await checked.until(lambda: held.is_open, f"the resource did not reopen; reported states: {held.told[-3:]}")
+    await checked.until(
+        checked.counterpart.is_held, "the resource is reported reopened, but the server does not see it"
+    )
     await held.release(checked.close_timeout_s)
 
 
-async def _waits_for_it(checked: Checked) -> None:
-    """
-    If the counterpart does not run at the beginning, the kind tries again, reports why, and opens the resource later.
-    """
+async def _retries_at_start(checked: Checked) -> None:
+    """If the server is down at first, the kind reports why, retries, and opens the resource once the server is up."""
     await checked.counterpart.stop()
     held = checked.hold()
     await checked.until(
-        lambda: Condition.RETRYING in held.conditions, "the counterpart is away, and it does not say so"
+        lambda: Condition.RETRYING in held.conditions, "the server is down, but no failure was reported"
     )
-    assert all(detail for condition, detail in held.told if condition is Condition.RETRYING), "it does not say why"
+    assert all(detail for state, detail in held.told if state is Condition.RETRYING), "a failure has no reason"
     await checked.counterpart.start()
-    await checked.until(lambda: held.is_open, f"the counterpart is there, and it is not open; it said {held.told[-3:]}")
+    await checked.until(
+        lambda: held.is_open, f"the server is up, but the resource did not open; reported states: {held.told[-3:]}"
+    )
     await held.release(checked.close_timeout_s)

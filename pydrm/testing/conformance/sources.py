@@ -1,12 +1,12 @@
 """
-`check_source`: tests that every source has to pass, run with any source and the real server that has its list.
+Conformance tests that every source must pass, run against the real server that provides its list.
 
     async def test_my_source():
         await check_source(Customers, Resource("feed", kind="source.customers", poll=0.05), database)
 
-The resources that the source brings decide, not what the source reports. The tests accept every list, however much is
-missing from it, so that a source which takes a failure for an empty list is found. In a real cluster `max_shrink`
-refuses such a list.
+The result is based on the resources that the source creates, not on what it reports. The tests disable the
+mass-deletion guard, to catch a source that mistakes a failure for an empty list. In a real cluster, `max_shrink`
+rejects such a list.
 """
 
 from __future__ import annotations
@@ -34,18 +34,19 @@ __all__ = ["ListCounterpart", "check_source"]
 
 logger = logging.getLogger(__name__)
 
-# How long to wait before concluding that nothing happens. The source fetches several times meanwhile.
+# How long to wait before concluding that nothing happens. The source fetches several times in this period.
 QUIET_S = 0.5
 
 
 class ListCounterpart(Counterpart, Protocol):
     """
-    The server that has the list. `is_held` must only become false in time: it tells whether a connection is still open
-    there.
+    The server that provides the list.
+
+    `is_held` returns whether a connection to the server is open. The tests only require that it becomes false in time.
     """
 
     def ids(self) -> Collection[str]:
-        """Return the ids of the entries that the list has now, at least two."""
+        """Return the ids of the entries currently in the list. There must be at least two."""
 
     async def change(self) -> None:
         """Add an entry to the list, and remove one."""
@@ -60,40 +61,47 @@ async def check_source(
     close_timeout_s: float = 5.0,
 ) -> None:
     """
-    Run all tests with *plugin* and the definition *resource*. *counterpart* is started and stopped meanwhile.
+    Run all tests on *plugin* with the definition *resource*. The tests start and stop *counterpart*.
 
     Args:
-        plugin: A class as `ResourceManager.source` takes it. None if the kind of *resource* is one of pydrm's own, or
-            of an installed package.
+        plugin: A class that `ResourceManager.source` accepts, or None if the kind of *resource* is built in or comes
+            from an installed package.
         resource: A resource of the kind "source.NAME", with a short `poll`.
-        refused: Resources that must be refused, each with the field that the error has to name.
+        refused: Resources that must be rejected, each with the field that the error must name.
         close_timeout_s: How long the source may take to close.
 
     Raises:
-        AssertionError: A promise is broken; the message says which.
+        AssertionError: A test failed; the message describes the failure.
     """
-    believing: dict[str, Any] = {**resource.fields, "max_shrink": 1, "allow_empty": True}
-    credulous = Resource(resource.id, kind=resource.kind, **believing)
+    fields: dict[str, Any] = {**resource.fields, "max_shrink": 1, "allow_empty": True}
+    unguarded = Resource(resource.id, kind=resource.kind, **fields)
 
     def checked() -> _CheckedSource:
-        return _CheckedSource(plugin, credulous, counterpart, close_timeout_s)
+        return _CheckedSource(plugin, unguarded, counterpart, close_timeout_s)
 
     checked().check_fields(refused)
     await counterpart.start()
     try:
-        for scene in (_brings, _changes_nothing_while_it_is_away, _waits_for_it, _lets_go, _is_cut, _goes_on):
-            logger.info("%s: %s", resource.kind, (scene.__doc__ or "").strip(), extra=event("check.passed"))
-            played = checked()
+        for scenario in (
+            _follows_the_list,
+            _keeps_resources_during_outage,
+            _retries_at_start,
+            _closes_on_release,
+            _closes_on_expiry,
+            _next_holder_catches_up,
+        ):
+            logger.info("%s: %s", resource.kind, (scenario.__doc__ or "").strip(), extra=event("check.passed"))
+            source = checked()
             try:
-                await scene(played)
+                await scenario(source)
             finally:
-                await played.close()
+                await source.close()
     finally:
         await counterpart.stop()
 
 
 class _CheckedSource(Checked):
-    """The holds of a source in one test, with a cluster of its own."""
+    """Holds a source for one test, in its own cluster."""
 
     counterpart: ListCounterpart
 
@@ -104,11 +112,11 @@ class _CheckedSource(Checked):
         counterpart: ListCounterpart,
         close_timeout_s: float,
     ) -> None:
-        kinds, entries = Kinds(lambda name: None), Kinds(lambda name: _Anything())
+        kinds, entries = Kinds(lambda name: None), Kinds(lambda name: _AnyKind())
         sources = Sources(
             kinds,
             DefinitionBuilder(entries),
-            lambda: self._cluster_there(),
+            lambda: self._require_cluster(),
             clock=SystemClock(),
             random=random.Random(7),
         )
@@ -125,111 +133,108 @@ class _CheckedSource(Checked):
             self._clusters.append(self._cluster)
         return Held(self.kind, self.resource, cluster=self._cluster)
 
-    def brought(self) -> set[str]:
-        """
-        The ids of the source's resources, without those that are about to go: here is no holder that would release
-        them.
-        """
-        state = self._cluster_there().state
+    def owned_ids(self) -> set[str]:
+        """Return the ids of the source's resources, except those being removed: no holder here would release them."""
+        state = self._require_cluster().state
         owned = state.ownership.owned_by(self.resource.id)
         return {id for id in owned if state.records[id].following or state.assignments[id, 0].phase is Phase.HELD}
 
-    async def until_brought(self, held: Held, otherwise: str) -> None:
+    async def until_synced(self, held: Held, otherwise: str) -> None:
         await self.until(
-            lambda: self.brought() == {*self.counterpart.ids()},
-            f"{otherwise}: the list has {sorted(self.counterpart.ids())}; it said {held.told[-3:]}",
+            lambda: self.owned_ids() == {*self.counterpart.ids()},
+            f"{otherwise}: the list has {sorted(self.counterpart.ids())}; reported states: {held.told[-3:]}",
         )
 
-    def _cluster_there(self) -> HeldCluster:
-        assert self._cluster is not None, "hold() comes first"
+    def _require_cluster(self) -> HeldCluster:
+        assert self._cluster is not None, "hold() must be called first"
         return self._cluster
 
 
-class _Anything:
-    """The kind of all entries. They are never opened."""
+class _AnyKind:
+    """Stand-in kind for all list entries, which are never opened."""
 
     def validate(self, resource: Resource) -> None:
         """Accept every resource: the fields of an entry are checked by its own kind."""
 
     async def run(self, hold: Hold) -> None:
-        raise AssertionError("nothing that a source brings is opened here")
+        raise AssertionError("a source's resources must not be opened in these tests")
 
 
-async def _brings(checked: _CheckedSource) -> None:
-    """The entries of the list are there as resources, and go when the list no longer has them."""
+async def _follows_the_list(checked: _CheckedSource) -> None:
+    """List entries become resources, which are removed when their entries leave the list."""
     held = checked.hold()
-    await checked.until_brought(held, "not all of the list is brought, or more than that")
+    await checked.until_synced(held, "the resources do not match the list")
     await checked.counterpart.change()
-    await checked.until_brought(held, "the list has changed, and that is not brought")
-    assert held.is_open, f"it has brought the list, and does not say that it is open; it said {held.told[-3:]}"
+    await checked.until_synced(held, "a change to the list was not applied")
+    assert held.is_open, f"the source applied the list, but is not reported open; reported states: {held.told[-3:]}"
     await held.release(checked.close_timeout_s)
 
 
-async def _changes_nothing_while_it_is_away(checked: _CheckedSource) -> None:
+async def _keeps_resources_during_outage(checked: _CheckedSource) -> None:
     """While the list cannot be fetched, the source reports why, and no resource is removed."""
     held = checked.hold()
-    await checked.until_brought(held, "not all of the list is brought")
-    before = checked.brought()
+    await checked.until_synced(held, "the resources do not match the list")
+    before = checked.owned_ids()
     await checked.counterpart.stop()
     await checked.until(
-        lambda: not held.is_open or checked.brought() != before,
-        "the counterpart is away, and it still says that it is open",
+        lambda: not held.is_open or checked.owned_ids() != before,
+        "the server is down, but the source is still reported open",
     )
     await asyncio.sleep(QUIET_S)
-    gone = before - checked.brought()
-    assert not gone, f"the counterpart is away, and what came from it is removed: {sorted(gone)}"
-    assert all(detail for condition, detail in held.told if condition is Condition.RETRYING), "it does not say why"
+    gone = before - checked.owned_ids()
+    assert not gone, f"resources were removed while the server was down: {sorted(gone)}"
+    assert all(detail for state, detail in held.told if state is Condition.RETRYING), "a failure has no reason"
     await checked.counterpart.start()
-    await checked.until(lambda: held.is_open, f"the counterpart is back, and it is not open; it said {held.told[-3:]}")
-    await checked.until_brought(held, "the counterpart is back, and its list is not brought")
+    await checked.until(lambda: held.is_open, f"the source did not reopen; reported states: {held.told[-3:]}")
+    await checked.until_synced(held, "the server is back, but its list was not applied")
     await held.release(checked.close_timeout_s)
 
 
-async def _waits_for_it(checked: _CheckedSource) -> None:
-    """If the counterpart does not run at the beginning, the source tries again, and brings the list later."""
+async def _retries_at_start(checked: _CheckedSource) -> None:
+    """If the server is down at first, the source retries and applies the list once the server is up."""
     await checked.counterpart.stop()
     held = checked.hold()
     await checked.until(
-        lambda: Condition.RETRYING in held.conditions, "the counterpart is away, and it does not say so"
+        lambda: Condition.RETRYING in held.conditions, "the server is down, but no failure was reported"
     )
-    assert not checked.brought(), "the counterpart is away, and something is brought"
+    assert not checked.owned_ids(), "resources were added while the server was down"
     await checked.counterpart.start()
-    await checked.until_brought(held, "the counterpart is there, and its list is not brought")
+    await checked.until_synced(held, "the server is up, but its list was not applied")
     await held.release(checked.close_timeout_s)
 
 
-async def _lets_go(checked: _CheckedSource) -> None:
-    """When the source is released, it ends in time and leaves nothing open, and its resources stay."""
+async def _closes_on_release(checked: _CheckedSource) -> None:
+    """When the source is released, it exits in time, leaves nothing open, and keeps its resources."""
     held = checked.hold()
-    await checked.until_brought(held, "not all of the list is brought")
-    before = checked.brought()
+    await checked.until_synced(held, "the resources do not match the list")
+    before = checked.owned_ids()
     began = asyncio.get_running_loop().time()
     await held.release(checked.close_timeout_s)
     took_s = asyncio.get_running_loop().time() - began
-    assert held.task.done(), "it does not end when it is told to"
-    assert took_s < checked.close_timeout_s, f"it took {took_s:.1f} s to be torn down, and was cut off"
-    await checked.until_gone("it was released, and something of it is still open")
-    assert checked.brought() == before, "it was released, and what it brought has changed"
+    assert held.task.done(), "the source did not exit when it was released"
+    assert took_s < checked.close_timeout_s, f"the source took {took_s:.1f} s to close and was force-closed"
+    await checked.until_gone("the source was released, but still has an open connection")
+    assert checked.owned_ids() == before, "the source's resources changed when it was released"
 
 
-async def _is_cut(checked: _CheckedSource) -> None:
-    """When the lease is over, the source has nothing open any more and changes nothing."""
+async def _closes_on_expiry(checked: _CheckedSource) -> None:
+    """When the lease expires, the source leaves nothing open and makes no more changes."""
     held = checked.hold()
-    await checked.until_brought(held, "not all of the list is brought")
-    before = checked.brought()
+    await checked.until_synced(held, "the resources do not match the list")
+    before = checked.owned_ids()
     await held.end_lease()
-    await checked.until_gone("the lease is over, and something of it is still open")
+    await checked.until_gone("the lease expired, but the source still has an open connection")
     await checked.counterpart.change()
     await asyncio.sleep(QUIET_S)
-    assert checked.brought() == before, "the lease is over, and it still changes what it brought"
+    assert checked.owned_ids() == before, "the source changed its resources after the lease had expired"
 
 
-async def _goes_on(checked: _CheckedSource) -> None:
-    """The next holder brings the changes that were made meanwhile."""
+async def _next_holder_catches_up(checked: _CheckedSource) -> None:
+    """The next holder applies the changes made while the source had no holder."""
     former = checked.hold()
-    await checked.until_brought(former, "not all of the list is brought")
+    await checked.until_synced(former, "the resources do not match the list")
     await former.release(checked.close_timeout_s)
     await checked.counterpart.change()
     following = checked.hold()
-    await checked.until_brought(following, "held again, it does not bring what has changed meanwhile")
+    await checked.until_synced(following, "the next holder did not apply a change made during the handover")
     await following.release(checked.close_timeout_s)

@@ -1,4 +1,4 @@
-"""`SimulatedCluster`: whole nodes under faults, and the check of what was promised."""
+"""A cluster of complete nodes under simulated faults, with invariant checks."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ from pydrm.testing.simulation.surroundings import Surroundings
 
 __all__ = ["SimulatedCluster", "SimulatedNode", "Version"]
 
-_LOOK_S = 0.05
+_CHECK_INTERVAL_S = 0.05
 _REST_S = 1.0
-_LOOK_AT_REST_S = 10.0
-_VOTES_AGAIN_S = 3.0
+_IDLE_CHECK_INTERVAL_S = 10.0
+_VOTER_RETRY_S = 3.0
 
 
 class SimulatedCluster(Machines, Surroundings, Sourcing, Publishing):
     """
-    Some nodes and a third party. One seed decides all that is random.
+    Simulated nodes and a third party. A single seed determines all randomness.
 
-    Methods that do something to the cluster take effect at once. Time passes only in `run` and `settle`. `verify` can
-    be called at any time and returns the promises that were broken.
+    Methods that act on the cluster take effect immediately. Time advances only in `run` and `settle`. `verify` can be
+    called at any time and returns the invariant violations.
 
     Attributes:
-        trace: A line with the time for each thing that was done or happened.
+        trace: One timestamped line for each action and event.
         acknowledged, uncertain: See `Judge`.
     """
 
@@ -48,31 +48,31 @@ class SimulatedCluster(Machines, Surroundings, Sourcing, Publishing):
         """
         Args:
             nodes: The number of voters, which are named a, b, c and so on.
-            workers: The number of nodes without a vote, which are named w1, w2 and so on.
-            even_after: When nodes get their share after they have joined; at once, unless a test is about that.
-            set_up: Registers handlers on a node's manager each time a process of the node starts. Without it there is
+            workers: The number of non-voting nodes, which are named w1, w2 and so on.
+            even_after: The delay before rebalancing after a node joins. By default there is none.
+            set_up: Registers handlers on a node's manager each time the node's process starts. The default registers
                 the kind "held", which keeps a connection to the third party.
         """
         super().__init__(seed, nodes=nodes, workers=workers, lease_ttl=lease_ttl, even_after=even_after, set_up=set_up)
-        self._votes_asked_at = 0.0
+        self._voters_requested_at = 0.0
         for name in self.nodes:
             self.start(name)
 
     # --- time --------------------------------------------------------------------------------------------------------
 
     def run(self, seconds: float) -> None:
-        """Let *seconds* of simulated time pass."""
+        """Advance simulated time by *seconds*."""
         end = self.scheduler.now + seconds
         while self.scheduler.now < end:
-            self.scheduler.run_until(min(self.scheduler.now + _LOOK_S, end))
+            self.scheduler.run_until(min(self.scheduler.now + _CHECK_INTERVAL_S, end))
             self._judge.look()
             self._list_judge.look()
 
     def settle(self, within: float = 30.0) -> None:
         """
-        End all faults, start the nodes that are down, and wait until each resource is held once and the load is even.
+        Clear all faults, restart stopped nodes, and wait until each resource is held once and the load is balanced.
 
-        Then check for a moment that nothing moves any more.
+        Then check briefly that nothing moves.
         """
         self.heal()
         self.third_party_works()
@@ -86,31 +86,32 @@ class SimulatedCluster(Machines, Surroundings, Sourcing, Publishing):
             self.mend_disk(name)
             self.restore_outbound(name)
             self.start(name)
-        # By then the consequences of the faults are over too, such as a lease that runs out.
+        # By then the effects of the faults, such as an expiring lease, have passed too.
         calm = self.scheduler.now + self._lease_ttl
         end = self.scheduler.now + within
         while self.scheduler.now < end and (self.scheduler.now < calm or self._unsettled()):
             self.run(0.25)
             for name in self.nodes:
                 self.start(name)
-            self._give_votes_back()
+            self._restore_voters()
             self._resume_all()
             self._uncordon_all()
         unsettled = self._unsettled()
         if unsettled:
-            self._judge.object(f"{within} s after all faults ended: {unsettled}")
+            self._judge.object(f"not settled {within} s after all faults were cleared: {unsettled}")
             return
         moves = self.third_party.moves
         self.run(_REST_S)
         if self.third_party.moves != moves:
-            self._judge.object("at rest, something moved without a cause")
+            self._judge.object("a connection changed for no reason after the cluster had settled")
 
     def stay_at_rest(self, seconds: float = 600.0) -> None:
         """
-        Let time pass after `settle`, in which nothing may move: no resource, and none to and fro.
+        Advance time after `settle`, and check that no resource moves, not even away and back.
 
-        What a node gave up may move when that is forgotten. So this waits for it first. Handlers of the kind "held"
-        have little to do meanwhile: their checkpoints would take most of the time.
+        A resource that a node gave up may move when the record of that failure expires, so wait for that first.
+        Handlers of the kind "held" are mostly idle during this period, because their checkpoints would dominate the
+        run time.
         """
         self.third_party.quiet = True
         while seconds and any(one.failed for state in self._states() for one in state.assignments.values()):
@@ -118,16 +119,16 @@ class SimulatedCluster(Machines, Surroundings, Sourcing, Publishing):
         moves = self.third_party.moves
         end = self.scheduler.now + seconds
         while self.scheduler.now < end:
-            self.scheduler.run_until(min(self.scheduler.now + _LOOK_AT_REST_S, end))
+            self.scheduler.run_until(min(self.scheduler.now + _IDLE_CHECK_INTERVAL_S, end))
             self._judge.look()
         self.third_party.quiet = False
         if self.third_party.moves != moves:
-            self._judge.object(f"in {seconds:g} quiet seconds, {self.third_party.moves - moves} connections changed")
+            self._judge.object(f"{self.third_party.moves - moves} connections changed during {seconds:g} idle seconds")
 
-    # --- the verdict -------------------------------------------------------------------------------------------------
+    # --- results -----------------------------------------------------------------------------------------------------
 
     def verify(self) -> list[str]:
-        """Return each promise that was broken so far, as a sentence."""
+        """Return a description of each invariant violation so far."""
         return [
             *self._judge.verdict(),
             *self._list_judge.violations,
@@ -137,16 +138,16 @@ class SimulatedCluster(Machines, Surroundings, Sourcing, Publishing):
 
     @property
     def is_broken(self) -> bool:
-        """Whether a promise was broken already, whatever comes next."""
+        """Whether an invariant has already been violated, regardless of what happens next."""
         judges = (self._judge, self.third_party, self._list_judge, self.receiver)
         return any(judge.violations for judge in judges) or bool(self.scheduler.errors)
 
     def fingerprint(self) -> str:
-        """Return a hash of the trace, which is equal for equal lives."""
+        """Return a hash of the trace. Identical runs have the same hash."""
         return blake2b("\n".join(self.trace).encode(), digest_size=16).hexdigest()
 
     def close(self) -> None:
-        """End every process. To be called last: what is not ended here is collected at some moment of a later life."""
+        """Kill all processes. Call this last, or their leftovers are garbage-collected during a later run."""
         for node in self.nodes.values():
             node.host.kill()
         self.scheduler.run_until(self.scheduler.now)
@@ -157,13 +158,13 @@ class SimulatedCluster(Machines, Surroundings, Sourcing, Publishing):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    # --- how ---------------------------------------------------------------------------------------------------------
+    # --- internals ---------------------------------------------------------------------------------------------------
 
-    def _give_votes_back(self) -> None:
+    def _restore_voters(self) -> None:
         """Replace each voter that lost its disk, and add each node that lost its vote."""
-        if self.scheduler.now < self._votes_asked_at + _VOTES_AGAIN_S:
+        if self.scheduler.now < self._voters_requested_at + _VOTER_RETRY_S:
             return
-        self._votes_asked_at = self.scheduler.now
+        self._voters_requested_at = self.scheduler.now
         voting = [name for name in self._voting() if not self.nodes[name].is_out]
         for name in self._peers:
             if voting and self.nodes[name].is_out:
@@ -172,7 +173,7 @@ class SimulatedCluster(Machines, Surroundings, Sourcing, Publishing):
                 self.change_voters("add", name, via=voting[0])
 
     def _resume_all(self) -> None:
-        """Resume all paused resources. Called repeatedly, because a pause that was asked for may take effect late."""
+        """Resume all paused resources. Called repeatedly, because a pause request may take effect late."""
         for node in self.nodes.values():
             paused = [
                 id
@@ -183,14 +184,14 @@ class SimulatedCluster(Machines, Surroundings, Sourcing, Publishing):
                 self.resume_resource(id, via=node.name)
 
     def _uncordon_all(self) -> None:
-        """End all cordons; called repeatedly, as `_resume_all` is."""
+        """Uncordon all nodes. Called repeatedly, like `_resume_all`."""
         for node in self.nodes.values():
             # A node may run a version that has no cordons.
             for name in getattr(node.state, "cordons", ()):
                 self.uncordon(name, via=node.name)
 
     def _voting(self) -> list[str]:
-        """Return the voters by the newest settings that any node has."""
+        """Return the voters according to the newest settings on any node."""
         known = [state.settings for state in self._states() if state.settings is not None]
         newest = max(known, key=lambda one: one.voters_revision, default=None)
         return [voter.name for voter in newest.voters] if newest is not None else []
@@ -199,10 +200,10 @@ class SimulatedCluster(Machines, Surroundings, Sourcing, Publishing):
         # A voter that has lost its disk stays in the list until it is replaced.
         without = sorted({name for name in self._peers if name not in self._voting() or self.nodes[name].is_out})
         if self.formed and without:
-            return f"{', '.join(without)} have no vote"
+            return f"nodes without a vote: {', '.join(without)}"
         # A node may run a version that has no impairments.
         for name in (name for state in self._states() for name in getattr(state, "impairments", ())):
-            return f"{name} is impaired, or may be"
-        looks = (self.receiver.unsettled, self._list_judge.unsettled)
-        missing = (look(state) for state in self._states() for look in looks)
+            return f"{name} is or may be impaired"
+        checks = (self.receiver.unsettled, self._list_judge.unsettled)
+        missing = (check(state) for state in self._states() for check in checks)
         return self._judge.unsettled() or next(filter(None, missing), "")

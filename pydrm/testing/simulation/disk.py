@@ -1,8 +1,8 @@
 """
-`SimDisk`: files that survive a killed process; a power cut leaves only the part of them that was synced.
+A simulated disk. Files survive a killed process, but only synced data survives a power failure.
 
-Data is durable when `append` returns. A kill or a power cut before that leaves a random part of it (`torn`), such as
-half a record, or half a file under its temporary name.
+Data is durable when `append` returns. A kill or power failure before then leaves a torn write (`torn`), such as half a
+record, or half a file under its temporary name.
 """
 
 from __future__ import annotations
@@ -20,10 +20,12 @@ __all__ = ["SimDisk"]
 
 class SimDisk:
     """
+    An in-memory `Disk` with fault injection.
+
     Attributes:
-        full: There is no room: an append writes a part of the data and fails.
+        full: The disk is full: an append writes part of the data and fails.
         broken: Every write and every sync fails.
-        segment_bytes, log_bytes, tail_bytes: Small values, so that segments and snapshots come and go all the time.
+        segment_bytes, log_bytes, tail_bytes: Small limits, so that segments and snapshots are replaced frequently.
     """
 
     segment_bytes = 1024
@@ -41,7 +43,7 @@ class SimDisk:
         self._dead = False
 
     def wipe(self) -> None:
-        """Replace the disk by an empty one."""
+        """Replace the disk with an empty one."""
         self._files.clear()
         self._name += 1
 
@@ -50,20 +52,20 @@ class SimDisk:
         return {file: bytes(content) for file, content in self._files.items()}
 
     def restore(self, backup: Mapping[Path, bytes]) -> None:
-        """Replace all files by those of *backup*. No process may use the disk."""
+        """Replace all files with those in *backup*. The disk must not be in use."""
         self._files = {file: bytearray(content) for file, content in backup.items()}
 
     def process_gone(self) -> None:
-        """Free the locks of the process that has ended."""
+        """Release the locks of a process that has exited."""
         self._locks.clear()
 
     def torn(self) -> SimDisk:
-        """Have the process die in the middle of its next operation on this disk, or of a later one."""
+        """Make the process crash in the middle of its next disk operation, or a later one."""
         self._torn = True
         return self
 
     def mended(self) -> None:
-        """Let the next process write again; the opposite of `torn`."""
+        """Undo `torn`, so that the next process can write."""
         self._torn = self._dead = False
 
     # --- Disk --------------------------------------------------------------------------------------------------------
@@ -102,7 +104,7 @@ class SimDisk:
         self.check(needs_room=False)
         if not self._dies() or self._random.random() < 0.5:
             self._files.pop(file, None)
-        self._check_life()
+        self._check_alive()
 
     def open(self, file: Path) -> _File:
         content = self._files.setdefault(file, bytearray())
@@ -114,20 +116,20 @@ class SimDisk:
         return self._files[file]
 
     def append_to(self, content: bytearray, data: bytes) -> None:
-        self._check_life()
+        self._check_alive()
         if self.full or self._dies():
             content += data[: self._random.randrange(len(data) + 1)]
-            self._check_life()
+            self._check_alive()
         self.check()
         content += data
 
     def put_in_place(self, temporary: Path, file: Path, content: bytearray) -> None:
         self.check()
-        # If the process dies in here, the rename has happened or not.
+        # If the process crashes here, the rename may or may not have happened.
         if not self._dies() or self._random.random() < 0.5:
             self._files[file] = content
             self._files.pop(temporary, None)
-        self._check_life()
+        self._check_alive()
 
     def drop(self, temporary: Path) -> None:
         if not self._dead:
@@ -138,13 +140,13 @@ class SimDisk:
             self._dead = True
         return self._dead
 
-    def _check_life(self) -> None:
+    def _check_alive(self) -> None:
         if self._dead:
             raise OSError(errno.EIO, "the process died")
 
     def check(self, *, needs_room: bool = True) -> None:
-        """Raise OSError if nothing can be written."""
-        self._check_life()
+        """Raise OSError if the disk is not writable."""
+        self._check_alive()
         if self.broken:
             raise OSError(errno.EIO, "Input/output error")
         if self.full and needs_room:
@@ -167,7 +169,7 @@ class _Lock:
 
 
 class _NewFile:
-    """A file that is not in place before `commit`. A power cut leaves any part of it, under its temporary name."""
+    """A file that is moved into place by `commit`. A power failure may leave part of it under its temporary name."""
 
     def __init__(self, disk: SimDisk, file: Path, temporary: Path, content: bytearray) -> None:
         self._disk = disk

@@ -1,8 +1,8 @@
 """
-`RandomFaults`: random lives of a cluster, with faults of all sorts.
+Simulation runs with random faults.
 
-A profile says how often each fault happens. All that is random comes from the cluster's seed. In the end all faults
-end, and the cluster has to come to rest with everything that was acknowledged.
+A profile sets the rate of each fault. All randomness derives from the cluster's seed. At the end of a run all faults
+are cleared, and the cluster must settle with every acknowledged change intact.
 """
 
 from __future__ import annotations
@@ -32,11 +32,13 @@ _MOODS = ("calm", "calm", "calm", "slow", "raises", "stubborn", "refuses")
 @attrs.frozen
 class Life:
     """
+    The result of a simulation run.
+
     Attributes:
-        violations: The promises that were broken, as sentences.
-        trace: What happened, line by line.
-        seconds: How long the life was, in simulated seconds.
-        fingerprint: Equal for equal lives.
+        violations: A description of each invariant violation.
+        trace: The actions and events, one per line.
+        seconds: The duration of the run, in simulated seconds.
+        fingerprint: A hash of the trace. Identical runs have the same hash.
     """
 
     violations: list[str]
@@ -57,12 +59,12 @@ def live(
     rest_s: float = 0.0,
 ) -> Life:
     """
-    Simulate one life: *seconds* with faults, then a while without, then the check of what was promised.
+    Run one simulation: inject faults for *seconds*, let the cluster settle, then check the invariants.
 
     Args:
-        nodes: The number of voters; at least five in a profile that grows and shrinks their set.
-        rest_s: For how many seconds nothing may move at the end.
-        set_up, kind: Registers a handler of your own, and its kind; see `check_handler`.
+        nodes: The number of voters; raised to five if the profile resizes the cluster.
+        rest_s: The length of a final idle period in which nothing may move, in seconds.
+        set_up, kind: A function that registers your own handler, and that handler's kind; see `check_handler`.
     """
     nodes = voter_count(nodes, profile)
     with SimulatedCluster(seed, nodes=nodes, workers=workers, set_up=set_up) as cluster:
@@ -79,12 +81,12 @@ def voter_count(nodes: int, profile: str) -> int:
 
 class RandomFaults:
     """
-    Does random things to a cluster.
+    Injects random faults and requests into a cluster.
 
     Args:
-        rates: How many times a second each fault happens on average, by the name of its method here (without the
-            underscore) or in `VoterFaults`.
-        kind: That of the resources.
+        rates: The average number of times per second that each fault occurs, keyed by the name of its method in this
+            class (without the underscore) or in `VoterFaults`.
+        kind: The kind of the resources that are added.
     """
 
     def __init__(self, cluster: SimulatedCluster, rates: Mapping[str, float], *, kind: str = "held") -> None:
@@ -95,7 +97,7 @@ class RandomFaults:
         self._made = 0
         self._events: list[str] = []
         self._over = False
-        # A life replaces disks or takes votes away, not both: the voters that are left could all have forgotten theirs.
+        # A run replaces disks or removes voters, not both: otherwise all remaining voters could have lost their state.
         self._may_forget = self._random.random() < 0.5
         self._revoting = False
         self._forgotten = ""
@@ -106,21 +108,21 @@ class RandomFaults:
                 self._change(name)
 
     def run(self, seconds: float) -> None:
-        """Let *seconds* pass, in which the app is used and faults happen."""
+        """Advance time by *seconds* while making app requests and injecting faults."""
         end = self._cluster.scheduler.now + seconds
         while self._cluster.scheduler.now < end - _SLICE_S / 2:
             self._use()
             for what, rate in self._rates.items():
                 if self._random.random() < rate * _SLICE_S:
                     (getattr(self._voter_faults, what, None) or getattr(self, f"_{what}"))()
-            self._bring_back()
+            self._restart_some()
             self._cluster.run(_SLICE_S)
             if self._cluster.is_broken:
                 break
         self._over = True
 
     def _use(self) -> None:
-        """Do what an app does: add, change and remove resources."""
+        """Make typical app requests: add, update and remove resources."""
         cluster, random = self._cluster, self._random
         if "publish" in self._rates:
             self._subscribe()
@@ -130,49 +132,49 @@ class RandomFaults:
             return
         if random.random() < 0.15 and len(cluster.acknowledged) < 40:
             self._made += 1
-            cluster.add(self._resource(f"r{self._made}"), via=self._anyone())
+            cluster.add(self._resource(f"r{self._made}"), via=self._any_node())
         if random.random() < 0.05:
             self._update()
         if random.random() < 0.03 and (known := self._known()):
-            cluster.remove(random.choice(known), via=self._anyone())
+            cluster.remove(random.choice(known), via=self._any_node())
 
     def _subscribe(self) -> None:
         if self._made < 6 and self._random.random() < 0.2:
             self._made += 1
             once, ordered = self._random.random() < 0.5, self._random.random() < 0.3
             self._cluster.add(
-                self._cluster.webhook(f"hook{self._made}", once=once, ordered=ordered), via=self._anyone()
+                self._cluster.webhook(f"hook{self._made}", once=once, ordered=ordered), via=self._any_node()
             )
 
     def _keep_source(self) -> None:
-        """Add the source soon. Later change one of its fields now and then, so that it is opened again."""
+        """Add the source early in the run, then occasionally change one of its fields so that it is reopened."""
         if self._random.random() < (0.005 if SOURCE in self._cluster.acknowledged else 0.2):
-            self._cluster.add(self._cluster.source(poll=0.2 + 0.3 * self._random.random()), via=self._anyone())
+            self._cluster.add(self._cluster.source(poll=0.2 + 0.3 * self._random.random()), via=self._any_node())
 
     def _update(self) -> None:
         if known := self._known():
-            self._cluster.add(self._resource(self._random.choice(known)), via=self._anyone())
+            self._cluster.add(self._resource(self._random.choice(known)), via=self._any_node())
 
     def _park(self) -> None:
         """Pause a resource, and resume it later."""
         if known := self._known():
             id = self._random.choice(known)
-            self._cluster.pause_resource(id, via=self._anyone())
-            self._later(0.0, 6.0, lambda: self._cluster.resume_resource(id, via=self._anyone()))
+            self._cluster.pause_resource(id, via=self._any_node())
+            self._later(0.0, 6.0, lambda: self._cluster.resume_resource(id, via=self._any_node()))
 
     def _cordon(self) -> None:
-        """Take a node out of use, with or without what it holds, and let it back later."""
-        name = self._anyone()
-        self._cluster.cordon(name, via=self._anyone(), drains=self._random.random() < 0.5)
-        self._later(0.5, 10.0, lambda: self._cluster.uncordon(name, via=self._anyone()))
+        """Cordon or drain a node, and uncordon it later."""
+        name = self._any_node()
+        self._cluster.cordon(name, via=self._any_node(), drains=self._random.random() < 0.5)
+        self._later(0.5, 10.0, lambda: self._cluster.uncordon(name, via=self._any_node()))
 
     def _move(self) -> None:
-        """Have a node of choice hold a resource."""
+        """Move a resource to a random node."""
         if known := self._known():
-            self._cluster.move(self._random.choice(known), self._anyone(), via=self._anyone())
+            self._cluster.move(self._random.choice(known), self._any_node(), via=self._any_node())
 
     def _known(self) -> list[str]:
-        """Return the resources that the cluster certainly has."""
+        """Return the resources that are known to exist in the cluster."""
         cluster = self._cluster
         return sorted(id for id, wanted in cluster.acknowledged.items() if wanted and id not in cluster.uncertain)
 
@@ -188,10 +190,10 @@ class RandomFaults:
         return Resource.from_dict({**made.to_dict(), **wanted})
 
     def _change_traits(self) -> None:
-        self._change(self._anyone())
+        self._change(self._any_node())
 
     def _change(self, name: str) -> None:
-        """Kill a node. Its next process has another capacity, and may lack a kind. One node never lacks anything."""
+        """Kill a node so that it restarts with a new capacity and possibly without a kind. Two nodes keep all kinds."""
         node, number = self._cluster.nodes[name], sorted(self._cluster.nodes).index(name)
         self._cluster.kill(name)
         node.settings = {
@@ -200,7 +202,7 @@ class RandomFaults:
         }
         node.lacks_kind = number > 1 and self._random.random() < 0.5
 
-    def _anyone(self) -> str:
+    def _any_node(self) -> str:
         return self._random.choice(sorted(self._cluster.nodes))
 
     def _two(self) -> tuple[str, str]:
@@ -214,7 +216,7 @@ class RandomFaults:
 
         self._cluster.scheduler.call_later(least_s + (most_s - least_s) * self._random.random(), unless_over)
 
-    def _bring_back(self) -> None:
+    def _restart_some(self) -> None:
         for name, node in self._cluster.nodes.items():
             if not node.host.alive and self._random.random() < 0.5 * _SLICE_S:
                 self._cluster.mend_disk(name)
@@ -223,25 +225,25 @@ class RandomFaults:
     # --- the faults -------------------------------------------------------------------------------------------------
 
     def _kill(self) -> None:
-        self._cluster.kill(self._anyone())
+        self._cluster.kill(self._any_node())
 
     def _kill_writing(self) -> None:
-        self._cluster.kill_writing(self._anyone())
+        self._cluster.kill_writing(self._any_node())
 
     def _power_cut(self) -> None:
-        self._cluster.power_cut(self._anyone())
+        self._cluster.power_cut(self._any_node())
 
     def _stop(self) -> None:
-        self._cluster.stop(self._anyone())
+        self._cluster.stop(self._any_node())
 
     def _pause(self) -> None:
-        name = self._anyone()
+        name = self._any_node()
         if not self._cluster.nodes[name].host.paused:
             self._cluster.pause(name)
             self._later(0.05, 6.0, lambda: self._cluster.resume(name))
 
     def _isolate(self) -> None:
-        name = self._anyone()
+        name = self._any_node()
         self._cluster.partition([other for other in self._cluster.nodes if other != name])
         self._later(0.1, 6.0, self._cluster.heal)
 
@@ -257,7 +259,7 @@ class RandomFaults:
         self._later(0.1, 6.0, self._cluster.heal)
 
     def _hold_back(self) -> None:
-        """Cut a link for less time than after which it is given up: all data arrives, late and at once."""
+        """Cut a link for less than its timeout, so that all data arrives late and in one burst."""
         one, other = self._two()
         self._cluster.cut(one, other)
         self._later(0.2, 2.9, lambda: self._cluster.join(one, other))
@@ -266,8 +268,8 @@ class RandomFaults:
         self._cluster.slow(*self._two(), 0.9 * self._random.random())
 
     def _lag(self) -> None:
-        """Let one node receive everything late, and then nothing."""
-        name = self._anyone()
+        """Delay all traffic to one node, then isolate it."""
+        name = self._any_node()
         for other in self._cluster.nodes:
             if other != name:
                 self._cluster.slow(other, name, 0.3 + 0.6 * self._random.random())
@@ -276,8 +278,8 @@ class RandomFaults:
         self._later(4.0, 8.0, self._cluster.heal)
 
     def _mute(self) -> None:
-        """Hold back what one node sends for about as long as a lease lasts, and delay what it receives."""
-        name = self._anyone()
+        """Block one node's outgoing traffic for about one lease period, and delay its incoming traffic."""
+        name = self._any_node()
         others = [other for other in self._cluster.nodes if other != name]
         for other in others:
             self._cluster.cut(name, other)
@@ -290,48 +292,48 @@ class RandomFaults:
         self._cluster.reset(*self._two())
 
     def _block_app(self) -> None:
-        # At most longer than it takes to lose the lease, which is the stall timeout and the lease's own time.
-        self._cluster.block_app(self._anyone(), 0.1 + 12 * self._random.random())
+        # The maximum exceeds the time it takes to lose the lease: the stall timeout plus the lease TTL.
+        self._cluster.block_app(self._any_node(), 0.1 + 12 * self._random.random())
 
     def _block_engine(self) -> None:
-        # As a terminal, a full pipe or a finalizer of the app does. At most longer than the lease.
-        self._cluster.block_engine(self._anyone(), 0.1 + 12 * self._random.random())
+        # A terminal, a full pipe or a finalizer in the app can cause this. The maximum exceeds the lease TTL.
+        self._cluster.block_engine(self._any_node(), 0.1 + 12 * self._random.random())
 
     def _starve(self) -> None:
         # Deadlines then often fall between two readings of the clock.
-        self._cluster.starve(self._anyone(), 2 * self._random.random(), 0.002 * self._random.random())
+        self._cluster.starve(self._any_node(), 2 * self._random.random(), 0.002 * self._random.random())
 
     def _disk_stalls(self) -> None:
-        # What the node has sent meanwhile is on other disks, and not on its own if it dies.
-        self._cluster.stall_disk(self._anyone(), 0.05 + 1.5 * self._random.random() ** 2)
+        # Entries that the node sends during the stall reach other disks, but not its own if it crashes.
+        self._cluster.stall_disk(self._any_node(), 0.05 + 1.5 * self._random.random() ** 2)
 
     def _disk_full(self) -> None:
-        self._cluster.fill_disk(self._anyone())
+        self._cluster.fill_disk(self._any_node())
 
     def _disk_broken(self) -> None:
-        self._cluster.break_disk(self._anyone())
+        self._cluster.break_disk(self._any_node())
 
     def _replace_disk(self) -> None:
         """
         Replace a voter's disk, and later the voter.
 
-        That happens once in a life. After a second time, a majority could have forgotten its votes.
+        This happens at most once per run. After a second time, a majority could have lost its record of votes.
         """
         cluster = self._cluster
         if not self._may_forget or not cluster.formed or self._forgotten:
             return
-        self._forgotten = name = self._anyone()
+        self._forgotten = name = self._any_node()
         cluster.wipe(name)
         self._later(2.0, 8.0, lambda: cluster.change_voters("replace", name, via=self._other_than(name)))
 
     def _revote(self) -> None:
-        """Take one node's vote away, and give it back later."""
+        """Remove one node from the voters, and add it back later."""
         cluster = self._cluster
         if (self._may_forget and "replace_disk" in self._rates) or self._revoting or not cluster.formed:
             return
         self._revoting = True
-        name = self._anyone()
-        cluster.change_voters("remove", name, via=self._anyone())
+        name = self._any_node()
+        cluster.change_voters("remove", name, via=self._any_node())
 
         def back() -> None:
             self._revoting = False
@@ -349,14 +351,14 @@ class RandomFaults:
             self._later(3.0 * number + 1.0, 3.0 * number + 2.0, partial(self._cluster.start, name))
 
     def _drift(self) -> None:
-        # Half a percent in either direction: two clocks then differ by one percent at most, as promised.
-        self._cluster.set_rate(self._anyone(), 0.9951 + 0.0098 * self._random.random())
+        # Half a percent in either direction, so two clocks differ by at most the one percent that pydrm tolerates.
+        self._cluster.set_rate(self._any_node(), 0.9951 + 0.0098 * self._random.random())
 
     def _jump_wall(self) -> None:
-        self._cluster.jump_wall(self._anyone(), 7200 * (self._random.random() - 0.5))
+        self._cluster.jump_wall(self._any_node(), 7200 * (self._random.random() - 0.5))
 
     def _cut_outbound(self) -> None:
-        name = self._anyone()
+        name = self._any_node()
         self._cluster.cut_outbound(name, drops=self._random.random() < 0.5)
         self._later(1.0, 40.0, lambda: self._cluster.restore_outbound(name))
 
@@ -369,8 +371,8 @@ class RandomFaults:
         self._later(0.5, 6.0, self._cluster.third_party_works)
 
     def _hang(self) -> None:
-        """Let the third party stall, and block an app meanwhile for longer than its lease."""
-        name = self._anyone()
+        """Stall the third party, and during the stall block an app for longer than its lease."""
+        name = self._any_node()
         self._cluster.third_party_stalls()
         self._later(0.2, 0.6, lambda: self._cluster.block_app(name, 10.0))
         self._later(7.5, 10.0, self._cluster.third_party_works)
@@ -382,7 +384,7 @@ class RandomFaults:
             id = self._events[-1]
         else:
             id = self._random.choice(self._events[-10:])
-        self._cluster.publish(id, via=self._anyone())
+        self._cluster.publish(id, via=self._any_node())
 
     def _receiver_mood(self) -> None:
         cluster = self._cluster
@@ -405,17 +407,17 @@ class RandomFaults:
 
     def _meddle(self) -> None:
         """
-        Have the app remove entries of the list, or, in other lives, add them too.
+        Make the app remove list entries or, in other runs, add them.
 
-        Not both in one life: while some entries belong to the app, the source fetches the whole list each time, and
-        never asks whether the list has changed.
+        A run never does both: while the app owns some entries, the source always fetches the full list and never makes
+        a conditional request.
         """
         if self._takes is None:
             self._takes = self._random.random() < 0.5
         if self._takes:
-            self._cluster.take_from_list(self._random.choice(TAKEN), via=self._anyone())
+            self._cluster.take_from_list(self._random.choice(TAKEN), via=self._any_node())
         else:
-            self._cluster.remove_from_under_list(self._random.choice(REMOVED), via=self._anyone())
+            self._cluster.remove_from_under_list(self._random.choice(REMOVED), via=self._any_node())
 
     def _answer_late(self) -> None:
         self._cluster.third_party_answers_late(8 * self._random.random())

@@ -1,15 +1,15 @@
 """
-The kind "held": keeps one connection to the simulated third party, as a handler should.
+The test kind "held": a well-behaved handler that keeps one connection to the simulated third party.
 
-Now and then the handler saves a position as its checkpoint, and the next holder continues there. At each multiple of
-`INSTANT_S` of the time of day it does something that must not be done twice, and raises its node's watermark before.
+The handler occasionally saves a position as its checkpoint, and the next holder resumes from there. At each multiple of
+`INSTANT_S` in wall-clock time it raises its node's watermark, then performs an action that must not be repeated.
 
-The resource's field `mood` selects a badly behaved handler:
+The resource's `mood` field makes the handler misbehave:
 
-    slow        takes long to open
-    raises      fails now and then
-    stubborn    ends a little too late when it is cancelled
-    refuses     does not end before all faults are over
+    slow        opens slowly
+    raises      fails occasionally
+    stubborn    exits slightly too late when it is cancelled
+    refuses     ignores cancellation until all faults are cleared
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ from pydrm.testing.simulation.third_party import Host, SimThirdParty
 __all__ = ["INSTANT_S", "held_by"]
 
 INSTANT_S = 1.0
-# How many times as rarely a handler acts while the third party is quiet.
-_QUIET_TIMES = 200
+# The factor by which handlers slow down while the third party is quiet.
+_QUIET_FACTOR = 200
 
 
 def held_by(host: Host, third_party: SimThirdParty, random: Random, clock: Clock) -> Callable[[Hold], Awaitable[None]]:
@@ -55,12 +55,12 @@ def held_by(host: Host, third_party: SimThirdParty, random: Random, clock: Clock
                 hold.probe = None
             await asyncio.sleep(random.random() * (1.0 if mood() == "slow" else 0.01))
             if mood() == "raises" and random.random() < 0.3:
-                raise RuntimeError("a handler that fails now and then")
+                raise RuntimeError("simulated handler failure")
             hold.ready()
             third_party.went_on(connection, position)
             await hold.checkpoint([position, instant])
             while connection.open:
-                await asyncio.sleep((0.1 + 0.4 * random.random()) * (_QUIET_TIMES if third_party.quiet else 1))
+                await asyncio.sleep((0.1 + 0.4 * random.random()) * (_QUIET_FACTOR if third_party.quiet else 1))
                 if connection.open and hold.valid:
                     connection.act()
                 if random.random() < 0.05:
@@ -71,10 +71,10 @@ def held_by(host: Host, third_party: SimThirdParty, random: Random, clock: Clock
                     await hold.raise_watermark(instant * INSTANT_S, patience=0.05)
                     if connection.open and hold.valid:
                         connection.do_once(instant)
-                    # Instants that have passed meanwhile are skipped.
+                    # Skip the instants that have passed in the meantime.
                     instant = max(instant, floor(clock.wall() / INSTANT_S)) + 1
                 if mood() == "raises" and random.random() < 0.05:
-                    raise RuntimeError("a handler that fails now and then")
+                    raise RuntimeError("simulated handler failure")
         except asyncio.CancelledError:
             if mood() == "stubborn":
                 await asyncio.sleep(random.random() * 0.6)

@@ -1,6 +1,4 @@
-"""
-`SimHost`: a machine that runs one process, with two event loops, a clock and a disk. It is the `Host` of its node.
-"""
+"""A simulated machine that runs one process, with two event loops, a clock and a disk."""
 
 from __future__ import annotations
 
@@ -25,15 +23,17 @@ _READING_S = 1e-7
 
 class SimHost:
     """
+    The `Host` of a simulated node.
+
     Attributes:
-        rate: How many seconds its clock counts in one second of true time.
-        wall_jump_s: By how much its time of day is wrong.
-        alive: Whether the process runs or is paused.
+        rate: The speed of its clock, in seconds per second of true time.
+        wall_jump_s: The error of its wall clock.
+        alive: Whether the process is running or paused.
         paused: Whether the process is stopped (SIGSTOP).
-        thawed_at: When the process last continued after a pause, in true time.
-        sync_s: How long its disk takes for each sync, about.
-        died: Called when the process has ended.
-        exits: Called with the exit code and the reason before the process ends itself.
+        thawed_at: When the process last resumed after a pause, in true time.
+        sync_s: The approximate duration of a disk sync.
+        died: Called after the process has terminated.
+        exits: Called with the exit code and the reason before the process exits on its own.
     """
 
     def __init__(
@@ -65,16 +65,16 @@ class SimHost:
         self.boot()
 
     def boot(self) -> None:
-        """Start a new process with new loops. The disk and the clock stay."""
+        """Start a new process with new loops. The disk and the clock are preserved."""
         self.app = self._make_loop("app")
         self.aside = self._make_loop("engine")
         self.aside._after_event = lambda: self._engine_stepped()
-        # A generator for this process alone. Its leftovers are collected at an unknown time, and must not use up random
-        # numbers of the next process.
+        # Each process has its own generator. Its leftovers are garbage-collected at an unpredictable time and must not
+        # consume the next process's random numbers.
         self.random = Random(self._seeds.random())
         self.alive = True
         self.paused = False
-        self._looking: RepeatedCalls | None = None
+        self._repeated_calls: RepeatedCalls | None = None
         self._app_busy_until = float("-inf")
         self._engine_busy_until = float("-inf")
         self._disk_stalls_until = float("-inf")
@@ -83,35 +83,33 @@ class SimHost:
         self._starved_until, self._starved_reading_s = float("-inf"), 0.0
 
     def _make_loop(self, name: str) -> SimLoop:
-        # mypy takes it for abstract: the methods that it lacks raise NotImplementedError, and pydrm calls none of them.
+        # mypy considers it abstract: the missing methods raise NotImplementedError, and pydrm calls none of them.
         return SimLoop(self.scheduler, f"{self.name}.{name}", self.clock.now, self._network, self)  # type: ignore[abstract]
 
     def connection(self, hold: Hold) -> Connection:
         """
-        Return a new connection of this machine to the simulated third party. It is not open before `connect`.
+        Return a new connection from this machine to the simulated third party. Call `connect` to open it.
 
-        Give it to `hold.guard` first, and close it in a `finally`.
+        Pass it to `hold.guard` first, and close it in a `finally` block.
         """
-        assert self._third_party is not None, "this machine is in no simulated cluster"
+        assert self._third_party is not None, "this host is not part of a simulated cluster"
         return self._third_party.make_connection(self, hold.resource.id, hold.token)
 
     # --- faults ------------------------------------------------------------------------------------------------------
 
     def kill_writing(self) -> None:
-        """
-        Kill the process (kill -9) in the middle of its next write, which a kill at a random time hardly ever hits.
-        """
+        """Kill the process (kill -9) during its next write, which a randomly timed kill would rarely hit."""
         self._dies_writing = self.alive
 
     def kill(self, *, power: bool = False) -> None:
-        """Kill the process (kill -9), or cut the *power*. A part of what was being written may be on the disk."""
+        """Kill the process (kill -9), or cut the *power*. Writes in progress may be partly on disk."""
         if not self.alive:
             return
         self.alive = False
         self.app.kill()
         self.aside.kill()
-        if self._looking is not None:
-            self._looking.stop()
+        if self._repeated_calls is not None:
+            self._repeated_calls.stop()
         threads, self._threads = self._threads, []
         self.disk.torn()
         for work in threads:
@@ -127,7 +125,7 @@ class SimHost:
             for loop in loops:
                 loop.close_coroutines()
 
-        # Later, because the process may be ended by one of the tasks that are unwound here.
+        # Deferred, because one of the tasks to unwind may be the one that is killing the process.
         return unwind
 
     def pause(self) -> None:
@@ -141,40 +139,40 @@ class SimHost:
             waiting, self._on_resume = self._on_resume, []
             for call in waiting:
                 call()
-            self._engine_goes_on()
-            self._app_goes_on()
+            self._resume_engine()
+            self._resume_app()
 
     def block_app(self, seconds: float) -> None:
         """Block the app's event loop for *seconds*."""
         self._app_busy_until = max(self._app_busy_until, self.scheduler.now + seconds)
         self.app.held_up = True
-        self.scheduler.call_later(seconds, self._app_goes_on)
+        self.scheduler.call_later(seconds, self._resume_app)
 
     def free_app(self) -> None:
-        """Let a blocked app's loop continue now."""
+        """Unblock the app's event loop."""
         self._app_busy_until = float("-inf")
-        self._app_goes_on()
+        self._resume_app()
 
     def block_engine(self, seconds: float) -> None:
-        """Block the engine's event loop for *seconds*, while the app's continues."""
+        """Block the engine's event loop for *seconds*, while the app's loop keeps running."""
         self._engine_busy_until = max(self._engine_busy_until, self.scheduler.now + seconds)
         self.aside.held_up = True
-        self.scheduler.call_later(seconds, self._engine_goes_on)
+        self.scheduler.call_later(seconds, self._resume_engine)
 
-    def _engine_goes_on(self) -> None:
+    def _resume_engine(self) -> None:
         if self.aside.held_up and not self.paused and self.scheduler.now >= self._engine_busy_until:
             self.aside.go_on()
 
     def when_resumed(self, call: Callable[[], None]) -> None:
-        """Run *call* when the process goes on after a pause, before its loops do."""
+        """Run *call* when the process resumes after a pause, before its loops do."""
         self._on_resume.append(call)
 
-    def _app_goes_on(self) -> None:
+    def _resume_app(self) -> None:
         if self.app.held_up and not self.paused and self.scheduler.now >= self._app_busy_until:
             self.app.go_on()
 
     def starve(self, seconds: float, reading_s: float) -> None:
-        """For *seconds*, let up to *reading_s* pass at each reading of the clock, as in a process short of CPU time."""
+        """Simulate CPU starvation: for *seconds*, each clock read advances time by up to *reading_s*."""
         self._starved_until, self._starved_reading_s = self.scheduler.now + seconds, reading_s
 
     def set_rate(self, rate: float) -> None:
@@ -187,23 +185,23 @@ class SimHost:
         return f"{self.random.getrandbits(64):016x}"
 
     def run_aside(self, main: Callable[[], Coroutine[Any, Any, None]], name: str) -> LoopThread:
-        return _Life(self.app, self.aside, main)
+        return _SimLoopThread(self.app, self.aside, main)
 
     def call_repeatedly(self, new_look: Callable[[], Check], name: str) -> RepeatedCalls:
-        self._looking = _Looking(self, new_look())
-        return self._looking
+        self._repeated_calls = _Looking(self, new_look())
+        return self._repeated_calls
 
     def exit(self, code: int, why: str = "") -> None:
         self.exits(code, why)
         self.kill()
 
-    # --- for its loops -----------------------------------------------------------------------------------------------
+    # --- called by the loops -----------------------------------------------------------------------------------------
 
     def true_seconds(self, seconds: float) -> float:
         return seconds / self.rate
 
     def local_time(self) -> float:
-        """Read the clock. Time passes meanwhile, for all hosts alike, so no two readings are equal."""
+        """Read the clock. Each read advances time for all hosts, so no two readings are equal."""
         scheduler = self.scheduler
         if scheduler.now < self._starved_until:
             scheduler.now += self._seeds.random() * self._starved_reading_s
@@ -215,9 +213,7 @@ class SimHost:
         return _EPOCH_S + self.local_time() + self.wall_jump_s
 
     def in_a_thread(self, work: Callable[[], None]) -> None:
-        """
-        Run *work* after the time that the disk takes. If the process dies before, it dies in the middle of *work*.
-        """
+        """Run *work* after the disk latency. If the process is killed earlier, it dies in the middle of *work*."""
         self._threads.append(work)
         if self._dies_writing:
             self._dies_writing = False
@@ -232,7 +228,7 @@ class SimHost:
         self.scheduler.call_later(stalled_s + self.sync_s * (0.5 + 2 * self._seeds.random()), done)
 
     def stall_disk(self, seconds: float) -> None:
-        """Let the disk stand still for *seconds*: writes that begin meanwhile end after that."""
+        """Stall the disk for *seconds*. Writes started during the stall complete after it."""
         self._disk_stalls_until = self.scheduler.now + seconds
 
 
@@ -247,7 +243,7 @@ class _Clock:
 
 
 class _Looking:
-    """Calls that neither loop can hold up. They wait while the process is paused, and end with it."""
+    """Periodic calls that neither loop can block. They pause and terminate with the process."""
 
     def __init__(self, host: SimHost, look: Check) -> None:
         self._host = host
@@ -267,7 +263,7 @@ class _Looking:
         self._host.scheduler.call_later(self._host.true_seconds(self._look()), self._go_on)
 
 
-class _Life:
+class _SimLoopThread:
     def __init__(self, app: SimLoop, aside: SimLoop, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
         self._app = app
         self._done: asyncio.Future[None] = app.create_future()

@@ -1,13 +1,13 @@
 """
-`Judge`: checks what must always be true.
+Invariant checks for a simulated cluster.
 
-    at every look    Only the holder has a resource open; a stopped process is excused. No token is used after a newer
-                     one. Replicas at the same index have the same digest. A voter that has lost its disk does not vote.
-                     No voter lacks an entry that it has confirmed, or the others would refuse it.
-                     Every node that has applied an acknowledged change still has it, until there is a newer one.
-    at every answer  The node that acknowledges a change has applied it.
-    at rest          All acknowledged changes are in force. Each resource is held exactly once, the load is as
-                     even as it can be, and nothing moves any more.
+    continuously     Only the holder has a resource open; a paused process is exempt. No fencing token is used after a
+                     newer one. Replicas at the same index have the same digest. A voter that lost its disk does not
+                     vote. No voter lacks an entry that it has confirmed; the others would reject that voter.
+                     Every node that has applied an acknowledged change keeps it until it is superseded.
+    on each reply    The node that acknowledges a change has applied it.
+    once settled     All acknowledged changes are in effect. Each resource is held exactly once, the load is as
+                     balanced as possible, and nothing moves.
 """
 
 from __future__ import annotations
@@ -27,11 +27,13 @@ __all__ = ["Judge"]
 
 class Judge:
     """
+    Checks the invariants listed in the module docstring.
+
     Attributes:
-        acknowledged: The newest acknowledged definition of each resource, or None if it was removed.
-        uncertain: Resources with a request that has no answer yet.
+        acknowledged: The latest acknowledged definition of each resource, or None if it was removed.
+        uncertain: Resources with a request whose outcome is not known yet.
         formed: Whether the cluster has been formed.
-        violations: The promises that were broken, as sentences.
+        violations: A description of each invariant violation.
     """
 
     def __init__(self, nodes: Collection[SimulatedNode], third_party: SimThirdParty) -> None:
@@ -41,10 +43,9 @@ class Judge:
         self._nodes = nodes
         self._third_party = third_party
         self._digests: dict[tuple[str, int], tuple[int, str]] = {}
-        self._acknowledged_at: dict[
-            str, tuple[str, int]
-        ] = {}  # the cluster and index at which the answering node had it
-        self._looked_at: dict[str, tuple[object, int]] = {}  # by node: its process, and the index
+        # The cluster id and log index of the acknowledging node when it replied.
+        self._acknowledged_at: dict[str, tuple[str, int]] = {}
+        self._checked_at: dict[str, tuple[object, int]] = {}  # by node: its process, and the index
         self.violations: list[str] = []
 
     def look(self) -> None:
@@ -54,32 +55,32 @@ class Judge:
             if state is None:
                 continue
             if node.is_out and node.votes and not self._is_bound(node):
-                self.object(f"{node.name} votes although it has forgotten what it promised")
+                self.object(f"{node.name} votes although it lost its disk")
             node.is_out = node.is_out and not self._is_bound(node)
             index = node.applied
-            if self._looked_at.get(node.name) == (node.manager, index):
+            if self._checked_at.get(node.name) == (node.manager, index):
                 continue
-            self._looked_at[node.name] = (node.manager, index)
+            self._checked_at[node.name] = (node.manager, index)
             if lost := self._lost(state):
                 self.object(f"{lost} lacks entries that it has confirmed")
             digest = state.digest
             self.formed = self.formed or index > 0
             cluster_id = _cluster_id(state)
             seen = self._digests.setdefault((cluster_id, index), (digest, node.name))
-            # A node that starts has the state of its snapshot already, and reads its log.
+            # A starting node already has the state from its snapshot while it reads its log.
             if seen[0] != digest and index > 0:
                 self.object(f"{node.name} and {seen[1]} differ at index {index}")
-            self._see_that_it_stays(node, state, index)
+            self._check_durability(node, state, index)
 
-    def _see_that_it_stays(self, node: SimulatedNode, state: State, index: int) -> None:
+    def _check_durability(self, node: SimulatedNode, state: State, index: int) -> None:
         cluster_id = _cluster_id(state)
         for id, (where, since) in self._acknowledged_at.items():
             heard_of = where == cluster_id and since <= index and id not in self.uncertain
-            if heard_of and not _is_so(state, id, self.acknowledged[id]):
-                self.object(f"{node.name} has {id} not as it was acknowledged, at index {index}")
+            if heard_of and not _matches(state, id, self.acknowledged[id]):
+                self.object(f"{node.name} lost the acknowledged state of {id} at index {index}")
 
     def _lost(self, state: State) -> str:
-        """Return the node whose log ends before the entry that it has confirmed according to *state*; or ""."""
+        """Return a node whose log ends before the entry that it confirmed according to *state*, or "" if none does."""
         confirmed = {voter.replica_id: voter.confirmed for voter in state.settings.voters} if state.settings else {}
         for node in self._nodes:
             if not node.is_old_copy and confirmed.get(node.replica_id, 0) > (node.log_end or math.inf):
@@ -87,7 +88,7 @@ class Judge:
         return ""
 
     def _is_bound(self, node: SimulatedNode) -> bool:
-        """Return whether any node has *node* among its voters under the replica id that *node* has now."""
+        """Return whether any node lists *node* as a voter with its current replica id."""
         for other in self._nodes:
             settings = other.state.settings if other.state is not None else None
             voter = settings.voter(node.name) if settings is not None else None
@@ -96,36 +97,36 @@ class Judge:
         return False
 
     def answered(self, node: SimulatedNode, id: str, wanted: Resource | None) -> None:
-        """Check and note that *node* acknowledged *id*: defined as *wanted*, or removed."""
+        """Record and verify that *node* acknowledged defining *id* as *wanted*, or removing it if *wanted* is None."""
         self.acknowledged[id] = wanted
         self.uncertain.discard(id)
         if node.state is not None:
             self._acknowledged_at[id] = (_cluster_id(node.state), node.applied)
-        if node.state is not None and not _is_so(node.state, id, wanted):
-            self.object(f"{node.name} says that {id} is {'added' if wanted else 'removed'}, and that is not so")
+        if node.state is not None and not _matches(node.state, id, wanted):
+            self.object(f"{node.name} acknowledged {id} as {'added' if wanted else 'removed'} without applying it")
 
     def object(self, what: str) -> None:
-        """Note a broken promise, once."""
+        """Record a violation, ignoring duplicates."""
         if what not in self.violations:
             self.violations.append(what)
 
     def unsettled(self) -> str:
-        """Return why the cluster is not at rest, in words; "" if it is."""
+        """Return the reason why the cluster has not settled, or "" if it has."""
         held = self._third_party.held()
         members = [node for node in self._nodes if not node.is_out]
         states = [node.state for node in members]
         if any(node.asked for node in self._nodes):
-            return "not all requests are answered"
+            return "some requests are still pending"
         for state in states:
             if state is None:
-                return "not all nodes run"
-            # The holder of a suspect gets its share when that is cleared. Nodes of other versions have no suspects.
+                return "some nodes are not running"
+            # The holder of a suspect is rebalanced once the suspect is cleared. Other versions have no suspects.
             for suspect in getattr(getattr(state, "evenness", None), "suspects", ()):
                 if suspect.times > 1:
-                    return f"{suspect.resource} is suspected of ending its holders"
+                    return f"{suspect.resource} is suspected of crashing its holders"
             for id, wanted in self.acknowledged.items():
-                if id not in self.uncertain and not _is_so(state, id, wanted):
-                    return f"{id} was acknowledged as {'added' if wanted else 'removed'} and is not so"
+                if id not in self.uncertain and not _matches(state, id, wanted):
+                    return f"{id} was acknowledged as {'added' if wanted else 'removed'}, but the state differs"
             for (id, _), assignment in state.assignments.items():
                 if assignment.phase.value != Phase.HELD.value:
                     return f"{id} is {assignment.phase.value}"
@@ -136,10 +137,10 @@ class Judge:
         records = states[0].records if states[0] else ()
         for id in held:
             if id not in records:
-                return f"{id} is held and not defined"
+                return f"{id} is held but not defined"
         loads = {node.name: sum(connections[0].host is node.host for connections in held.values()) for node in members}
-        if states[0] and _can_be_evened_out(states[0], loads):
-            return f"the load is {[*loads.values()]}"
+        if states[0] and _can_rebalance(states[0], loads):
+            return f"the load is unbalanced: {[*loads.values()]}"
         return ""
 
     def verdict(self) -> list[str]:
@@ -151,47 +152,43 @@ class Judge:
         return wrong
 
 
-def _can_be_evened_out(state: State, loads: Mapping[str, int]) -> bool:
+def _can_rebalance(state: State, loads: Mapping[str, int]) -> bool:
     """
-    Whether a resource should move to a node with less load.
+    Return whether a resource should move to a less loaded node.
 
-    A resource stays where it is while a living node that gave it up is remembered: see `pydrm.agent.reports.stability`.
-    So
-    does one that an operator has moved there. Where nodes differ in traits or capacity, `invariants.check`
-    decides.
+    A resource stays in place while it has a failure record from a live node (see `pydrm.agent.reports.stability`), or
+    if an operator moved it there. If nodes differ in traits or capacity, `invariants.check` verifies the balance.
     """
     traits = getattr(state, "traits", None)  # nodes of other versions have none
     if traits and (traits.capacities_differ or not traits.are_alike):
-        return any(a.failed and not _is_remembered(state, a) for a in state.assignments.values())
+        return any(a.failed and not _is_pinned(state, a) for a in state.assignments.values())
     there = (a for a in state.assignments.values() if not a.previous)
-    free = (a for a in there if not _is_remembered(state, a))
+    free = (a for a in there if not _is_pinned(state, a))
     movable = [loads[a.holder.node] for a in free if a.holder is not None and a.holder.node in loads]
     return max(movable, default=0) - min(loads.values()) > 1
 
 
-def _is_remembered(state: State, assignment: Assignment) -> bool:
-    """Whether a failure keeps it where it is for minutes. Other failures are forgotten once it stays open."""
+def _is_pinned(state: State, assignment: Assignment) -> bool:
+    """Return whether a failure record pins *assignment* for minutes. Other records are cleared once it stays open."""
     holder = assignment.holder
     failed_here = holder is not None and (holder.node, holder.incarnation) in assignment.failed
     return not failed_here and any(map(state.is_current, assignment.failed))
 
 
 def _cluster_id(state: State) -> str:
-    """
-    Return the id of the cluster. After a recovery the cluster has a new one, and other entries at the same indexes.
-    """
+    """Return the cluster id. A recovered cluster has a new id, and different entries at the same indexes."""
     return state.settings.cluster_id if state.settings is not None else ""
 
 
-# By value, not by identity: a node may run another version of pydrm, with classes of its own.
+# Compare by value, not identity: a node may run another version of pydrm with its own classes.
 
 
-def _is_so(state: State, id: str, wanted: Resource | None) -> bool:
+def _matches(state: State, id: str, wanted: Resource | None) -> bool:
     record = state.records.get(id)
     if record is None:
         return wanted is None
     if wanted is None:
         # The record of a removed resource stays until its holder has closed it.
         return state.assignments[id, 0].phase.value == Phase.REMOVING.value and record.following is None
-    # The resources are compared, not the definitions: a node adds fields of its own to a definition.
+    # Compare resources, not definitions, because a node adds its own fields to a definition.
     return resource_of(record.following or record.definition) == wanted

@@ -1,11 +1,11 @@
 """
-`ListJudge`: compares the resources that a source brings with the list that the source reads.
+Invariant checks that compare a source's resources with the list that the source reads.
 
-    at every look    No entry is added or removed because of an older list than the one that changed it before. No entry
-                     is removed that every list had, and none is there that no list had.
-    at rest          The resources of the source are exactly the entries of the list.
+    continuously     No entry is added or removed based on a list older than the one that last changed it. An entry that
+                     was in every list is never removed, and one that was in no list never appears.
+    once settled     The source's resources are exactly the entries of the list.
 
-An entry that the app adds as well belongs to the app: see `Judge`.
+An entry that the app also adds is owned by the app; see `Judge`.
 """
 
 from __future__ import annotations
@@ -23,6 +23,8 @@ __all__ = ["ListJudge"]
 
 class ListJudge:
     """
+    Checks the invariants listed in the module docstring.
+
     Args:
         source: The id of the source that reads *listing*.
         added: Returns the ids that the app has added, or may have added.
@@ -41,11 +43,11 @@ class ListJudge:
         self._nodes = nodes
         self._added = added
         self._index = 0
-        # The list that each entry is there or gone by: the serial of the newest change that has reached the cluster.
+        # For each entry, the serial of its latest change that has reached the cluster.
         self._by: dict[str, int] = {}
 
     def look(self) -> None:
-        """Look at the node that has applied the most, if that is more than at the last look."""
+        """Check the node with the highest applied index, if that index has advanced since the last check."""
         newest = max(self._nodes, key=lambda node: node.applied)
         state = newest.state
         if newest.applied <= self._index or state is None or not self._listing.served:
@@ -59,40 +61,40 @@ class ListJudge:
                     self.violations.append(problem)
 
     def unsettled(self, state: State) -> str:
-        """Return what differs from the list; "" if nothing does, or if the cluster does not have the source."""
+        """Describe a difference from the list. Return "" if there is none, or if the source does not exist."""
         if self._source not in state.records:
             return ""
         wanted, added = self._listing.now(), self._added()
         for id in self._listing.past:
             there = _version(state, id, self._source)
             if there != wanted.get(id) and id not in added:
-                return f"{id} is there as of {there}, and the list has it as of {wanted.get(id)}"
+                return f"{id} has version {there}, but the list has version {wanted.get(id)}"
         return ""
 
     def _problem(self, id: str, version: int | None) -> str:
         past, by, served = self._listing.past[id], self._by.get(id), self._listing.served
         if version is not None:
             if (version, True) not in past or version > served:
-                return f"{id} is there as of {version}, which no list had"
+                return f"{id} has version {version}, which was in no list"
             if by is not None and version < by:
-                return f"{id} is there again as of {version}, after a list of {by}"
+                return f"{id} went back to version {version} after list {by}"
             self._by[id] = version
         elif by is not None:
             gone = [since for since, there in past if not there and by <= since <= served]
             if not gone and id not in self.removed:
-                return f"{id} is gone, and every list from {by} to {served} had it"
+                return f"{id} was removed, although every list from {by} to {served} had it"
             self._by[id] = gone[0] if gone else by
         return ""
 
 
 def _version(state: State, id: str, source: str) -> int | None:
-    """Return since which list the source has the resource as it is; None if the resource is gone, or about to go."""
+    """Return the list serial of the resource's current definition, or None if it is removed or being removed."""
     record = state.records.get(id)
     if record is None or record.owner != source:
         return None
-    # By value: a node may run another version of pydrm, with classes of its own.
+    # Compare by value: a node may run another version of pydrm with its own classes.
     if record.following is None and state.assignments[id, 0].phase.value == Phase.REMOVING.value:
         return None
     version = resource_of(record.following or record.definition).get("version")
-    assert isinstance(version, int), "every entry of the list has one"
+    assert isinstance(version, int), "every list entry has a version"
     return version

@@ -1,8 +1,8 @@
 """
-`SimListing`: a list at a third party that changes over time, and the kind of source that fetches it.
+A simulated third-party list that changes over time, and the source kind that fetches it.
 
-The listing notes for `ListJudge` which entries it had when. It can also return wrong lists (`LIES`), which a source has
-to recognise.
+The list records the history of its entries for `ListJudge`. It can also return faulty responses (`LIES`), which a
+source must detect.
 """
 
 from __future__ import annotations
@@ -25,27 +25,29 @@ __all__ = ["LIES", "PASSING", "REMOVED", "STABLE", "TAKEN", "SimListing", "SimOr
 
 # Entries that are always in the list, so there is never a reason to remove one.
 STABLE = tuple(f"stable{number}" for number in range(14))
-# Entries that come and go. They are few, so that a correct list never removes half of all entries.
+# Entries that come and go. There are few, so that a correct list never removes half of all entries.
 PASSING = tuple(f"passing{number}" for number in range(6))
-# Entries that the app may add as well, and entries that it may remove although they are in the list.
+# Entries that the app may also add, and entries that it may remove although they are in the list.
 TAKEN = (*STABLE[-4:-2], PASSING[-1])
 REMOVED = STABLE[-2:]
 
 _SHORT = STABLE[:4]
 LIES = ("short", "empty", "garbled", "nameless")
 
-_WAY_S = 0.004
+_LATENCY_S = 0.004
 
 
 class SimListing:
     """
+    A simulated list of resources, with fault injection.
+
     Attributes:
         down: Every request fails.
-        late_s: The longest time that an answer takes. It has the list as it was at the time of the request.
+        late_s: The maximum response delay. A response contains the list as it was at the time of the request.
         lies: One of `LIES`, or "" for a correct list.
-        serial: Grows with each change.
-        served: The newest serial that a request was answered with.
-        past: For each entry the serials at which it changed, and whether the entry was in the list from then on.
+        serial: Incremented on each change.
+        served: The highest serial sent in a response.
+        past: For each entry, the serials at which it changed and whether it was in the list afterwards.
     """
 
     def __init__(self, trace: Callable[[str], None], random: Random) -> None:
@@ -62,28 +64,28 @@ class SimListing:
         self.down, self.late_s, self.lies = False, 0.0, ""
 
     def change(self) -> tuple[str, bool]:
-        """Add, change or remove one entry; return its id, and whether the list has it now."""
+        """Add, change or remove one entry. Return its id and whether it is now in the list."""
         id = self._random.choice([*STABLE, *PASSING, *PASSING])
         there = id in STABLE or not self.past[id][-1][1] or self._random.random() < 0.3
         self.serial += 1
         self.past[id].append((self.serial, there))
-        self._trace(f"the list {'has a new' if there else 'has no'} {id} from {self.serial} on")
+        self._trace(f"list {self.serial} {'updates' if there else 'removes'} {id}")
         return id, there
 
     def now(self) -> dict[str, int]:
-        """Return the entries that the list has, each with the serial of its last change."""
+        """Return the current entries, each with the serial of its last change."""
         return {id: past[-1][0] for id, past in self.past.items() if past[-1][1]}
 
     async def ask(self, known: object) -> tuple[int, Sequence[Any]] | None:
-        """Return the serial and the list, or None if *known* is still the newest serial. Raises FetchFailed."""
-        await asyncio.sleep(_WAY_S * self._random.random())
+        """Return the serial and the list, or None if *known* is the current serial. May raise FetchFailed."""
+        await asyncio.sleep(_LATENCY_S * self._random.random())
         if self.down:
             raise FetchFailed("the list is down")
-        answer = None if known == self.serial and not self.lies else (self.serial, self._told())
-        if answer is not None:
+        response = None if known == self.serial and not self.lies else (self.serial, self._told())
+        if response is not None:
             self.served = self.serial
-        await asyncio.sleep(_WAY_S * self._random.random() + self.late_s * self._random.random())
-        return answer
+        await asyncio.sleep(_LATENCY_S * self._random.random() + self.late_s * self._random.random())
+        return response
 
     def _told(self) -> list[dict[str, Json]]:
         entries: dict[str, dict[str, Json]] = {id: {"id": id, "version": since} for id, since in self.now().items()}
@@ -93,9 +95,9 @@ class SimListing:
             case "empty":
                 return []
             case "garbled":
-                entries[self._random.choice(STABLE)]["kind"] = "a kind that nobody has"
+                entries[self._random.choice(STABLE)]["kind"] = "an unknown kind"
             case "nameless":
-                return [*(entries[id] for id in _SHORT), {"name": "one that has no id"}]
+                return [*(entries[id] for id in _SHORT), {"name": "an entry without an id"}]
         return [*entries.values()]
 
 
@@ -135,13 +137,13 @@ class _SimFetcher:
             raise FetchFailed(str(error)) from None
 
     async def fetch(self, known: Mapping[str, Json]) -> FetchedList | None:
-        assert self._connection is not None, "open comes first"
+        assert self._connection is not None, "open() must be called first"
         if self._connection.open and self._hold.valid:
             self._connection.act()
-        answer = await self._origin.listing.ask(known.get("serial"))
-        if answer is None:
+        response = await self._origin.listing.ask(known.get("serial"))
+        if response is None:
             return None
-        serial, entries = answer
+        serial, entries = response
         return FetchedList([*entries], {} if self._origin.listing.lies else {"serial": serial})
 
     async def wait(self, seconds: float) -> None:

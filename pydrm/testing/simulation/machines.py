@@ -1,4 +1,4 @@
-"""`Machines`: faults of the nodes' processes, clocks and disks."""
+"""Fault injection for the nodes' processes, clocks and disks."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ __all__ = ["Machines"]
 
 
 class Machines(Stage):
-    """Each method takes effect at once. Time passes only in `SimulatedCluster.run` and `settle`."""
+    """Process, clock and disk faults. They take effect immediately; time advances only in `run` and `settle`."""
 
     def start(self, name: str, version: Version | None = None) -> None:
-        """Start the node's process if none runs, as *version* or as the version that it had before."""
+        """Start the node's process unless it is running, using *version* or else its previous version."""
         node = self.nodes[name]
         if node.manager is not None and node.host.alive:
             return
@@ -34,7 +34,7 @@ class Machines(Stage):
             data_dir=Path("/data"),
             lease_ttl=self._lease_ttl,
             even_after=self._even_after,
-            # Low values, so that resources are given up and quarantined during a life.
+            # Low values, so that resources are given up and quarantined within a run.
             give_up_after=3,
             quarantine=2.0,
             checkpoint_interval=0.5,
@@ -55,12 +55,12 @@ class Machines(Stage):
         self.nodes[name].host.kill_writing()
 
     def power_cut(self, name: str) -> None:
-        """Cut the host's power: data that was not synced is lost, and no other node gets the end of a connection."""
+        """Cut the host's power: unsynced data is lost, and peers are not notified that connections have closed."""
         self._note(f"power cut {name}")
         self.nodes[name].host.kill(power=True)
 
     def stop(self, name: str) -> None:
-        """Send SIGTERM: the node hands over what it holds, and leaves."""
+        """Send SIGTERM: the node hands over its resources and leaves the cluster."""
         node = self.nodes[name]
         if node.manager is not None and node.host.alive:
             self._note(f"stop {name}")
@@ -83,7 +83,7 @@ class Machines(Stage):
         self.nodes[name].host.block_app(seconds)
 
     def block_engine(self, name: str, seconds: float) -> None:
-        """Block the event loop of *name*'s engine for *seconds*, while the app's continues."""
+        """Block the event loop of *name*'s engine for *seconds*, while the app's loop keeps running."""
         self._note(f"block {name}'s engine for {seconds:.3f} s")
         self.nodes[name].host.block_engine(seconds)
 
@@ -93,28 +93,28 @@ class Machines(Stage):
         self.nodes[name].host.starve(seconds, reading_s)
 
     def stall_disk(self, name: str, seconds: float) -> None:
-        """Let *name*'s disk stand still for *seconds*: writes that begin meanwhile end after that."""
+        """Stall *name*'s disk for *seconds*. Writes started during the stall complete after it."""
         self._note(f"stall {name}'s disk for {seconds:.3f} s")
         self.nodes[name].host.stall_disk(seconds)
 
     def slow_disk(self, name: str, seconds: float) -> None:
-        """Let each sync of *name*'s disk take about *seconds* from now on."""
+        """Make each sync of *name*'s disk take about *seconds*."""
         self._note(f"{name}'s disk takes {seconds:g} s for a sync")
         self.nodes[name].host.sync_s = seconds
 
     def jump_wall(self, name: str, seconds: float) -> None:
-        """Move the node's time of day by *seconds*, forward or back."""
-        self._note(f"the time of day of {name} jumps by {seconds:g} s")
+        """Move the node's wall clock by *seconds*, forward or backward."""
+        self._note(f"{name}'s wall clock jumps by {seconds:g} s")
         self.nodes[name].host.wall_jump_s += seconds
 
     def set_rate(self, name: str, rate: float) -> None:
-        """Let *name*'s clock count *rate* seconds in one true second from now on."""
+        """Make *name*'s clock advance by *rate* seconds per second of true time."""
         self._note(f"{name}'s clock runs at {rate:.6f}")
         self.nodes[name].host.set_rate(rate)
 
     def wipe(self, name: str) -> None:
         """
-        Kill the node and replace its disk by an empty one.
+        Kill the node and replace its disk with an empty one.
 
         A voter of a formed cluster must not vote again until a command has replaced it.
         """
@@ -125,7 +125,7 @@ class Machines(Stage):
         self.nodes[name].is_old_copy = False
 
     def restore(self, name: str, backup: Mapping[Path, bytes]) -> None:
-        """Kill the node and restore its disk from *backup*, which the disk's `back_up` made."""
+        """Kill the node and restore its disk from *backup*, as returned by `SimDisk.back_up`."""
         self._note(f"{name}'s disk is restored from a backup")
         self.nodes[name].host.kill()
         self.nodes[name].host.disk.restore(backup)
@@ -140,13 +140,13 @@ class Machines(Stage):
         self.nodes[name].host.disk.broken = True
 
     def mend_disk(self, name: str) -> None:
-        """Give the disk room again, and let it work."""
+        """Undo `fill_disk` and `break_disk`."""
         disk = self.nodes[name].host.disk
         if disk.full or disk.broken:
-            self._note(f"{name}'s disk is well")
+            self._note(f"{name}'s disk is repaired")
         disk.full = disk.broken = False
 
-    # --- how ---------------------------------------------------------------------------------------------------------
+    # --- internals ---------------------------------------------------------------------------------------------------
 
     def _begin(self, node: SimulatedNode, manager: ResourceManager) -> None:
         node.host.app.create_task(self._live(node, manager))

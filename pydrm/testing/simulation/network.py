@@ -1,11 +1,11 @@
 """
-`SimNetwork`: TCP streams between simulated hosts, and how they fail.
+Simulated TCP streams between hosts, with fault injection.
 
-A stream delivers all bytes in order, or breaks. The bytes arrive in pieces of random length.
+A stream either delivers all bytes in order or breaks. Data arrives in chunks of random length.
 
-Each direction between two hosts can be cut on its own. Data that is sent meanwhile waits, as TCP repeats it. It arrives
-in one burst when the cut ends, also if the sender has closed the stream by then and uses another one. A killed process
-resets its streams. A host without power sends nothing.
+Each direction between two hosts can be cut independently. Data sent during a cut is queued, as if TCP retransmitted it.
+It arrives in one burst when the link heals, even if the sender has since closed the stream and opened another. A killed
+process resets its streams. A host that loses power sends nothing.
 """
 
 from __future__ import annotations
@@ -41,17 +41,17 @@ class SimNetwork:
     # --- faults ------------------------------------------------------------------------------------------------------
 
     def cut(self, source: str, target: str) -> None:
-        """Hold back all that *source* sends to *target* from now on."""
+        """Queue all data that *source* sends to *target* until `heal` is called."""
         self._cut.add((source, target))
 
     def heal(self, source: str, target: str) -> None:
-        """End a cut: what was held back arrives now."""
+        """Undo `cut` and deliver the queued data."""
         self._cut.discard((source, target))
         for stream in list(self._streams):
             stream.flush(source, target)
 
     def slow(self, source: str, target: str, latency_s: float) -> None:
-        """Set the latency from *source* to *target*; 0 for the usual one."""
+        """Set the latency from *source* to *target*; 0 restores the default."""
         self._slow[source, target] = latency_s
 
     def reset(self, one: str, other: str) -> None:
@@ -67,7 +67,7 @@ class SimNetwork:
         for stream in list(self._streams):
             stream.end_gone(name, silently=silently)
 
-    # --- what loops ask for ------------------------------------------------------------------------------------------
+    # --- called by the loops -----------------------------------------------------------------------------------------
 
     def listen(
         self, host: Any, loop: SimLoop, factory: Callable[[], asyncio.Protocol], address: str, port: int
@@ -88,7 +88,7 @@ class SimNetwork:
         there = self.latency(host.name, name)
         back = self.latency(name, host.name)
         if (host.name, name) in self._cut or (name, host.name) in self._cut:
-            await loop.create_future()  # the caller's deadline ends it
+            await loop.create_future()  # hangs until the caller times out
         await asyncio.sleep(there)
         listener = self._listeners.get((address, port))
         if listener is None:
@@ -105,16 +105,14 @@ class SimNetwork:
         return (slow or _LATENCY_S) * (0.5 + self._random.random())
 
     def torn_at(self, size: int) -> int:
-        """
-        Return after how many of *size* bytes a message is split; *size* or more, as for most messages: not at all.
-        """
+        """Return the offset at which to split a message. Usually it is *size* or more, which means no split."""
         return int(size * self._random.random() / _TORN_SHARE) if size else 0
 
     def is_cut(self, source: str, target: str) -> bool:
         return (source, target) in self._cut
 
     def forget(self, stream: _Stream) -> None:
-        """Remove a stream on which neither end will send anything any more."""
+        """Remove a stream on which neither end will send again."""
         if stream in self._streams:
             self._streams.remove(stream)
 
@@ -129,7 +127,7 @@ class _Listener:
 
 
 class _Stream:
-    """Two ends, and the data on the way between them."""
+    """The two ends of a connection, and the data in flight between them."""
 
     def __init__(
         self, network: SimNetwork, scheduler: Scheduler, active: tuple[Any, SimLoop], passive: tuple[Any, SimLoop]
@@ -225,11 +223,11 @@ class _End(asyncio.Transport):
 
     @property
     def over(self) -> bool:
-        """Whether this end has nothing left to send, and never will have."""
+        """Whether this end has permanently finished sending."""
         return (self._closing or self.gone) and not self._stalled
 
     def send(self, data: bytes | None) -> None:
-        """Send bytes, or None for the end of the stream. Does nothing once the process has ended."""
+        """Send bytes, or EOF if *data* is None. Do nothing if the process has terminated."""
         if self.gone:
             return
         if self._stalled or self._stream.network.is_cut(self.host.name, self.peer.host.name):
@@ -253,7 +251,7 @@ class _End(asyncio.Transport):
         self.peer.loop.call_soon(self.peer.receive, data)
 
     def send_stalled(self) -> None:
-        """Send all that was held back. The kernel does that, also if the process has ended."""
+        """Send all queued data. Like a kernel, do so even if the process has terminated."""
         stalled, self._stalled = self._stalled, []
         burst = b"".join(data for data in stalled if data is not None)
         if burst:
@@ -263,7 +261,7 @@ class _End(asyncio.Transport):
         self._stream.end_over()
 
     def vanish(self, *, silently: bool) -> None:
-        """End with the process. If *silently*, the host has lost power, and what was held back is lost too."""
+        """Close this end when its process dies. If *silently*, the host lost power, and queued data is lost too."""
         if silently:
             self._stalled.clear()
         else:
@@ -287,7 +285,7 @@ class _End(asyncio.Transport):
             self.protocol.data_received(data)
 
     def receive_early(self) -> None:
-        """Receive what arrived before the protocol was made."""
+        """Deliver the data that arrived before the protocol was created."""
         for data in self._early:
             self.loop.call_soon(self.receive, data)
 

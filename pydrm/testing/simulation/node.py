@@ -1,4 +1,4 @@
-"""`SimulatedNode`: a machine, and the process that runs or last ran on it."""
+"""A simulated machine and its current or most recent process."""
 
 from __future__ import annotations
 
@@ -34,15 +34,17 @@ class Version:
 @attrs.define(eq=False)
 class SimulatedNode:
     """
+    A node of a simulated cluster.
+
     Attributes:
-        version: The version of its last process, and of its next one.
-        failure: The error that its last process ended with, if any.
-        is_out: Whether its disk was replaced after the cluster was formed, so that it has forgotten its votes. The node
-            must not vote until a command has replaced it as a voter.
-        asked: The number of requests that its process has not answered yet.
+        version: The version that its most recent process ran, and that its next process will run.
+        failure: The error that terminated its last process, if any.
+        is_out: Whether its disk was replaced after the cluster was formed, so that it lost its record of votes. The
+            node must not vote until a command has replaced it as a voter.
+        asked: The number of requests pending in its process.
         is_old_copy: Whether its disk was restored from a backup.
-        settings: Those of its next process that other nodes need not have, such as labels.
-        lacks_kind: Whether its next process does not have the kind "rare".
+        settings: Node-specific settings for its next process, such as labels.
+        lacks_kind: Whether its next process omits the kind "rare".
     """
 
     name: str
@@ -55,11 +57,11 @@ class SimulatedNode:
     is_old_copy: bool = False
     settings: dict[str, Any] = attrs.Factory(dict)
     lacks_kind: bool = False
-    _voter_changes: int = attrs.field(default=0, init=False)  # those that its process is making
+    _voter_changes: int = attrs.field(default=0, init=False)  # the number in progress in its process
 
     @property
     def state(self) -> State | None:
-        """The node's replica; None if the node does not run, or its engine has failed."""
+        """The node's replicated state, or None if the node is not running or its engine has failed."""
         node = self._node
         # A failed engine may have stopped in the middle of an entry, so the index of its state is unknown.
         works = node is not None and node.engine._failure is None
@@ -72,7 +74,7 @@ class SimulatedNode:
 
     @property
     def votes(self) -> bool:
-        """Whether the node has a vote, as far as it knows."""
+        """Whether the node considers itself a voter."""
         node = self._node
         return node is not None and node.engine.status().votes
 
@@ -84,7 +86,7 @@ class SimulatedNode:
 
     @property
     def log_end(self) -> int | None:
-        """The last entry of its log; None while it takes no part in the cluster."""
+        """The last index of its Raft log, or None while it is not participating in the cluster."""
         replica = self._replica
         return replica._storage.directory.journal.last_index if replica is not None and replica.status.formed else None
 

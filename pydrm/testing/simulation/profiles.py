@@ -1,4 +1,4 @@
-"""`PROFILES`: how often each fault of `RandomFaults` happens, as an average per second."""
+"""Fault profiles: the average number of times per second that each fault of `RandomFaults` occurs."""
 
 from __future__ import annotations
 

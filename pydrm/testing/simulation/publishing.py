@@ -1,4 +1,4 @@
-"""`Publishing`: webhooks, and the events that apps publish for them."""
+"""Webhook subscriptions and event publishing in a simulated cluster."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ TOPIC = "orders.created"
 
 
 class Publishing(Stage):
-    """Each request is made at once. It is answered while time passes."""
+    """Publish requests and receiver faults. Requests start immediately and complete as time advances."""
 
     @staticmethod
     def webhook(id: str, *, once: bool, ordered: bool = False) -> Resource:
-        """Return a subscription to all events that are published here."""
+        """Return a webhook that subscribes to all events sent by `publish`."""
         return Resource(
             id,
             kind="webhook",
@@ -30,14 +30,12 @@ class Publishing(Stage):
         )
 
     def publish(self, id: str, *, via: str) -> None:
-        """
-        Have *via* publish an event under *id*. It may be called again with the same *id*, as after an unknown outcome.
-        """
+        """Publish the event *id* through node *via*. The same *id* may be retried, as after an unknown outcome."""
         node = self.nodes[via]
         manager = node.manager
         if manager is None or not node.host.alive:
             return
-        # A repeated event goes to the webhooks that were there the first time.
+        # A retried event goes to the webhooks that existed at the first attempt.
         there = self._first_asked.setdefault(
             id,
             [
@@ -46,14 +44,14 @@ class Publishing(Stage):
                 if wanted is not None and wanted.kind == "webhook" and name not in self.uncertain
             ],
         )
-        self._note(f"{via} is asked to publish {id}")
+        self._note(f"{via}: publish {id}")
         node.asked += 1
 
         async def ask() -> None:
             try:
                 await manager.publish(TOPIC, {"id": id}, event_id=id, timeout=5)
             except DrmError as error:
-                self._note(f"{via} does not know whether {id} is published: {error}")
+                self._note(f"{via}: publish {id}: outcome unknown: {error}")
             else:
                 self.published.append(id)
                 self.receiver.promised(there, id)
@@ -64,17 +62,17 @@ class Publishing(Stage):
     # --- the receiver ------------------------------------------------------------------------------------------------
 
     def receiver_refuses(self) -> None:
-        self._note("the receiver refuses")
+        self._note("the receiver refuses connections")
         self.receiver.refuses = True
 
     def receiver_fails(self) -> None:
-        self._note("the receiver answers 500")
+        self._note("the receiver responds with 500")
         self.receiver.fails = True
 
     def receiver_is_silent(self) -> None:
-        self._note("the receiver does not answer")
+        self._note("the receiver does not respond")
         self.receiver.silent = True
 
     def receiver_works(self) -> None:
-        self._note("the receiver works")
+        self._note("the receiver recovers")
         self.receiver.works()

@@ -1,12 +1,12 @@
 """
-`RaftJudge`: checks Raft's own invariants after each event of a node's engine.
+Check Raft's invariants after each event in a node's engine.
 
     - A term has at most one leader.
-    - A node stands and wins only under the newest list of voters that its log proves.
+    - A node campaigns and wins only with the newest voter list that its log proves to be committed.
     - A leader has the votes of a quorum of that list, counted by replica id.
     - A leader has every entry that was committed in an earlier term.
 
-It reads journals and states, and not what `Raft` has counted.
+The checks read the Raft logs and states directly instead of trusting the counts in `Raft`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from pydrm.testing.simulation.node import SimulatedNode
 
 @attrs.frozen
 class _Seen:
-    """A node after an event. *key* has everything whose change needs a check."""
+    """A node's state after an event. A change of *key* triggers a check."""
 
     key: tuple[object, ...]
     stood_in: int | None
@@ -38,7 +38,7 @@ class RaftJudge:
         self._nodes = nodes
         self._violated = violated
         self._seen: dict[Replica, _Seen] = {}
-        # All by cluster id first: a recovered cluster has another log.
+        # Keyed by cluster id first, because a recovered cluster has a different log.
         self._leaders: dict[tuple[str, int], str] = {}
         self._votes: defaultdict[tuple[str, int, str], set[tuple[str, str]]] = defaultdict(set)
         self._committed: defaultdict[str, dict[int, tuple[int, int]]] = defaultdict(dict)  # term -> (index, its term)
@@ -64,7 +64,7 @@ class RaftJudge:
             self._votes[cluster, term, vote].add((node.name, replica.replica_id))
         wins = leads and before.led_in != term
         if (wins or (stands and before.stood_in != term)) and _proves_newer_voters(journal, before.applied):
-            self._violated(f"{node.name} stands in term {term} under an outdated list of voters")
+            self._violated(f"{node.name} campaigns in term {term} with an outdated voter list")
         if wins:
             self._check_leader(node.name, cluster, term, before.voters, journal)
         if committed > max(journal.base[0], self._committed[cluster].get(term, (0, 0))[0]):
@@ -77,7 +77,7 @@ class RaftJudge:
         if 2 * len(votes) <= len(voters):
             self._violated(f"{name} leads in term {term} with the votes of {votes} out of {sorted(voters)}")
         if any(node.is_old_copy for node in self._nodes):
-            return  # a voter has forgotten entries, which Raft rules out
+            return  # a voter has lost entries, which breaks Raft's assumptions
         first = journal.base[0]
         for since, (index, its_term) in self._committed[cluster].items():
             if (
@@ -89,5 +89,5 @@ class RaftJudge:
 
 
 def _proves_newer_voters(journal: Journal, applied: int) -> bool:
-    """Whether the log has two changes of the voters after entry *applied*. The second proves the first committed."""
+    """Return whether the log has two voter changes after index *applied*; the second proves the first committed."""
     return sum(changes_voters(command[1:]) for command, _, _ in journal[applied + 1 - journal.base[0] :]) > 1

@@ -1,8 +1,8 @@
 """
-`SimReceiver`: receives the requests of webhooks, and checks which of the promised ones arrived.
+A simulated webhook receiver that checks whether acknowledged events are delivered.
 
-A request that has left a process arrives, also if the process ends meanwhile. An answer arrives only if the process
-still runs.
+A request that has been sent arrives even if the sending process dies. A response arrives only if that process is still
+running.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from pydrm.testing.simulation.third_party import CallLater, Host, SimThirdParty
 
 __all__ = ["SimPoster", "SimReceiver"]
 
-_WAY_S = 0.004
+_LATENCY_S = 0.004
 
 Key = tuple[str, str]  # (subscription, webhook-id)
 
@@ -32,9 +32,11 @@ Key = tuple[str, str]  # (subscription, webhook-id)
 @attrs.frozen
 class Promise:
     """
+    The delivery guarantees of a webhook.
+
     Attributes:
-        once: No event comes twice.
-        ordered: Events come one after the other, in the order in which they were published.
+        once: No event is delivered twice.
+        ordered: Events are delivered one at a time, in publication order.
     """
 
     once: bool
@@ -43,12 +45,14 @@ class Promise:
 
 class SimReceiver:
     """
+    Receives webhook requests, with fault injection.
+
     Attributes:
-        refuses: Every attempt to connect fails.
-        fails: Answers 500, although it has noted the event.
-        silent: Does not answer.
-        arrived: How often each event came.
-        violations: The promises that were broken, as sentences.
+        refuses: Every connection attempt fails.
+        fails: Records the event but responds with 500.
+        silent: Does not respond.
+        arrived: How many times each event arrived.
+        violations: A description of each invariant violation.
     """
 
     def __init__(
@@ -65,7 +69,7 @@ class SimReceiver:
         self.silent = False
         self.arrived: Counter[Key] = Counter()
         self.violations: list[str] = []
-        self._promised: dict[Key, bool] = {}  # -> whether it is to be sent once
+        self._promised: dict[Key, bool] = {}  # -> whether delivery is at most once
         self._now = now
         self._trace = trace
         self._call_later = call_later
@@ -77,7 +81,7 @@ class SimReceiver:
 
     def promised(self, subscriptions: Iterable[tuple[str, bool]], id: str) -> None:
         """
-        Note that an event was acknowledged, and the webhooks that were there before.
+        Record that an event was acknowledged, and which webhooks existed before it was published.
 
         Args:
             subscriptions: The id of each webhook, and whether it gets an event at most once.
@@ -85,31 +89,31 @@ class SimReceiver:
         self._promised.update(((name, id), once) for name, once in subscriptions)
 
     def sent(self, host: Host, key: Key, promise: Promise, answer: Callable[[int], None]) -> None:
-        """Take a request that leaves *host*."""
+        """Accept a request sent by *host*."""
         if promise.ordered:
-            self._object(self._order.problem(*key))
+            self._violate(self._order.problem(*key))
 
         def arrive() -> None:
             self.arrived[key] += 1
             self._trace(f"{host.name} posts {key[1]} to {key[0]}")
             if promise.once and self.arrived[key] > 1:
-                self._object(f"{key[1]} was posted to {key[0]} {self.arrived[key]} times")
+                self._violate(f"{key[1]} was posted to {key[0]} {self.arrived[key]} times")
             if self.silent:
                 return
             if not self.fails:
                 self._order.accepted(*key)
             status = 500 if self.fails else 204
-            self._call_later(_WAY_S * self.random(), lambda: answer(status))
+            self._call_later(_LATENCY_S * self.random(), lambda: answer(status))
 
-        self._call_later(_WAY_S * self.random(), arrive)
+        self._call_later(_LATENCY_S * self.random(), arrive)
 
-    def _object(self, problem: str) -> None:
+    def _violate(self, problem: str) -> None:
         if problem:
             self.violations.append(f"{self._now():.4f} {problem}")
             self._trace(f"VIOLATION {problem}")
 
     def problems(self, states: Iterable[State]) -> list[str]:
-        """Return the events that were lost, by the ledgers of all nodes. To be called when the cluster is at rest."""
+        """Return the violations, including lost events according to the event stores. Call this after settling."""
         found = list(self.violations)
         for state in states:
             ids = {event.number: event.id for event in state.ledger.events.values()}
@@ -117,18 +121,18 @@ class SimReceiver:
             for key, once in self._promised.items():
                 delivery = there.get(key)
                 if not self.arrived[key] and delivery is None:
-                    found.append(f"{key[1]} never came to {key[0]}, and no ledger knows of it")
+                    found.append(f"{key[1]} was never delivered to {key[0]} and is missing from the event store")
                 if delivery is not None and not once and delivery.state is DeliveryState.DEAD:
-                    found.append(f"{key[1]} is dead at {key[0]}: {delivery.reason}")
+                    found.append(f"{key[1]} is a dead letter of {key[0]}: {delivery.reason}")
         return found
 
     def unsettled(self, state: State) -> str:
-        """Return a delivery that is still under way; "" if none is."""
+        """Describe a delivery that is still in progress, or return "" if there is none."""
         waiting = {d.resource for d in state.ledger.deliveries() if d.delay_ms > 0}
         for delivery in state.ledger.deliveries():
             ordered = resource_of(state.records[delivery.resource].definition).get("ordered")
             if ordered and delivery.resource in waiting and delivery.state is DeliveryState.DUE:
-                continue  # It waits for an earlier event, which is to be tried again later.
+                continue  # It is waiting for an earlier event that will be retried later.
             waits = delivery.state is DeliveryState.DUE and delivery.delay_ms > 0
             if delivery.state is not DeliveryState.DEAD and not waits:
                 return f"event {delivery.event} is {delivery.state.value} at {delivery.resource}"
@@ -145,7 +149,7 @@ class SimPoster:
 
     async def post(self, hold: Hold, post: Post) -> Reply:
         receiver = self.receiver
-        await asyncio.sleep(_WAY_S * receiver.random())
+        await asyncio.sleep(_LATENCY_S * receiver.random())
         if self.outside is not None:
             try:
                 await self.outside.leave(self.host, post.timeout_s)
@@ -153,9 +157,9 @@ class SimPoster:
                 hold.probe = partial(self.outside.leave, self.host)
                 raise NotSent(str(error)) from None
         if receiver.refuses:
-            raise NotSent("the receiver refuses")
+            raise NotSent("the receiver refused the connection")
         if not hold.valid:
-            raise NotSent("the hold is over")
+            raise NotSent("the hold is no longer valid")
         answered: asyncio.Future[int] = asyncio.get_running_loop().create_future()
 
         def answer(status: int) -> None:
@@ -168,7 +172,7 @@ class SimPoster:
             async with asyncio.timeout(post.timeout_s):
                 return Reply(await answered)
         except TimeoutError:
-            raise OutcomeUnknown(f"no answer within {post.timeout_s:g} s") from None
+            raise OutcomeUnknown(f"no response within {post.timeout_s:g} s") from None
 
     async def close(self) -> None:
         """Do nothing: there are no connections to close."""

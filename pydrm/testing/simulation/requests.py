@@ -1,4 +1,4 @@
-"""`Requests`: what apps and operators ask the cluster for."""
+"""App and operator requests to a simulated cluster."""
 
 from __future__ import annotations
 
@@ -14,42 +14,42 @@ __all__ = ["Requests"]
 
 
 class Requests(Stage):
-    """Each request is made at once. It is answered while time passes."""
+    """App and operator requests. They start immediately and complete as time advances."""
 
     def add(self, resource: Resource, *, via: str) -> None:
-        """Have *via* add *resource*. Whether that was acknowledged shows in `acknowledged`."""
+        """Add *resource* through node *via*. It appears in `acknowledged` if the request succeeds."""
         self._request(via, resource.id, resource, lambda manager: manager.add(resource, timeout=5))
 
     def remove(self, id: str, *, via: str) -> None:
-        """Have *via* remove the resource *id*."""
+        """Remove the resource *id* through node *via*."""
         self.third_party.may_begin_anew(id)
         self._request(via, id, None, lambda manager: manager.remove(id, timeout=5))
 
     def pause_resource(self, id: str, *, via: str) -> None:
-        """Have *via* pause the resource *id*. `settle` resumes all paused resources."""
-        self._tell(via, f"pause {id}", lambda manager: manager.pause(id, timeout=5))
+        """Pause the resource *id* through node *via*. `settle` resumes all paused resources."""
+        self._send(via, f"pause {id}", lambda manager: manager.pause(id, timeout=5))
 
     def resume_resource(self, id: str, *, via: str) -> None:
-        """Have *via* resume the resource *id*."""
-        self._tell(via, f"resume {id}", lambda manager: manager.resume(id, timeout=5))
+        """Resume the resource *id* through node *via*."""
+        self._send(via, f"resume {id}", lambda manager: manager.resume(id, timeout=5))
 
     def cordon(self, name: str, *, via: str, drains: bool = False) -> None:
-        """Have *via* cordon the node *name*, or drain it. `settle` ends all cordons."""
+        """Cordon or drain the node *name* through node *via*. `settle` uncordons all nodes."""
         if drains:
-            self._tell(via, f"drain {name}", lambda manager: manager.drain(name, timeout=5))
+            self._send(via, f"drain {name}", lambda manager: manager.drain(name, timeout=5))
         else:
-            self._tell(via, f"cordon {name}", lambda manager: manager.cordon(name, timeout=5))
+            self._send(via, f"cordon {name}", lambda manager: manager.cordon(name, timeout=5))
 
     def uncordon(self, name: str, *, via: str) -> None:
-        """Have *via* end the cordon of the node *name*."""
-        self._tell(via, f"uncordon {name}", lambda manager: manager.uncordon(name, timeout=5))
+        """Uncordon the node *name* through node *via*."""
+        self._send(via, f"uncordon {name}", lambda manager: manager.uncordon(name, timeout=5))
 
     def move(self, id: str, name: str, *, via: str) -> None:
-        """Have *via* move the resource *id* to the node *name*."""
-        self._tell(via, f"move {id} to {name}", lambda manager: manager.move(id, name, timeout=5))
+        """Move the resource *id* to the node *name* through node *via*."""
+        self._send(via, f"move {id} to {name}", lambda manager: manager.move(id, name, timeout=5))
 
     def change_voters(self, change: str, name: str, *, via: str) -> None:
-        """Have *via* "add", "remove" or "replace" the voter *name*. The outcome is in the trace."""
+        """Apply *change* ("add", "remove" or "replace") to the voter *name* through *via*, and trace the outcome."""
         node = self.nodes[via]
 
         async def request(manager: ResourceManager) -> None:
@@ -59,12 +59,12 @@ class Requests(Stage):
             finally:
                 node._voter_changes -= 1
 
-        self._tell(via, f"{change} voter {name}", request)
+        self._send(via, f"{change} voter {name}", request)
 
-    # --- how ---------------------------------------------------------------------------------------------------------
+    # --- internals ---------------------------------------------------------------------------------------------------
 
-    def _tell(self, via: str, what: str, request: Callable[[ResourceManager], Any]) -> None:
-        """Have *via* make a request that the judge does not check. The outcome is in the trace."""
+    def _send(self, via: str, what: str, request: Callable[[ResourceManager], Any]) -> None:
+        """Make a request through node *via* and trace its outcome. The judge does not check it."""
         node = self.nodes[via]
         manager = node.manager
         if manager is None or not node.host.alive:
@@ -86,8 +86,8 @@ class Requests(Stage):
         manager = node.manager
         if manager is None or not node.host.alive or id in self.uncertain:
             return
-        self._note(f"{via} is asked to {'add' if wanted else 'remove'} {id}")
-        # Until there is an answer, the outcome is unknown.
+        self._note(f"{via}: {'add' if wanted else 'remove'} {id}")
+        # The outcome is unknown until there is a response.
         self.uncertain.add(id)
         node.asked += 1
 
@@ -95,7 +95,7 @@ class Requests(Stage):
             try:
                 await request(manager)
             except DrmError as error:
-                self._note(f"{via} does not know about {id}: {error}")
+                self._note(f"{via}: {'add' if wanted else 'remove'} {id}: outcome unknown: {error}")
             else:
                 self._judge.answered(node, id, wanted)
             node.asked -= 1

@@ -1,11 +1,11 @@
 """
-`Scheduler` and `SimLoop`: virtual time, and asyncio event loops that run in it.
+Virtual time, and asyncio event loops that run in it.
 
-The loops of all nodes share one queue of events, ordered by time and then by age. An event takes a microsecond, and
+The loops of all nodes share one event queue, ordered by time and then by insertion. An event takes one microsecond, or
 more if it reads a clock; see `SimHost.local_time`.
 
-A loop can be held up, because its node is paused or its app is busy. Its events then wait; they run when the loop goes
-on, late, as in a process that was stopped.
+A loop is blocked while its node is paused or its app is busy. Its events then run late, when the loop resumes, as they
+would in a stopped process.
 """
 
 from __future__ import annotations
@@ -21,16 +21,18 @@ from typing import Any
 
 __all__ = ["Scheduler", "SimLoop"]
 
-# A little time passes with each event, so that code that waits for the clock to move does not loop for ever.
+# Each event advances time slightly, so that code that waits for the clock to move does not loop forever.
 _EVENT_S = 1e-6
 _UNWINDS_MAX = 50
 
 
 class Scheduler:
     """
+    The event queue and virtual clock shared by all simulated hosts.
+
     Attributes:
-        now: Seconds of true time since the beginning.
-        errors: Exceptions that no code has caught, as sentences.
+        now: Seconds of true time since the start.
+        errors: A description of each uncaught exception.
     """
 
     def __init__(self) -> None:
@@ -60,9 +62,9 @@ class Scheduler:
 
 class SimLoop(asyncio.AbstractEventLoop):
     """
-    An event loop of one process, with the part of asyncio's interface that pydrm uses.
+    The event loop of a simulated process. It implements the subset of asyncio's interface that pydrm uses.
 
-    The arguments of callbacks have no types here, so each override is exempt from mypy's check.
+    Callback arguments are untyped here, so the overrides are exempt from mypy's check.
     """
 
     def __init__(self, scheduler: Scheduler, name: str, clock: Callable[[], float], network: Any, host: Any) -> None:
@@ -95,24 +97,24 @@ class SimLoop(asyncio.AbstractEventLoop):
             self._after_event()
 
     def go_on(self) -> None:
-        """Continue after the loop was held up: the events that have waited run now, in their order."""
+        """Resume a blocked loop, and run the delayed events in their original order."""
         self.held_up = False
         waiting, self._waiting = self._waiting, []
         for handle in waiting:
             self._schedule(self._scheduler.now, handle)
 
     def kill(self) -> None:
-        """End with the process: no event of this loop runs any more, and no `finally` of its tasks."""
+        """Stop the loop when its process dies. No more events run, not even the `finally` blocks of its tasks."""
         self._gone = True
         self._waiting.clear()
 
     def close_coroutines(self) -> None:
         """
-        Close the coroutines that the process left unfinished, now and not when Python collects them.
+        Close the process's unfinished coroutines now, instead of leaving them to the garbage collector.
 
-        What they do then has no effect on anything outside. One that awaits again while it is closed is closed again.
+        Their cleanup code has no external effects. A coroutine that awaits while it is being closed is closed again.
         """
-        # The real process would have logged nothing: it was dead.
+        # A real process would be dead by now and log nothing.
         silenced = logging.root.manager.disable
         logging.disable(logging.CRITICAL)
         # `asyncio.gather` in a `finally` needs a running loop, as it would have had.
@@ -132,7 +134,7 @@ class SimLoop(asyncio.AbstractEventLoop):
                 try:
                     if coroutine is not None:
                         coroutine.close()
-                except BaseException:  # noqa: BLE001 (it may raise what it likes, for nobody hears it)
+                except BaseException:  # noqa: BLE001 (errors in a dead process are irrelevant)
                     continue
                 break
         self._tasks.clear()
@@ -172,7 +174,7 @@ class SimLoop(asyncio.AbstractEventLoop):
         return handle
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """Do nothing: a cancelled timer is skipped when its time comes."""
+        """Do nothing: a cancelled timer is skipped when it is due."""
 
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
@@ -190,7 +192,7 @@ class SimLoop(asyncio.AbstractEventLoop):
     def run_in_executor(  # type: ignore[override]
         self, executor: Any, func: Callable[..., Any], *args: Any
     ) -> Any:
-        """Run *func* as in a thread of the process, after the time that the disk takes."""
+        """Run *func* after the disk latency, as if in a thread of the process."""
         future = self.create_future()
 
         def work() -> None:
@@ -221,10 +223,10 @@ class SimLoop(asyncio.AbstractEventLoop):
         raise self._unreachable(address)
 
     def _unreachable(self, where: object) -> OSError:
-        """Return the error for a handler that connects to a real server. Once it is a violation as well."""
+        """Return the error for a handler that connects to a real server, and record it once as a violation."""
         message = (
-            f"a handler connects to {where!r}, but time is simulated here, and no real server can be reached: have it "
-            "use `host.connection(hold)`"
+            f"a handler tried to connect to {where!r}, but real servers are unreachable in a simulation: "
+            "use `host.connection(hold)` instead"
         )
         if message not in self._scheduler.errors:
             self._scheduler.errors.append(message)

@@ -1,4 +1,4 @@
-"""`Sourcing`: a source of resources, the list that it reads, and the app's changes to the same resources."""
+"""A simulated source, the list that it reads, and the app's changes to the same resources."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ __all__ = ["Sourcing"]
 
 
 class Sourcing(Requests):
-    """Each method takes effect at once. Time passes only in `SimulatedCluster.run` and `settle`."""
+    """List changes and faults. They take effect immediately; time advances only in `run` and `settle`."""
 
     @staticmethod
     def source(*, poll: float = 0.3) -> Resource:
@@ -18,14 +18,14 @@ class Sourcing(Requests):
         return Resource(SOURCE, kind="source.listed", poll=poll, max_retry=5, defaults={"kind": "held"})
 
     def take_from_list(self, id: str, *, via: str) -> None:
-        """Have *via* add a resource that is in the list. From then on it belongs to the app."""
+        """Add a listed resource through node *via*, which makes the app its owner."""
         self.add(Resource(id, kind="held", version="of the app"), via=via)
 
     def remove_from_under_list(self, id: str, *, via: str) -> None:
-        """Have *via* remove a resource that is in the list. It comes back with the next fetch."""
+        """Remove a listed resource through node *via*. The next fetch restores it."""
         self._list_judge.removed.add(id)
         self.third_party.may_begin_anew(id)
-        self._tell(via, f"remove {id}", lambda manager: manager.remove(id, timeout=5))
+        self._send(via, f"remove {id}", lambda manager: manager.remove(id, timeout=5))
 
     # --- the list ----------------------------------------------------------------------------------------------------
 
@@ -40,15 +40,15 @@ class Sourcing(Requests):
         self.listing.down = True
 
     def list_lies(self, how: str) -> None:
-        """Have the list answer wrongly; *how* is one of `LIES`."""
+        """Make the list return faulty responses; *how* is one of `LIES`."""
         self._note(f"the list is {how}")
         self.listing.lies = how
 
     def list_is_late(self, seconds: float) -> None:
-        """Delay the answers of the list by up to *seconds*. The list may change meanwhile."""
+        """Delay the list's responses by up to *seconds*. The list may change in the meantime."""
         self._note(f"the list is up to {seconds:.3f} s late")
         self.listing.late_s = seconds
 
     def list_works(self) -> None:
-        self._note("the list works")
+        self._note("the list recovers")
         self.listing.works()

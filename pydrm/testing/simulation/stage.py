@@ -1,4 +1,4 @@
-"""`Stage`: the parts of a simulated cluster."""
+"""The components of a simulated cluster."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from pydrm.testing.simulation.third_party import SimThirdParty
 
 __all__ = ["SOURCE", "Stage"]
 
-# The id of the source in the lives that have one.
+# The id of the source, in runs that have one.
 SOURCE = "customers"
 
 _PORT = 7000
@@ -29,9 +29,9 @@ _PORT = 7000
 
 class Stage:
     """
-    The machines, the network between them, the third party and the judge; see `SimulatedCluster`.
+    Base class that holds the machines, the network, the third party and the judges; see `SimulatedCluster`.
 
-    The classes that derive from this one have the methods that do something to the cluster.
+    Subclasses provide the methods that act on the cluster.
 
     Attributes:
         published: The ids of the events that were acknowledged.
@@ -62,11 +62,11 @@ class Stage:
             lambda: self.scheduler.now,
             self._note,
             call_later=self.scheduler.call_later,
-            # A seed of its own, so that lives without webhooks do not depend on it.
+            # A separate seed, so that runs without webhooks are unaffected.
             random=Random(seed + 1).random,
             states=self._states,
         )
-        # A seed of its own, for the same reason.
+        # A separate seed, for the same reason.
         self.listing = SimListing(self._note, Random(seed + 2))
         self.published: list[str] = []
         self._first_asked: dict[str, list[tuple[str, bool]]] = {}
@@ -88,14 +88,14 @@ class Stage:
 
     @property
     def formed(self) -> bool:
-        """Whether the cluster has been formed. Before that no node has promised anything."""
+        """Whether the cluster has been formed. Until then, no node has made any commitments."""
         return self._judge.formed
 
     def _states(self) -> list[State]:
-        """Return the replicas of the nodes that run."""
+        """Return the states of the running nodes."""
         return [node.state for node in self.nodes.values() if node.state is not None]
 
-    # --- how ---------------------------------------------------------------------------------------------------------
+    # --- internals ---------------------------------------------------------------------------------------------------
 
     def _make_node(self, name: str) -> SimulatedNode:
         address = self._addresses[name].partition(":")[0]
@@ -108,7 +108,7 @@ class Stage:
         return node
 
     def _died(self, node: SimulatedNode) -> None:
-        self._note(f"{node.name} is gone")
+        self._note(f"{node.name} is down")
         node.asked = 0
         self.third_party.host_gone(node.host)
 

@@ -1,4 +1,4 @@
-"""`Surroundings`: faults of the network and of the third party."""
+"""Fault injection for the network and the third party."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ __all__ = ["Surroundings"]
 
 
 class Surroundings(Stage):
-    """Each method takes effect at once. Time passes only in `SimulatedCluster.run` and `settle`."""
+    """Network and third-party faults. They take effect immediately; time advances only in `run` and `settle`."""
 
     # --- the network -------------------------------------------------------------------------------------------------
 
     def partition(self, *groups: Sequence[str]) -> None:
-        """Let only nodes of the same group reach each other. A node that is in two groups reaches both."""
+        """Partition the network into *groups*. A node that is in two groups can reach both."""
         self._note("partition " + " | ".join("".join(group) for group in groups))
         for one in self.nodes:
             for other in self.nodes:
@@ -23,12 +23,12 @@ class Surroundings(Stage):
                     self.network.cut(one, other)
 
     def cut(self, source: str, target: str) -> None:
-        """Cut one direction. What is sent meanwhile arrives in one burst when the cut ends."""
+        """Cut one direction of a link. Data sent during the cut arrives in one burst when the link heals."""
         self._note(f"cut {source} -> {target}")
         self.network.cut(source, target)
 
     def join(self, source: str, target: str) -> None:
-        """End a cut in one direction."""
+        """Restore one direction of a link."""
         self._note(f"join {source} -> {target}")
         self.network.heal(source, target)
 
@@ -43,7 +43,7 @@ class Surroundings(Stage):
         self.network.reset(one, other)
 
     def heal(self) -> None:
-        """End all cuts, and set the usual latency everywhere."""
+        """Restore all links and their default latency."""
         self._note("heal")
         for one in self.nodes:
             for other in self.nodes:
@@ -52,34 +52,32 @@ class Surroundings(Stage):
                     self.network.heal(one, other)
 
     def cut_outbound(self, name: str, *, drops: bool = False) -> None:
-        """Let *name* reach its peers only. Other packets are rejected, or dropped so that each attempt times out."""
+        """Block *name*'s traffic to anything but its peers. Packets are rejected, or dropped if *drops* is set."""
         self._note(f"{name}'s outbound packets are {'dropped' if drops else 'rejected'}")
         self.third_party.cut(self.nodes[name].host, drops=drops)
 
     def restore_outbound(self, name: str) -> None:
-        """End `cut_outbound`, if it is in effect."""
+        """Undo `cut_outbound`, if it is in effect."""
         if self.third_party.cut_off.pop(name, None) is not None:
-            self._note(f"{name}'s outbound network works")
+            self._note(f"{name}'s outbound network recovers")
 
     # --- the third party ---------------------------------------------------------------------------------------------
 
     def third_party_refuses(self) -> None:
-        self._note("the third party refuses")
+        self._note("the third party refuses connections")
         self.third_party.refuses = True
 
     def third_party_stalls(self) -> None:
-        """
-        Have the third party answer no request until it works again. Then it answers all of them, also those given up.
-        """
+        """Stall all requests until `third_party_works` is called. Even abandoned requests then get a response."""
         self._note("the third party stalls")
         self.third_party.stalls = True
 
     def third_party_answers_late(self, seconds: float) -> None:
-        """Delay each answer by up to *seconds*. The third party answers also if the client has given up."""
+        """Delay each response by up to *seconds*. The third party responds even if the client has given up."""
         self._note(f"the third party is up to {seconds:.3f} s late")
         self.third_party.late_s = seconds
 
     def third_party_works(self) -> None:
-        self._note("the third party works")
+        self._note("the third party recovers")
         self.third_party.refuses = self.third_party.stalls = False
         self.third_party.late_s = 0.0

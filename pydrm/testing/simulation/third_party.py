@@ -1,9 +1,9 @@
 """
-`SimThirdParty`: accepts the nodes' connections, and checks that no resource is held twice and no old token is used.
+A simulated third party that checks that no resource is held twice and no stale fencing token is used.
 
-It looks at the connections that are open at the very moment, not at messages about them. A stopped process cannot close
-anything. So a connection that it has open, or that is accepted while it is stopped, is excused until the process has
-had `THAW_S` seconds to close it.
+It inspects the connections that are actually open, not reports about them. A paused process cannot close anything, so
+a connection that it has open, or that is accepted during the pause, is exempt until the process has had `THAW_S`
+seconds to close it.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ import attrs
 
 __all__ = ["Connection", "SimThirdParty"]
 
-# After a pause the process must have closed everything within this time: half of the smallest margin, and a moment.
+# After a pause, the process must close everything within this time: slightly more than half the smallest margin.
 THAW_S = 0.2
 
-_ANSWER_S = 0.0005
+_RESPONSE_S = 0.0005
 
-# After this long a handler notices that its packets are dropped, on a new connection or on an open one.
+# How long a handler takes to notice that its packets are dropped, on a new or an open connection.
 TIMEOUT_S = 10.0
 
 
 class Host(Protocol):
-    """What the third party reads of the machine that a connection comes from."""
+    """The attributes of a connecting machine that the third party reads."""
 
     name: str
     paused: bool
@@ -35,16 +35,16 @@ class Host(Protocol):
 
 class CallLater(Protocol):
     def __call__(self, delay: float, call: Callable[[], None]) -> None:
-        """Run *call* after *delay* seconds, also if the process that asked for it has ended."""
+        """Run *call* after *delay* seconds, even if the calling process has terminated."""
 
 
 @attrs.define(eq=False)
 class Connection:
     """
-    One handle, from before it connects until it is closed. A hold can guard it like a socket.
+    A handler's connection to the simulated third party. A hold can guard it like a socket, even before it connects.
 
     Attributes:
-        open: Whether the third party has accepted the connection, and it was not closed since.
+        open: Whether the third party has accepted the connection and it has not been closed since.
     """
 
     third_party: SimThirdParty
@@ -57,11 +57,11 @@ class Connection:
 
     async def connect(self) -> None:
         """
-        Return when the connection is open. The third party may answer late, also when the client has given up.
+        Wait until the connection is open. The third party may respond late, even after the client has given up.
 
         Raises:
-            ConnectionRefusedError: The third party refuses.
-            ConnectionAbortedError: The connection was closed meanwhile.
+            ConnectionRefusedError: The third party refused the connection.
+            ConnectionAbortedError: The connection was closed while connecting.
             OSError: The host has no outbound network.
         """
         await self.third_party.leave(self.host)
@@ -70,14 +70,14 @@ class Connection:
         await self._answered
 
     def accepted(self) -> None:
-        """Open the connection. The kernels of both hosts do that; neither process needs to run."""
+        """Open the connection. The two kernels do this, so neither process needs to be running."""
         if not self._closed:
             self.open = True
             self.third_party.opened(self)
-            self._answer(None)
+            self._respond(None)
 
     def refused(self) -> None:
-        self._answer(ConnectionRefusedError(111, "the third party refuses"))
+        self._respond(ConnectionRefusedError(111, "the third party refused the connection"))
 
     def close(self) -> None:
         if self._closed:
@@ -86,7 +86,7 @@ class Connection:
         if self.open:
             self.open = False
             self.third_party.closed(self)
-        self._answer(ConnectionAbortedError(103, "closed before it was answered"))
+        self._respond(ConnectionAbortedError(103, "closed while connecting"))
 
     def shutdown(self, how: int) -> None:
         self.close()
@@ -95,37 +95,39 @@ class Connection:
         return -1 if self._closed else 3
 
     def act(self) -> None:
-        """Do something for the resource, such as passing a message on."""
+        """Perform an action for the resource, such as forwarding a message."""
         self.third_party.acted(self)
 
     def do_once(self, instant: int) -> None:
-        """Do something that must happen once at *instant*, such as a poll."""
+        """Perform an action that must happen only once for *instant*, such as a poll."""
         self.third_party.did(self, instant)
 
-    def _answer(self, error: OSError | None) -> None:
-        answered, self._answered = self._answered, None
-        if answered is not None:
-            answered.get_loop().call_soon_threadsafe(_resolve, answered, error)
+    def _respond(self, error: OSError | None) -> None:
+        response, self._answered = self._answered, None
+        if response is not None:
+            response.get_loop().call_soon_threadsafe(_resolve, response, error)
 
 
-def _resolve(answered: asyncio.Future[None], error: OSError | None) -> None:
-    if answered.done():
+def _resolve(response: asyncio.Future[None], error: OSError | None) -> None:
+    if response.done():
         return
     if error is not None:
-        answered.set_exception(error)
+        response.set_exception(error)
     else:
-        answered.set_result(None)
+        response.set_result(None)
 
 
 class SimThirdParty:
     """
+    Accepts the nodes' connections and checks them, with fault injection.
+
     Attributes:
-        violations: The promises that were broken, as sentences.
+        violations: A description of each invariant violation.
         refuses: Refuses every connection.
-        stalls: Answers no request; when it is set to False, all requests are answered at once.
-        late_s: The longest time that an answer takes.
-        moody: Whether handlers behave as their field `mood` says.
-        quiet: Whether handlers have something to do only about once a minute.
+        stalls: Does not respond. When it is reset to False, all pending requests get a response immediately.
+        late_s: The maximum response delay.
+        moody: Whether handlers misbehave according to their `mood` field.
+        quiet: Whether handlers act only about once a minute.
         cut_off: The hosts that have no outbound network, and whether their packets are dropped rather than rejected.
         moves: The number of connections that were opened or closed.
     """
@@ -168,22 +170,22 @@ class SimThirdParty:
         if not stalls:
             waiting, self._waiting = self._waiting, []
             for connection in waiting:
-                self._answer(connection)
+                self._respond(connection)
 
     def make_connection(self, host: Host, resource: str, token: int) -> Connection:
-        """Make a connection that is not connected yet, so that it can be guarded before `connect`."""
+        """Return an unconnected `Connection`, so that it can be guarded before `connect` is called."""
         return Connection(self, host, resource, token)
 
     def connect(self, host: Host, resource: str, token: int) -> Connection:
-        """Return a connection that is open at once. Raises ConnectionRefusedError if the third party refuses."""
+        """Return an open connection. Raise ConnectionRefusedError if the third party is refusing connections."""
         if self.refuses:
-            raise ConnectionRefusedError(111, "the third party refuses")
+            raise ConnectionRefusedError(111, "the third party refused the connection")
         connection = self.make_connection(host, resource, token)
         connection.accepted()
         return connection
 
     def cut(self, host: Host, *, drops: bool) -> None:
-        """Take the outbound network of *host* away. Its open connections end at once, or when they time out."""
+        """Cut *host*'s outbound network. Its open connections close immediately or, with *drops*, after a timeout."""
         self.cut_off[host.name] = drops
         lost = [one for connections in self._open.values() for one in connections if one.host is host]
 
@@ -195,7 +197,7 @@ class SimThirdParty:
         self._call_later(TIMEOUT_S if drops else 0.0, end)
 
     async def leave(self, host: Host, timeout_s: float = TIMEOUT_S) -> None:
-        """Return at once if *host* has an outbound network. Raise ConnectionError otherwise."""
+        """Return immediately if *host* has an outbound network. Raise ConnectionError otherwise."""
         drops = self.cut_off.get(host.name)
         if drops:
             await asyncio.sleep(timeout_s)
@@ -203,19 +205,19 @@ class SimThirdParty:
             raise ConnectionError("connection timed out" if drops else "network is unreachable")
 
     async def probe(self, host: Host) -> None:
-        """The `Probe` of a handler on *host*."""
+        """Check connectivity from *host*. Handlers use this as their `Probe`."""
         await self.leave(host)
         if self.refuses:
-            raise ConnectionRefusedError(111, "the third party refuses")
+            raise ConnectionRefusedError(111, "the third party refused the connection")
 
-    # --- what connections tell it ------------------------------------------------------------------------------------
+    # --- called by connections ---------------------------------------------------------------------------------------
 
     def called(self, connection: Connection) -> None:
         self._called.append(connection)
-        late_s = self.late_s * self._random() or _ANSWER_S
-        self._call_later(late_s, lambda: self._answer(connection))
+        late_s = self.late_s * self._random() or _RESPONSE_S
+        self._call_later(late_s, lambda: self._respond(connection))
 
-    def _answer(self, connection: Connection) -> None:
+    def _respond(self, connection: Connection) -> None:
         if self._stalls:
             self._waiting.append(connection)
             return
@@ -230,40 +232,40 @@ class SimThirdParty:
         newest = self._newest.get(resource)
         if newest is None or token > newest.token:
             self._newest[resource] = connection
-        elif (token < newest.token or host is not newest.host) and self._answers_for(host):
+        elif (token < newest.token or host is not newest.host) and self._is_accountable(host):
             self._violate(
-                f"{host.name} opens {resource} under token {token} after {newest.host.name} did so under {newest.token}"
+                f"{host.name} opens {resource} with token {token} after {newest.host.name} used token {newest.token}"
             )
         self.moves += 1
         self._open.setdefault(resource, []).append(connection)
-        self._trace(f"{host.name} opens {resource} under {token}")
+        self._trace(f"{host.name} opens {resource} with token {token}")
         self.check(resource)
 
     def closed(self, connection: Connection) -> None:
         self.moves += 1
         self._open[connection.resource].remove(connection)
-        self._trace(f"{connection.host.name} closes {connection.resource} under {connection.token}")
+        self._trace(f"{connection.host.name} closes {connection.resource} with token {connection.token}")
 
     def acted(self, connection: Connection) -> None:
         newest = self._newest[connection.resource]
         if newest.token > connection.token:
             self._violate(
-                f"{connection.host.name} acts for {connection.resource} under {connection.token}, "
-                f"{newest.host.name} has it under {newest.token}"
+                f"{connection.host.name} acts for {connection.resource} with stale token {connection.token}; "
+                f"{newest.host.name} has token {newest.token}"
             )
 
     def did(self, connection: Connection, instant: int) -> None:
-        """Note what was done at *instant*, and check that the instants of a resource only grow."""
+        """Record the action for *instant*, and check that a resource's instants are strictly increasing."""
         last, by = self._done.get(connection.resource, (-1, connection))
         if instant <= last and connection.resource not in self._begins_anew:
             self._violate(
-                f"{connection.host.name} did for {connection.resource} at {instant} under {connection.token} what "
-                f"{by.host.name} had done up to {last} under {by.token}"
+                f"{connection.host.name} repeats instant {instant} of {connection.resource} with token "
+                f"{connection.token}; {by.host.name} had reached instant {last} with token {by.token}"
             )
         self._done[connection.resource] = (instant, connection)
 
     def got_to(self, connection: Connection, position: int) -> None:
-        """Note a saved position. No later holder may continue from an earlier one."""
+        """Record a saved position. No later holder may resume from an earlier one."""
         saved = self._saved.get(connection.resource, (0, 0))
         self._saved[connection.resource] = max(saved, (connection.token, position))
 
@@ -271,22 +273,22 @@ class SimThirdParty:
         token, saved = self._saved.get(connection.resource, (0, 0))
         if connection.token >= token and position < saved and connection.resource not in self._begins_anew:
             self._violate(
-                f"{connection.host.name} goes on with {connection.resource} at {position} under {connection.token}, "
-                f"{saved} was saved under {token}"
+                f"{connection.host.name} resumes {connection.resource} from position {position} with token "
+                f"{connection.token}, but position {saved} was saved with token {token}"
             )
 
     def may_begin_anew(self, resource: str) -> None:
-        """Note that the removal of *resource* was asked for. If it is added again, it may start from the beginning."""
+        """Record that removal of *resource* was requested. If it is added again, it may start from the beginning."""
         self._begins_anew.add(resource)
 
     def host_gone(self, host: Host) -> None:
-        """Close what a dead process had open, or was about to open, as its kernel does."""
+        """Close a dead process's open and pending connections, as its kernel would."""
         for connections in [self._called, *self._open.values()]:
             for connection in list(connections):
                 if connection.host is host:
                     connection.close()
 
-    # --- the verdict -------------------------------------------------------------------------------------------------
+    # --- checks ------------------------------------------------------------------------------------------------------
 
     def holders(self, resource: str) -> list[Connection]:
         return list(self._open.get(resource, ()))
@@ -295,10 +297,10 @@ class SimThirdParty:
         return {resource: list(connections) for resource, connections in self._open.items() if connections}
 
     def check(self, resource: str) -> None:
-        """Check that at most one holder of *resource* could still close its connection."""
-        able = [connection for connection in self._open.get(resource, ()) if self._answers_for(connection.host)]
+        """Check that *resource* has at most one holder, not counting those that a pause prevented from closing."""
+        able = [connection for connection in self._open.get(resource, ()) if self._is_accountable(connection.host)]
         if len(able) > 1:
-            who = " and ".join(f"{connection.host.name} under {connection.token}" for connection in able)
+            who = " and ".join(f"{connection.host.name} (token {connection.token})" for connection in able)
             self._violate(f"{resource} is held by {who}")
 
     def check_all(self) -> None:
@@ -306,7 +308,7 @@ class SimThirdParty:
             if len(connections) > 1:
                 self.check(resource)
 
-    def _answers_for(self, host: Host) -> bool:
+    def _is_accountable(self, host: Host) -> bool:
         return not host.paused and self._now() - host.thawed_at > THAW_S
 
     def _violate(self, what: str) -> None:

@@ -1,8 +1,8 @@
 """
-`VoterFaults`: grows and shrinks the set of voters amid restarts, partitions, emptied disks, snapshots and slow replay.
+Grow and shrink the set of voters amid restarts, partitions, wiped disks, snapshots and slow replay.
 
-Some faults matter only within milliseconds of a change of the voters, so they wait for that moment and let time pass
-themselves. At most one voter has lost its disk at a time, and only among three or more: otherwise the quorum would be
+Some faults matter only within milliseconds of a voter change, so they advance time themselves to hit that moment. At
+most one voter is without its disk at a time, and only if there are three or more voters: otherwise quorum would be
 lost by design.
 """
 
@@ -14,7 +14,7 @@ from random import Random
 from pydrm.core.state.records.resource import Resource
 from pydrm.testing.simulation.cluster import SimulatedCluster
 
-_ELECTION_S = 6.0  # enough to make all links again and elect a leader several times over
+_ELECTION_S = 6.0  # enough to reconnect all links and elect a leader several times over
 
 
 class VoterFaults:
@@ -29,7 +29,7 @@ class VoterFaults:
             node.host.disk.log_bytes = 8 * 1024 * 1024
 
     def resize(self) -> None:
-        """Replace a voter that lost its disk. Otherwise add or remove one, towards all nodes and back again."""
+        """Replace a voter that lost its disk, or else add or remove one, growing to all nodes and shrinking again."""
         voters, spares = self._voters(), self._spares()
         if not self._is_idle():
             return
@@ -42,12 +42,12 @@ class VoterFaults:
             self._change("remove", self._random.choice(voters))
 
     def empty_disk(self) -> None:
-        """Empty the disk of any node."""
+        """Wipe the disk of a random node."""
         if self._may_empty_a_disk():
             self._cluster.wipe(self._random.choice(sorted(self._cluster.nodes)))
 
     def replay_apart(self) -> None:
-        """Cut two nodes off and restart them, mostly starved of CPU time so that they replay slowly."""
+        """Partition two nodes from the rest and restart them, usually starved of CPU so that they replay slowly."""
         cluster, random = self._cluster, self._random
         two = random.sample(sorted(cluster.nodes), 2)
         cluster.partition(two, [name for name in cluster.nodes if name not in two])
@@ -60,7 +60,7 @@ class VoterFaults:
         cluster.heal()
 
     def lose_leader_in_removal(self) -> None:
-        """Cut the leader's power when only some nodes know that a removal is committed. The others must elect."""
+        """Cut the leader's power when only some nodes know that a removal is committed, and expect a new leader."""
         cluster, random = self._cluster, self._random
         leader = self._calm_leader() if len(self._voters()) > 3 else None
         if leader is None:
@@ -80,13 +80,14 @@ class VoterFaults:
         cluster.power_cut(leader)
         cluster.run(1.5)
         if not self._until(lambda: self._leader() is not None, _ELECTION_S):
-            cluster._judge.object(f"{', '.join(rest)} elect no leader after {leader} died while it removed {goes}")
+            cluster._judge.object(f"{', '.join(rest)} elected no leader after {leader} died while removing {goes}")
         cluster.heal()
 
     def empty_new_voter(self) -> None:
         """
-        While one voter is down, give another's vote to a spare and empty the spare's disk. The voter that returns links
-        with the spare first, and is cut off with it as soon as it learns of the change.
+        While one voter is down, swap another voter for a spare node and wipe the spare's disk.
+
+        The returning voter connects to the spare first. The two are isolated as soon as it learns of the change.
         """
         cluster, random = self._cluster, self._random
         leader = self._calm_leader() if self._may_empty_a_disk() else None
@@ -132,16 +133,16 @@ class VoterFaults:
         self._until(self._is_idle, 12.0)
 
     def _is_idle(self) -> bool:
-        """Whether the cluster is formed, and no node is changing the voters."""
+        """Return whether the cluster is formed and no voter change is in progress."""
         return bool(self._voters()) and not any(node._voter_changes for node in self._cluster.nodes.values())
 
     def _may_empty_a_disk(self) -> bool:
         nodes = self._cluster.nodes.values()
-        # Only running nodes tell the voters, so the list is certain only while there is a leader.
+        # The voter list is read from running nodes, so it is reliable only while there is a leader.
         return self._fewest >= 3 and self._leader() is not None and not any(node.is_out for node in nodes)
 
     def _calm_leader(self) -> str | None:
-        """End all faults and return the leader; None if there is none, or the voters are not intact and steady."""
+        """Clear all faults and return the leader, or None if there is none or the voters are not intact and stable."""
         cluster, voters = self._cluster, self._voters()
         if not self._is_idle() or any(cluster.nodes[name].is_out for name in voters):
             return None
