@@ -29,9 +29,8 @@ from pydrm.core.commands.resources import AddResources, Place
 from pydrm.core.commands.settings import Form
 from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.machine import apply
-from pydrm.core.restoring import Restoring
 from pydrm.core.sections import Section
-from pydrm.core.snapshot import Head, take
+from pydrm.core.snapshot import Head, Restoring, take
 from pydrm.core.state.records.assignments import Assignment, Phase
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.settings import Voter

@@ -9,8 +9,7 @@ from aiohttp import web
 
 from pydrm.admin.answers import MANAGER, answer, answer_of
 from pydrm.admin.bodies import PART_MAX, Ids, Pause, Reconnection, Release, Sending, body, resources_in, timeout_of
-from pydrm.config.difference import changed_fields
-from pydrm.core.state.records.resource import Resource
+from pydrm.core.state.records.resource import Resource, changed_fields
 from pydrm.errors import ClusterRefused, ConfigurationError
 from pydrm.system.incremental_free import free_in_parts
 from pydrm.text.confusables import remark_on_id

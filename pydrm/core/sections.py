@@ -24,10 +24,9 @@ from pydrm.core.state.records.assignments import Assignment, Holder
 from pydrm.core.state.records.audit import AuditEntry
 from pydrm.core.state.records.budgets import Budget
 from pydrm.core.state.records.checkpoints import Checkpoint, Watermark
-from pydrm.core.state.records.cordons import Cordon
 from pydrm.core.state.records.definitions import Record
 from pydrm.core.state.records.events import Cleanup, Delivery, Event, Published
-from pydrm.core.state.records.nodes import Node
+from pydrm.core.state.records.nodes import Cordon, Node
 from pydrm.core.state.records.requirements import requirements_of
 from pydrm.core.state.records.traits import Traits
 from pydrm.core.state.state import State

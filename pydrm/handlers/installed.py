@@ -12,11 +12,11 @@ specification of packaging.python.org.
 from __future__ import annotations
 
 from functools import cache
+from importlib.metadata import entry_points
 
 from pydrm.agent.handles.kind import Kind
 from pydrm.errors import ConfigurationError
 from pydrm.system.clock import Clock, Random
-from pydrm.system.entry_points import entry_points
 from pydrm.system.log import event, get_logger
 
 logger = get_logger(__name__)
@@ -27,7 +27,7 @@ GROUP = "pydrm.kinds"
 @cache
 def installed_names() -> frozenset[str]:
     """Return the kinds of all packages that were installed when this was called first. That takes some milliseconds."""
-    return frozenset(point.name for point in entry_points(GROUP))
+    return frozenset(point.name for point in entry_points(group=GROUP))
 
 
 def installed_kind(name: str, *, clock: Clock, random: Random) -> Kind | None:
@@ -37,7 +37,7 @@ def installed_kind(name: str, *, clock: Clock, random: Random) -> Kind | None:
     Raises:
         ConfigurationError: Two packages have one, or it cannot be loaded or used.
     """
-    found = [point for point in entry_points(GROUP) if point.name == name]
+    found = [point for point in entry_points(group=GROUP) if point.name == name]
     if not found:
         return None
     from pydrm.handlers.custom import kind_of

@@ -17,7 +17,7 @@ from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import InvalidResource
 from pydrm.handlers.fields.reader import InvalidField, Read, Values
 from pydrm.sources.fetching import printable
-from pydrm.sources.formats.yaml_scalars import Readings
+from pydrm.sources.formats.yaml_loader import Readings
 from pydrm.sources.http.secret import names_secret
 from pydrm.sources.options import SourceOptions
 

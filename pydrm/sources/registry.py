@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from functools import cache
+from importlib.metadata import EntryPoint, entry_points
 from typing import TYPE_CHECKING, Any
 
 from pydrm.agent.cluster import Cluster
@@ -18,12 +19,9 @@ from pydrm.core.state.records.definitions import SOURCE_PREFIX
 from pydrm.errors import ConfigurationError
 from pydrm.sources.names import APPLIED
 from pydrm.system.clock import Clock, Random
-from pydrm.system.entry_points import entry_points
 from pydrm.system.log import event, get_logger
 
 if TYPE_CHECKING:
-    from importlib.metadata import EntryPoint
-
     from pydrm.sources.fetching import Origin
     from pydrm.sources.sync import DefinitionMaker
 
@@ -36,7 +34,7 @@ GROUP = "pydrm.sources"
 @cache
 def _installed() -> tuple[EntryPoint, ...]:
     """Return the entry points. Cached, because this searches all packages, and tests make many managers."""
-    return entry_points(GROUP)
+    return tuple(entry_points(group=GROUP))
 
 
 class Sources:
@@ -91,7 +89,7 @@ class Sources:
         self._kinds.offer(SOURCE_PREFIX + name, lambda: self._kind(origin()))
 
     def _kind(self, origin: Origin) -> Kind:
-        from pydrm.sources.kind import SourceKind
+        from pydrm.sources.sync import SourceKind
 
         return SourceKind(origin, self._intake, self._cluster, clock=self._clock, random=self._random)
 

@@ -8,7 +8,7 @@ refuses its changes.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator, Mapping, MutableSequence, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableSequence, Sequence
 from hashlib import blake2b
 from typing import Any, Protocol
 
@@ -24,12 +24,14 @@ from pydrm.core.state.records.resource import Json, Resource
 from pydrm.engine import definition_of
 from pydrm.errors import Fenced, InvalidResource, Temporary, Unavailable
 from pydrm.handlers.delivery.log_fields import log_fields
+from pydrm.handlers.fields.rate_limit_key import held_back_as
 from pydrm.sources.diff import Comparison, ImplausibleList, compare, kept_definition
 from pydrm.sources.entries import SourceEntries
-from pydrm.sources.fetching import FetchedList, Fetcher, FetchFailed
-from pydrm.sources.formats.yaml_scalars import Readings
+from pydrm.sources.fetching import FetchedList, Fetcher, FetchFailed, Origin
+from pydrm.sources.formats.yaml_loader import Readings
 from pydrm.sources.options import SourceOptions
-from pydrm.system.clock import Clock
+from pydrm.sources.plugin import PluginOrigin
+from pydrm.system.clock import Clock, Random
 from pydrm.system.incremental_free import free_in_parts
 from pydrm.system.log import event, get_logger
 
@@ -318,3 +320,44 @@ def _remarks(entries: SourceEntries, foreign: Sequence[str]) -> str:
 def _mapping(value: object) -> Mapping[str, Any]:
     """Return *value* if it is a mapping, else an empty one: another version may have written the checkpoint."""
     return value if isinstance(value, Mapping) else {}
+
+
+BACKOFF_CAP_S = 60.0
+
+
+class SourceKind:
+    """
+    Args:
+        origin: Where the list comes from.
+        cluster: Returns the access to the cluster. Called only while a source is held.
+    """
+
+    def __init__(
+        self, origin: Origin, intake: DefinitionMaker, cluster: Callable[[], Cluster], *, clock: Clock, random: Random
+    ) -> None:
+        self._origin = origin
+        # A fetched list takes effect through the log, which refuses old tokens. A class of the app's may do more.
+        self.only_guarded_sockets = not isinstance(origin, PluginOrigin)
+        self._intake = intake
+        self._cluster = cluster
+        self._clock = clock
+        self._random = random
+
+    def validate(self, resource: Resource) -> None:
+        self._origin.check(resource)
+
+    def held_back_as(self, resource: Resource) -> str:
+        return held_back_as(resource)
+
+    async def run(self, hold: Hold) -> None:
+        options = self._origin.check(hold.resource)
+        fetcher = self._origin.fetcher(hold)
+        holding = SourceSync(hold, options, fetcher, self._intake, self._cluster(), self._clock)
+        try:
+            await holding.live(self._backoff(options.poll_s))
+        finally:
+            await fetcher.close()
+
+    def _backoff(self, poll_s: float) -> Backoff:
+        """Return a backoff whose longest delay is *poll_s*, but at least 1 s and at most `BACKOFF_CAP_S`."""
+        return Backoff(self._random, base_s=0.5, cap_s=max(1.0, min(poll_s or BACKOFF_CAP_S, BACKOFF_CAP_S)))

@@ -43,9 +43,8 @@ from pydrm.core.commands.settings import Form
 from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.invariants import check
 from pydrm.core.machine import Outcome, apply
-from pydrm.core.restoring import Restoring
 from pydrm.core.sections import Section
-from pydrm.core.snapshot import Head, take
+from pydrm.core.snapshot import Head, Restoring, take
 from pydrm.core.state.answers import Answer, Done, Reason, Refused
 from pydrm.core.state.changes import AssignmentChanged
 from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase

@@ -14,9 +14,8 @@ from pydrm.core.commands.resources import Place
 from pydrm.core.commands.settings import Form
 from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.invariants import check, verify
-from pydrm.core.restoring import Restoring
 from pydrm.core.sections import Section
-from pydrm.core.snapshot import CHUNK_ITEMS, Head, take
+from pydrm.core.snapshot import CHUNK_ITEMS, Head, Restoring, take
 from pydrm.core.state.records.assignments import Assignment, Condition, Phase
 from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.state import State

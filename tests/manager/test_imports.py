@@ -8,9 +8,7 @@ import sys
 NOT_USED = (
     "aiohttp",
     "cryptography",
-    "email",
     "http.client",
-    "importlib.metadata",
     "multiprocessing",
     "pysyncobj",
     "redis",

@@ -23,7 +23,7 @@ from pydrm.core.state.changes import (
     Uncordoned,
     WatermarkDropped,
 )
-from pydrm.core.state.records import cordons
+from pydrm.core.state.records import nodes as records
 from pydrm.core.state.records.nodes import Node, NodeState, Role
 from pydrm.core.state.records.requirements import labels_of
 from pydrm.core.state.records.settings import Settings
@@ -192,7 +192,7 @@ def decide_cordon(state: State, command: Cordon) -> Decision:
     if old is not None and old.drains == command.drains:
         return Decision(Done(unchanged=1))
     since_ms = old.since_ms if old is not None else state.wall_ms
-    return Decision(Done(updated=1), (Cordoned(cordons.Cordon(command.node, command.drains, since_ms)),))
+    return Decision(Done(updated=1), (Cordoned(records.Cordon(command.node, command.drains, since_ms)),))
 
 
 def decide_uncordon(state: State, command: Uncordon) -> Decision:

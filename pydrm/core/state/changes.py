@@ -17,9 +17,8 @@ from pydrm.core.state.records.assignments import Assignment
 from pydrm.core.state.records.audit import AuditEntry
 from pydrm.core.state.records.budgets import Budget
 from pydrm.core.state.records.checkpoints import Checkpoint, Watermark
-from pydrm.core.state.records.cordons import Cordon
 from pydrm.core.state.records.definitions import Record
-from pydrm.core.state.records.nodes import Node
+from pydrm.core.state.records.nodes import Cordon, Node
 from pydrm.core.state.records.rebalancing import Evenness, Impairment
 from pydrm.core.state.records.settings import Settings
 from pydrm.core.state.records.traits import Traits

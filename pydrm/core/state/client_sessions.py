@@ -13,8 +13,7 @@ import msgspec
 
 from pydrm.core.state.answers import Answer
 from pydrm.core.state.records.nodes import Incarnation
-from pydrm.core.tables.grouped_table import GroupedTable
-from pydrm.core.tables.table import ShortTable
+from pydrm.core.tables.table import GroupedTable, ShortTable
 
 
 class Floor(msgspec.Struct, frozen=True, gc=False, array_like=True):

@@ -26,8 +26,7 @@ from pydrm.core.state.ledger_changes import (
 )
 from pydrm.core.state.records.definitions import Record
 from pydrm.core.state.records.events import Cleanup, Delivery, DeliveryKey, Event, Published
-from pydrm.core.tables.grouped_table import GroupedTable
-from pydrm.core.tables.table import ShortTable, Table
+from pydrm.core.tables.table import GroupedTable, ShortTable, Table
 
 CLEANUP_EVENTS_MAX = 500
 

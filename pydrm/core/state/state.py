@@ -55,9 +55,8 @@ from pydrm.core.state.records.assignments import AssignmentKey, Holder
 from pydrm.core.state.records.audit import AuditEntry
 from pydrm.core.state.records.budgets import Budget, Holdback, host_of
 from pydrm.core.state.records.checkpoints import Watermark
-from pydrm.core.state.records.cordons import Cordon
 from pydrm.core.state.records.definitions import Definition, ParkedCause, Record
-from pydrm.core.state.records.nodes import Incarnation, Node
+from pydrm.core.state.records.nodes import Cordon, Incarnation, Node
 from pydrm.core.state.records.rebalancing import Evenness, Impairment
 from pydrm.core.state.records.requirements import Requirements, requirements_of
 from pydrm.core.state.records.settings import Settings

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Iterator
 
 from pydrm.core.decide.protocol import PROTOCOL, exceeds
-from pydrm.core.restoring import Restoring
+from pydrm.core.snapshot import Restoring
 from pydrm.core.state.state import State
 from pydrm.engine.disk.data_directory import DataDirectory
 from pydrm.engine.disk.disk import Files

@@ -12,10 +12,10 @@ from collections.abc import Awaitable, Callable
 from msgspec.structs import replace
 
 from pydrm.config.config import Config
-from pydrm.config.difference import changed_fields
 from pydrm.core.decide.protocol import in_force, raisable
 from pydrm.core.state.records.definitions import SOURCE_PREFIX
 from pydrm.core.state.records.nodes import NodeState
+from pydrm.core.state.records.resource import changed_fields
 from pydrm.core.state.state import State
 from pydrm.errors import Unavailable
 from pydrm.manager.api.budget_groups import groups_limited_by, groups_named, has_limits_of

@@ -16,9 +16,8 @@ from operator import itemgetter
 from pydrm.core.decide.placement.rebalance_delay import passed_over
 from pydrm.core.decide.recovery import longest_lease_s
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Condition, Holder, Phase
-from pydrm.core.state.records.cordons import Cordon
 from pydrm.core.state.records.definitions import Record
-from pydrm.core.state.records.nodes import Node
+from pydrm.core.state.records.nodes import Cordon, Node
 from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.state import State
 from pydrm.engine import resource_of

@@ -29,8 +29,7 @@ from pydrm.handlers.http.retry_after import OVERLOADED, asked_wait_s, may_soon_p
 from pydrm.sources.entries import list_at
 from pydrm.sources.fetching import Api, FetchedList, Fetcher, FetchFailed
 from pydrm.sources.formats.chunked_json import AT_ONCE_BYTES_MAX, decode_json
-from pydrm.sources.http.link_header import next_link
-from pydrm.sources.http.request import HttpRequest, NoNextPage, next_url, without_query
+from pydrm.sources.http.request import HttpRequest, NoNextPage, next_link, next_url, without_query
 from pydrm.sources.http.secret import revealed
 from pydrm.sources.options import SourceOptions
 from pydrm.system.clock import Clock

@@ -18,8 +18,7 @@ from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.sections import Section
 from pydrm.core.snapshot import take
 from pydrm.core.state.answers import Done, Reason
-from pydrm.core.state.indexes.anti_affinity import AntiAffinity
-from pydrm.core.state.indexes.assignments import Lot
+from pydrm.core.state.indexes.assignments import AntiAffinity, Lot
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.resource import Resource
 from tests.core.build import Cluster, begun, calls, numbered, refused, through_bytes

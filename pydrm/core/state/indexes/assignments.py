@@ -11,14 +11,13 @@ both come from one counter. Therefore a replica that read a snapshot decides lik
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Hashable, Iterable, Iterator
+from collections import Counter, defaultdict
+from collections.abc import Hashable, Iterable, Iterator, Mapping
 from heapq import merge
 from typing import TypeVar
 
 from msgspec.structs import replace
 
-from pydrm.core.state.indexes.anti_affinity import AntiAffinity
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 from pydrm.core.state.records.nodes import Incarnation
 from pydrm.core.state.records.requirements import Requirements
@@ -345,3 +344,59 @@ def _count_at(nodes: dict[str, dict[Lot, int]], node: str, lot: Lot, difference:
     _count(lots, lot, difference)
     if not lots:
         del nodes[node]
+
+
+class AntiAffinity:
+    """
+    Belongs to the index, and follows from the assignments. For the thread that writes the state.
+
+    Attributes:
+        counts: For each name in `apart`, how many resources stay on each node; zeros are left out.
+    """
+
+    def __init__(self) -> None:
+        self.counts: dict[str, dict[str, int]] = {}
+        self._crowded: CachedFilter[str] = CachedFilter()
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, AntiAffinity) and self.counts == other.counts
+
+    __hash__ = None  # type: ignore[assignment]
+
+    def __repr__(self) -> str:
+        return repr(self.counts)
+
+    def count(self, name: str, node: str, difference: int) -> None:
+        nodes = self.counts.setdefault(name, {})
+        total = nodes.get(node, 0) + difference
+        if total:
+            nodes[node] = total
+        else:
+            del nodes[node]
+        if nodes:
+            self._crowded.note(name)
+        else:
+            del self.counts[name]
+            self._crowded.drop(name)
+
+    def crowded(self, places: Mapping[str, str]) -> list[str]:
+        """
+        The names of `apart` of which one place has at least two more resources than another, sorted.
+
+        Args:
+            places: The place of each node that may be given resources.
+        """
+
+        def is_crowded(name: str) -> bool:
+            counts = self.by_place(name, places).values()
+            return bool(counts) and max(counts) - min(counts) > 1
+
+        return sorted(self._crowded.passing(self.counts, is_crowded, dict(places)))
+
+    def by_place(self, name: str, places: Mapping[str, str]) -> Counter[str]:
+        """How many each place has, also those that have none. Call it on any thread."""
+        counts = Counter(dict.fromkeys(places.values(), 0))
+        for node, count in dict(self.counts.get(name, {})).items():
+            if node in places:
+                counts[places[node]] += count
+        return counts

@@ -182,3 +182,9 @@ def _json(value: Any, shown: str, name: str, depth: int = 0) -> Json:
         return {key: _json(item, shown, name, depth + 1) for key, item in value.items()}
     hint = "; write it in quotes" if type(value).__name__ in ("date", "datetime", "time") else ""
     raise InvalidResource(f"must be a JSON value, not {type(value).__name__}{hint}", resource=shown, field=name)
+
+
+def changed_fields(before: Resource, after: Resource) -> list[str]:
+    """Return the names of the fields that *before* and *after* have with different values, or only one of them has."""
+    old, new = before.to_dict(), after.to_dict()
+    return sorted(name for name in {**old, **new} if name not in old or name not in new or old[name] != new[name])

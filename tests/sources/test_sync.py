@@ -24,8 +24,8 @@ from pydrm.handlers.fields.reader import FieldReader
 from pydrm.manager.definitions import PART_DEFINITIONS_MAX, DefinitionBuilder
 from pydrm.sources.fetching import Api, FetchedList, Fetcher, FetchFailed
 from pydrm.sources.http.origin import HttpOrigin
-from pydrm.sources.kind import SourceKind
 from pydrm.sources.options import SourceOptions
+from pydrm.sources.sync import SourceKind
 from pydrm.system.clock import SystemClock
 from pydrm.system.incremental_free import PART_MAX
 from pydrm.testing.held import Held

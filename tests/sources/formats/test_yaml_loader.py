@@ -15,7 +15,7 @@ from pydrm.core.state.records.definitions import Definition
 from pydrm.engine import definition_of, resource_of
 from pydrm.handlers.fields.reader import FieldReader, text, whole_number
 from pydrm.sources.entries import SourceEntries
-from pydrm.sources.formats.yaml_scalars import Readings
+from pydrm.sources.formats.yaml_loader import Readings
 from pydrm.sources.options import SourceOptions
 from tests.sources.build import detail, ids, manager, play
 from tests.waiting import until
