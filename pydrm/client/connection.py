@@ -8,14 +8,16 @@ It uses http.client. With aiohttp a command would take more than twice as long, 
 from __future__ import annotations
 
 import http.client
+import json
 import ssl
+from http import HTTPStatus
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from pydrm.client.credentials import Credentials
-from pydrm.client.errors import Unanswered
-from pydrm.errors import ConfigurationError
+from pydrm.errors import ClusterRefused, ConfigurationError, DrmError, InvalidResource, Unavailable
+from pydrm.system.tls_context import context_of, load_pair, node_named_in
+from pydrm.system.token_file import tokens_in
 from pydrm.system.unix_socket import connected
 
 _TLS_HINTS = {
@@ -24,6 +26,8 @@ _TLS_HINTS = {
 }
 _ADMIN_HINT = "; a node listens there if it runs and its setting `admin` has this address"
 _PORT_HINT = "; without a port this is port {port}, and most nodes have the admin API at 8001"
+
+_UNKNOWN = ("no-majority", "timeout", "unsent")
 
 
 class Address(NamedTuple):
@@ -159,3 +163,91 @@ class _LocalConnection(http.client.HTTPConnection):
 def _shown(url: str) -> str:
     """Return *url* for an error, without a password."""
     return repr(url if "@" not in url else f"{url.partition('://')[0]}://...@{url.rpartition('@')[2]}")
+
+
+class Credentials:
+    """
+    The files are read for each request, so they may be replaced.
+
+    Args:
+        token_file: Its first line is the token.
+        cert, key, ca: PEM files for https. Without *ca*, servers need a certificate for their host name from a CA that
+            this machine trusts.
+    """
+
+    def __init__(
+        self,
+        *,
+        token_file: Path | None = None,
+        cert: Path | None = None,
+        key: Path | None = None,
+        ca: Path | None = None,
+    ) -> None:
+        if (cert is None) != (key is None):
+            raise ConfigurationError("tls_cert and tls_key belong together", field="tls_key" if cert else "tls_cert")
+        self._token_file = token_file
+        self._cert, self._key, self._ca = cert, key, ca
+
+    def headers(self) -> dict[str, str]:
+        """Return the header with the token, if there is one. Raises ConfigurationError if its file has none."""
+        if self._token_file is None:
+            return {}
+        return {"Authorization": f"Bearer {tokens_in(self._token_file, 'admin_token_file')[0]}"}
+
+    def context(self) -> ssl.SSLContext:
+        """Return the TLS settings for a connection to a node. Raises ConfigurationError."""
+        if self._ca is not None:
+            return context_of(ssl.PROTOCOL_TLS_CLIENT, cert=self._cert, key=self._key, ca=self._ca)
+        context = ssl.create_default_context()
+        if self._cert is not None and self._key is not None:
+            load_pair(context, self._cert, self._key)
+        return context
+
+    def check_server(self, connected: Any) -> None:
+        """Refuse a server that has a certificate of the CA and is no node. Raises Unanswered."""
+        if self._ca is not None and not node_named_in(connected.getpeercert())[1]:
+            raise Unanswered("its certificate names no node", reason="unreachable", unsent=True)
+
+
+class Unanswered(Unavailable):
+    """
+    No node has carried the request out, or none has confirmed it.
+
+    Attributes:
+        reason: "unreachable", "timeout", "no-majority" or "unsent".
+        unsent: Whether the request will certainly never take effect.
+    """
+
+    def __init__(self, message: str, *, reason: str, unsent: bool = False) -> None:
+        super().__init__(message)
+        self.reason = reason
+        self.unsent = unsent
+
+
+def failure_of(status: int, content: bytes, url: str) -> DrmError:
+    """Return the error for an answer with a *status* other than 200, from the node at *url*."""
+    try:
+        answer: Any = json.loads(content)
+        text, reason = str(answer["error"]), str(answer["reason"])
+        resource, field = str(answer.get("resource") or ""), str(answer.get("field") or "")
+    except (ValueError, TypeError, KeyError, AttributeError):
+        return ConfigurationError(f"{url} is not the admin API of a node", field="admin")
+    if status == HTTPStatus.UNAUTHORIZED:
+        way_out = "PYDRM_ADMIN_TOKEN_FILE must name a file with its token"
+        if url.startswith("https"):
+            way_out += ", or PYDRM_TLS_CERT, PYDRM_TLS_KEY and PYDRM_TLS_CA a certificate of its CA"
+        return ConfigurationError(f"{url} does not know this client: {way_out}", field="admin_token_file")
+    if status == HTTPStatus.FORBIDDEN:
+        return ConfigurationError(text, field="admin")
+    if reason in _UNKNOWN:
+        return Unanswered(text, reason=reason, unsent=reason == "unsent")
+    if status in (HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT):
+        return ClusterRefused(text, reason=reason)
+    if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+        return DrmError(text)
+    if resource:
+        # The class writes the beginning itself.
+        return InvalidResource(
+            text.removeprefix(f"resource {resource!r}, field {field!r}: "), resource=resource, field=field
+        )
+    return ConfigurationError(text.removeprefix(f"{field}: ") if field else text, field=field)

@@ -17,9 +17,7 @@ from collections.abc import Sequence
 from http import HTTPStatus
 from typing import Any, NamedTuple
 
-from pydrm.client.connection import Address, HttpConnection, HttpRequest
-from pydrm.client.credentials import Credentials
-from pydrm.client.errors import Unanswered, failure_of
+from pydrm.client.connection import Address, Credentials, HttpConnection, HttpRequest, Unanswered, failure_of
 from pydrm.errors import ClusterRefused, ConfigurationError
 from pydrm.text.timeouts import Timeout, seconds_of
 

@@ -9,14 +9,19 @@ from collections.abc import Callable, Iterable, Sequence
 from pydrm.agent.reports.refusal import error_of
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.resources import AddResources
-from pydrm.core.state.answers import Done, Reason, Refused
+from pydrm.core.commands.settings import RaiseProtocol
+from pydrm.core.decide.protocol import PROTOCOL, raisable
+from pydrm.core.decide.settings import decide_raise_protocol
+from pydrm.core.state.answers import Answer, Done, Reason, Refused
 from pydrm.core.state.records.definitions import Definition
-from pydrm.errors import Unavailable
+from pydrm.core.state.records.resource import Resource
+from pydrm.core.state.state import State
+from pydrm.errors import ClusterRefused, Unavailable
 from pydrm.manager.definitions import PART_DEFINITIONS_MAX, checked_id, parts
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.system.clock import Clock
 
-_EARLY_AGAIN_S = 0.05
+_RETRY_S = 0.05
 
 
 class CallersProposer:
@@ -49,7 +54,7 @@ class CallersProposer:
             is_early = answer.reason is Reason.UNSUPPORTED and node.supervisor.upgrade_wait.is_over
             if not is_early or self._clock.now() >= deadline:
                 raise error_of(answer)
-            await self._clock.sleep(_EARLY_AGAIN_S)
+            await self._clock.sleep(_RETRY_S)
 
     async def add(self, definitions: Iterable[Definition], timeout: float, *, if_absent: bool = False) -> None:
         """
@@ -65,7 +70,7 @@ class CallersProposer:
             await self.propose(AddResources(part, if_absent), deadline - self._clock.now())
 
     async def propose_for(
-        self, ids: Sequence[str], command: Callable[[tuple[str, ...]], Command], timeout: float
+        self, ids: Sequence[str | Resource], command: Callable[[tuple[str, ...]], Command], timeout: float
     ) -> list[str]:
         """
         Propose *command* for the resources *ids*, some hundred at a time; return the ids that the cluster has.
@@ -73,11 +78,43 @@ class CallersProposer:
         Raises:
             ConfigurationError: One of *ids* cannot be an id; nothing was proposed.
         """
-        ids = [checked_id(id) for id in ids]
+        checked = [checked_id(id) for id in ids]
         missing: set[str] = set()
         deadline = self._clock.now() + timeout
-        for start in range(0, len(ids), PART_DEFINITIONS_MAX):
-            part = tuple(ids[start : start + PART_DEFINITIONS_MAX])
+        for start in range(0, len(checked), PART_DEFINITIONS_MAX):
+            part = tuple(checked[start : start + PART_DEFINITIONS_MAX])
             done = await self.propose(command(part), deadline - self._clock.now())
             missing.update(done.missing)
-        return [id for id in dict.fromkeys(ids) if id not in missing]
+        return [id for id in dict.fromkeys(checked) if id not in missing]
+
+    async def propose_fresh(self, command: Callable[[], Command], timeout: float) -> None:
+        """Propose *command*, and another one for as long as the cluster answers that the last one was stale."""
+        deadline = self._clock.now() + timeout
+        while True:
+            try:
+                await self.propose(command(), deadline - self._clock.now())
+                return
+            except ClusterRefused as refused:
+                if refused.reason != "stale" or self._clock.now() + _RETRY_S >= deadline:
+                    raise
+            await self._clock.sleep(_RETRY_S)
+
+    async def finish_upgrade(self, timeout: float) -> int:
+        """As `ResourceManager.finish_upgrade`."""
+        node = self._running()
+        found: Answer | int = await node.engine.read(_next_protocol)
+        if isinstance(found, int):
+            found = await node.engine.propose(RaiseProtocol(found), timeout=timeout)
+        # Stale: it is in force already.
+        if isinstance(found, Refused) and found.reason is not Reason.STALE:
+            raise error_of(found)
+        settings = node.engine.state.settings
+        assert settings is not None
+        return settings.protocol
+
+
+def _next_protocol(state: State) -> int | Refused:
+    """The protocol to raise to; or the refusal, which need not go through the log."""
+    to = raisable(state) or PROTOCOL
+    answer = decide_raise_protocol(state, RaiseProtocol(to)).answer
+    return answer if isinstance(answer, Refused) else to

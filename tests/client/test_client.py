@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import inspect
 import socket
 import threading
 from collections.abc import Iterator
@@ -11,7 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 import pydrm
-from pydrm import Client, ClusterRefused, ConfigurationError, InvalidResource, Resource, ResourceManager, Unavailable
+from pydrm import Client, ClusterRefused, ConfigurationError, InvalidResource, Resource, Unavailable
 from pydrm.results import AssignmentView, Delivered, FailedDelivery, Publication
 from tests.admin.fake_manager import FakeManager, failing, minority
 from tests.cli.served import served
@@ -100,21 +99,6 @@ def test_budgets_and_voters_are_changed() -> None:
         client.voters.add("d")
         client.voters.remove("a")
         assert client.voters.names() == ["b", "c", "d"]
-
-
-def test_the_methods_have_the_names_and_arguments_of_those_of_a_manager() -> None:
-    of_client_only = {"compare", "on_progress"}
-    for of_client, of_manager in (
-        (Client, ResourceManager),
-        *(
-            (type(getattr(Client("8001"), name)), type(getattr(ResourceManager(cluster="c", node="n"), name)))
-            for name in ("budgets", "settings", "voters", "webhooks")
-        ),
-    ):
-        for name, method in inspect.getmembers(of_client, inspect.isfunction):
-            if not name.startswith("_") and name not in of_client_only:
-                theirs = inspect.signature(getattr(of_manager, name)).parameters.keys()
-                assert inspect.signature(method).parameters.keys() - of_client_only == theirs - {"hold"}, name
 
 
 def test_errors_are_those_of_a_manager() -> None:

@@ -65,3 +65,19 @@ def test_a_web_worker_that_waits_for_its_turn_loads_them_before_it_takes_over() 
     )
 
     assert {"pydrm.handlers.websocket.kind", "pydrm.handlers.redis.stream"} <= loaded
+
+
+def test_the_released_import_paths_of_the_parts_still_work() -> None:
+    loaded = loaded_by(
+        "from pydrm.manager.budgets import Budgets",
+        "from pydrm.manager.settings import Settings",
+        "from pydrm.manager.voters import Voters",
+        "from pydrm.manager.webhooks import FailedDelivery, Webhooks",
+        "import pydrm.manager.budgets",
+        "assert pydrm.manager.budgets.Budgets is Budgets",
+        "drm = pydrm.ResourceManager(cluster='c', node='a')",
+        "parts = (drm.budgets, drm.settings, drm.voters, drm.webhooks)",
+        "assert tuple(map(type, parts)) == (Budgets, Settings, Voters, Webhooks)",
+    )
+
+    assert "pydrm.manager.budgets" in loaded

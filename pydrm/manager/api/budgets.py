@@ -8,14 +8,13 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
-from pydrm.config.budget_limits import budget_of, checked_group
+from pydrm.config.budget_limits import budget_of, checked_group, host_in
 from pydrm.core.commands.budgets import EndHoldback, SetBudget
 from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.answers import Reason
 from pydrm.core.state.records.budgets import CONNECTIONS_MAX, Budget
 from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused
-from pydrm.manager.api.budget_groups import groups_limited_by, groups_named, is_used
 from pydrm.manager.dispatch import Timeout, forward_to_node, on_node_loop, seconds_of
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.proposer import CallersProposer
@@ -165,3 +164,42 @@ def _row(group: str, budget: Budget, state: State) -> BudgetRow:
         "sessions": sum(budget.sessions),
         "held_back": {"seconds": holdback.duration_ms / 1000, "reason": holdback.reason} if holdback else None,
     }
+
+
+def groups_named(name: str, state: State) -> tuple[str, ...]:
+    """
+    Return the groups that a budget for *name* limits: *name*, or the host in it if only that group has resources.
+
+    Both, if neither has resources yet: these may come into either.
+    """
+    host = host_in(name)
+    if host in ("", name) or is_used(name, state):
+        return (name,)
+    return (host,) if is_used(host, state) else (name, host)
+
+
+def groups_limited_by(name: str, state: State) -> tuple[str, ...]:
+    """Return the groups whose limits a budget for *name* has set."""
+    exact, host = state.budgets.get(name), host_in(name)
+    if exact is None or not exact.limits:  # it may only be held back
+        return groups_named(name, state)
+    other = state.budgets.get(host) if host != name and not is_used(name, state) else None
+    return (name, host) if has_limits_of(exact, other) else (name,)
+
+
+def has_limits_of(one: Budget | SetBudget, other: Budget | None) -> bool:
+    """Return whether *other* is a budget with the limits of *one*."""
+    return other is not None and _limits(one) == _limits(other)
+
+
+def is_used(group: str, state: State) -> bool:
+    """Return whether any resource is in *group*, held or not."""
+    return group in state.index.groups or any(
+        record.definition.group == group for record in list(state.records.values())
+    )
+
+
+def _limits(budget: Budget | SetBudget) -> tuple[float, ...]:
+    # With a limit for each node alone, the cluster counts connections up to this number.
+    connections = budget.connections if budget.connections < CONNECTIONS_MAX else 0
+    return (budget.connects_per_s, connections, budget.requests_per_s, budget.sessions_per_day)

@@ -11,6 +11,7 @@ After a failure the node hands over nothing: the other nodes wait until its leas
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import contextlib
 import logging
@@ -41,7 +42,7 @@ from pydrm.core.state.records.assignments import AssignmentKey
 from pydrm.core.state.records.events import Delivery
 from pydrm.core.state.records.nodes import Role
 from pydrm.engine import Engine, EngineConfig, Host, Mailbox, Security, TlsFiles
-from pydrm.errors import DrmError, Unavailable
+from pydrm.errors import ConfigurationError, DrmError, Unavailable
 from pydrm.manager.lifecycle.handover import Handover
 from pydrm.manager.lifecycle.upgrade_file import UpgradeFile
 from pydrm.manager.views.quorum import Quorum, missing_votes
@@ -402,3 +403,18 @@ def _security(config: Config) -> Security:
     if config.tls_cert is None or config.tls_key is None or config.tls_ca is None:
         return Security(insecure=config.insecure)
     return Security(TlsFiles(config.tls_cert, config.tls_key, config.tls_ca))
+
+
+def refuse_green_threads() -> None:
+    """
+    Raise ConfigurationError if threads here are not real ones.
+
+    A node renews its lease, and cuts its connections at the end of it, on threads that run while the app computes.
+    """
+    library = _thread.start_new_thread.__module__.partition(".")[0]
+    if library in ("gevent", "eventlet"):
+        message = (
+            f"{library} has replaced the threads of this process, and a node needs real ones; "
+            "run the node in a process of its own, as with `pydrm run`, and use pydrm.Client here"
+        )
+        raise ConfigurationError(message)

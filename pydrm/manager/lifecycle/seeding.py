@@ -18,7 +18,7 @@ from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.records.resource import changed_fields
 from pydrm.core.state.state import State
 from pydrm.errors import Unavailable
-from pydrm.manager.api.budget_groups import groups_limited_by, groups_named, has_limits_of
+from pydrm.manager.api.budgets import groups_limited_by, groups_named, has_limits_of
 from pydrm.manager.definitions import DefinitionBuilder
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.proposer import CallersProposer

@@ -4,16 +4,27 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Iterator
+
 from pydrm.config.config import Config
-from pydrm.core.decide.protocol import PROTOCOL
+from pydrm.core.decide.placement.candidates import accepts
+from pydrm.core.decide.placement.rebalance_delay import waits
+from pydrm.core.decide.protocol import PROTOCOL, in_force
+from pydrm.core.state.records.traits import CAPACITY_ONE
 from pydrm.core.state.state import State
 from pydrm.core.suspects import suspicion
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.views.quorum import missing_votes
 from pydrm.manager.views.rows import node_rows, recovery_problem, resource_counts
-from pydrm.manager.views.unmet_constraints import unkept_wishes
+from pydrm.monitoring.probes import Health
 from pydrm.results import ClusterStatus
+
+_NAMED = 3
+
+# Loads are whole numbers, and resources may weigh more than 1. So a share is met to about this part of it.
+_MISSED = 0.25
 
 
 def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: float) -> ClusterStatus:
@@ -81,3 +92,58 @@ def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: 
         }
     )
     return status
+
+
+def health_of(node: RunningNode | None, start_failure: BaseException | None, *, process_stops: bool) -> Health:
+    """
+    Return the health of a node for its probes.
+
+    Args:
+        node: The run of the node that goes on, or the last one; None before the first.
+        start_failure: Why the last start has failed, if it has.
+        process_stops: Whether the process was asked to stop.
+    """
+    failure = node.failure if node is not None and node.failure is not None else start_failure
+    return Health(failure=f"the node has ended: {failure}" if failure else "", unready=_unready(node, process_stops))
+
+
+def _unready(node: RunningNode | None, process_stops: bool) -> str:
+    if node is None:
+        return "the node was never started: a web server starts it by `drm.lifespan` of its outermost app"
+    if process_stops or node.is_leaving:
+        return "the node stops, or has stopped"
+    return "" if node.has_joined else f"the node is joining: {node.waits_for}"
+
+
+def unkept_wishes(state: State) -> str:
+    """Return what `apart` and `capacity` ask for and the cluster cannot do now, in words; "" if there is nothing."""
+    if not in_force(state.settings, 2):
+        return ""
+    nodes = [name for name, node in sorted(dict(state.nodes).items()) if accepts(node)]
+    return "; ".join([*_together(state, nodes), *_out_of_proportion(state, nodes)])
+
+
+def _together(state: State, nodes: list[str]) -> Iterator[str]:
+    zones = state.traits.zones
+    found = []
+    for apart, counts in sorted(dict(state.index.companions.counts).items()):
+        places: Counter[str] = Counter()
+        for node, count in dict(counts).items():
+            places[zones.get(node, node)] += count if node in nodes else 0
+        if crowded := [f"{count} on {place}" for place, count in sorted(places.items()) if count > 1]:
+            found.append(f"{apart} ({', '.join(crowded)})")
+    if found:
+        more = f" and {len(found) - _NAMED} more" if len(found) > _NAMED else ""
+        yield f"resources that are to be apart are together: {', '.join(found[:_NAMED])}{more}"
+
+
+def _out_of_proportion(state: State, nodes: list[str]) -> Iterator[str]:
+    if not state.traits.capacities_differ or state.index.moving or waits(state):
+        return
+    said = {name: state.traits.get(name) for name in nodes}
+    capacities = {name: traits.capacity if traits is not None else CAPACITY_ONE for name, traits in said.items()}
+    loads = {name: state.index.load.get(name, 0) for name in nodes}
+    for name in nodes:
+        share = sum(loads.values()) * capacities[name] / sum(capacities.values())
+        if share - loads[name] > max(2.0, _MISSED * share):
+            yield f"{name} has a load of {loads[name]}, and capacity for {share:.0f}: it lacks what the rest needs"

@@ -16,8 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from pydrm.client.client import Client
-from pydrm.client.connection import Address, HttpConnection, HttpRequest
-from pydrm.client.credentials import Credentials
+from pydrm.client.connection import Address, Credentials, HttpConnection, HttpRequest
 from pydrm.errors import Unavailable
 from pydrm.monitoring.probes import ProbeAnswer
 from pydrm.results import AssignmentView, HistoryEntry

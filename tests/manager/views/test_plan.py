@@ -16,9 +16,7 @@ from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.state import State
 from pydrm.engine import EngineStatus
 from pydrm.errors import ClusterRefused
-from pydrm.manager.api import maintenance as planned_methods
-from pydrm.manager.views.drain import left_at
-from pydrm.manager.views.plan import plan_of
+from pydrm.manager.views.plan import left_at, plan_of
 from pydrm.manager.views.quorum import Quorum
 from pydrm.results import LeftRow, Plan
 from tests.core.build import add
@@ -187,7 +185,7 @@ def test_a_drain_looks_for_what_is_left_beside_the_event_loop(monkeypatch: pytes
             await until(lambda: in_force(drm._running().engine.state.settings, 2))
             assert await drm.drain("a") == []
 
-    monkeypatch.setattr(planned_methods, "left_at", look)
+    monkeypatch.setattr("pydrm.manager.manager.left_at", look)
     asyncio.run(scene())
 
     assert threads != [] and threading.main_thread() not in threads

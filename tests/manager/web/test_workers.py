@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from pydrm import ConfigurationError
-from pydrm.manager.web.shared_temp_dir import SharedTempDir
+from pydrm.manager.web.workers import SharedTempDir
 from pydrm.system.unix_socket import connected, listening
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pydrm.manager.views.unmet_constraints import unkept_wishes
+from pydrm.manager.views.status import unkept_wishes
 from tests.core.build import numbered
 from tests.core.decide.test_traits import add, describe
 from tests.core.house import house

@@ -1,0 +1,218 @@
+"""`Client` and `ResourceManager` have the same methods, and these behave alike."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import AsyncIterator, Callable, Iterator
+from typing import Any
+
+import pytest
+
+from pydrm import Client, ClusterRefused, ConfigurationError, Hold, InvalidResource, Resource, ResourceManager
+from pydrm.admin import AdminServer
+from pydrm.testing.background import Background
+from tests.waiting import PATIENCE_S, wait_until
+
+PARTS = ("applied", "budgets", "settings", "voters", "webhooks")
+
+# The intended differences. Besides, the client is never async, and has its own default for `timeout`.
+MANAGER_ONLY = {
+    # They create, run or observe a node in this process.
+    *("from_config", "load", "start", "stop", "run", "wait_closed", "lifespan", "cleanup_ctx", "probes", "collector"),
+    # They need the code or the lease of this process.
+    *("handler", "source", "on_message", "on_connect", "on_assigned", "on_released", "validate", "holds"),
+    # A client has `add`, `remove` and `resources` for these.
+    *("allocate", "deallocate", "assignments"),
+}
+CLIENT_ONLY = {"compare"}
+MANAGER_ONLY_ARGUMENTS = {"publish": "hold"}
+CLIENT_ONLY_ARGUMENTS = {"add": "on_progress", "applied.add": "on_progress", "drain": "on_progress"}
+
+
+def members(api: object, prefix: str = "") -> dict[str, Any]:
+    """Return the public methods of *api* and of its parts, by dotted name."""
+    found = {}
+    for name in dir(api):
+        if name in PARTS:
+            found |= members(getattr(api, name), f"{name}.")
+        elif not name.startswith("_"):
+            found[prefix + name] = getattr(api, name)
+    return found
+
+
+def signature(method: Callable[..., object], without: str | None) -> tuple[object, ...]:
+    found = inspect.signature(method)
+    parameters = [
+        parameter.replace(default=None) if name == "timeout" else parameter
+        for name, parameter in found.parameters.items()
+        if name != without
+    ]
+    return (*parameters, found.return_annotation.replace("AsyncIterator", "Iterator"))
+
+
+def test_the_signatures_differ_only_as_intended() -> None:
+    manager, client = members(ResourceManager(cluster="c", node="a")), members(Client("8001"))
+    shared = manager.keys() & client.keys()
+
+    assert (manager.keys() - shared, client.keys() - shared) == (MANAGER_ONLY, CLIENT_ONLY)
+    assert {name: signature(manager[name], MANAGER_ONLY_ARGUMENTS.get(name)) for name in shared} == {
+        name: signature(client[name], CLIENT_ONLY_ARGUMENTS.get(name)) for name in shared
+    }
+
+
+# --- one suite for both ----------------------------------------------------------------------------------------------
+
+
+class Blocking:
+    """Wraps a manager, or a part of it, so that it is called like a client."""
+
+    def __init__(self, wrapped: object) -> None:
+        self._wrapped = wrapped
+
+    def __getattr__(self, name: str) -> Any:
+        member = getattr(self._wrapped, name)
+        if name in PARTS:
+            return Blocking(member)
+
+        def call(*args: object, **kwargs: object) -> object:
+            result = member(*args, **kwargs)
+            if inspect.isasyncgen(result):
+                return iterate(result)
+            return asyncio.run(result) if inspect.iscoroutine(result) else result
+
+        return call
+
+
+def iterate(entries: AsyncIterator[object]) -> Iterator[object]:
+    with asyncio.Runner() as runner:
+        while True:
+            yield runner.run(asyncio.wait_for(anext(entries), PATIENCE_S))
+
+
+@pytest.fixture(scope="module")
+def node() -> Iterator[tuple[ResourceManager, str]]:
+    """A cluster of one, and the URL of its admin API."""
+    drm = ResourceManager(cluster="parity", node="a")
+
+    @drm.handler
+    async def feed(hold: Hold) -> None:
+        hold.ready()
+        await asyncio.Event().wait()
+
+    with Background() as background:
+        background.start(drm)
+        asyncio.run(drm.finish_upgrade())
+        server, loop = AdminServer(drm, "127.0.0.1:0"), drm._running().loop
+        asyncio.run_coroutine_threadsafe(server.start(), loop).result(PATIENCE_S)
+        yield drm, server.url
+        asyncio.run_coroutine_threadsafe(server.stop(), loop).result(PATIENCE_S)
+
+
+@pytest.fixture(params=["manager", "client"])
+def api(request: pytest.FixtureRequest, node: tuple[ResourceManager, str]) -> Any:
+    return Blocking(node[0]) if request.param == "manager" else Client(node[1])
+
+
+@pytest.fixture
+def resource(request: pytest.FixtureRequest, api: Any) -> Iterator[Resource]:
+    """An open resource with an id of its own."""
+    resource = Resource(request.node.name, kind="feed")
+    api.add(resource)
+    wait_until(lambda: api.why(resource.id)["state"] == "open")
+    yield resource
+    api.remove(resource.id)
+    wait_until(lambda: resource.id not in {row["id"] for row in api.resources()})
+
+
+def refusal(call: Callable[..., object], *args: object, **kwargs: object) -> str:
+    with pytest.raises(ClusterRefused) as raised:
+        call(*args, **kwargs)
+    return raised.value.reason
+
+
+def test_queries_accept_a_resource_for_its_id(api: Any, resource: Resource) -> None:
+    history = api.history(resource)
+
+    assert [entry["happened"] for entry in history][:1] == ["added"]
+    assert history == api.history(resource.id)
+    assert api.why(resource) == api.why(resource.id)
+    assert api.get(resource) == api.get(resource.id) == resource
+
+
+def test_watch_accepts_a_resource_for_its_id(api: Any, resource: Resource) -> None:
+    assert next(api.watch(resource, after=0)) == api.history(resource.id)[0]
+
+
+def test_changes_accept_a_resource_for_its_id(api: Any, resource: Resource) -> None:
+    assert api.move(resource, "a") is None
+    assert refusal(api.send, resource, "x") == "no-send"
+    assert api.applied.remove(resource) == []
+    assert api.pause(resource, "missing", reason="maintenance") == [resource.id]
+    wait_until(lambda: api.why(resource)["state"] == "paused")
+    assert refusal(api.reconnect, resource) == "not-held"
+    assert refusal(api.force_release, resource, reason="stuck") == "stale"
+    assert api.resume(resource) == [resource.id]
+    assert api.remove(resource, "missing") == [resource.id]
+    assert api.get(resource) is None
+
+
+@pytest.mark.parametrize("method", ["get", "history", "why", "remove", "pause", "resume", "reconnect"])
+def test_an_id_of_another_type_is_rejected(api: Any, method: str) -> None:
+    with pytest.raises(ConfigurationError, match="must be the id of a resource, not 7"):
+        getattr(api, method)(7)
+
+
+def test_unknown_resources_and_nodes_are_not_found(api: Any) -> None:
+    assert (api.get("missing"), api.history("missing")) == (None, [])
+    assert {
+        refusal(api.why, "missing"),
+        refusal(api.move, "missing", "a"),
+        refusal(api.cordon, "missing"),
+        refusal(api.forget_node, "missing"),
+        refusal(api.plan, without="missing"),
+        refusal(api.voters.remove, "missing"),
+    } == {"not-found"}
+
+
+def test_an_invalid_resource_names_its_field_and_nothing_is_added(api: Any) -> None:
+    with pytest.raises(InvalidResource) as raised:
+        api.add(Resource("valid", kind="feed"), Resource("invalid", kind="unknown"))
+
+    assert (raised.value.resource, raised.value.field) == ("invalid", "kind")
+    assert api.get("valid") is None
+
+
+def test_the_only_node_keeps_its_resources_when_it_is_drained(api: Any, resource: Resource) -> None:
+    assert resource.id in api.plan(without="a")["unheld"]
+    left = api.drain("a")
+    assert [row["goes_on"] for row in left if row["id"] == resource.id] == [False]
+    assert api.left_at("a") == left
+
+    api.uncordon("a")
+
+    assert [row["cordon"] for row in api.status()["nodes"]] == [""]
+
+
+def test_a_budget_is_set_listed_and_removed(api: Any) -> None:
+    assert api.budgets.set("example.com", connections=3) == ("example.com",)
+    assert [(row["group"], row["connections"]) for row in api.budgets.list()] == [("example.com", 3)]
+    assert api.budgets.resume("example.com") is False
+    assert [api.budgets.remove("example.com") for _ in range(2)] == [True, False]
+
+
+def test_an_event_id_makes_publishing_idempotent(api: Any, request: pytest.FixtureRequest) -> None:
+    results = [api.publish("orders.created", {"id": 7}, event_id=request.node.name) for _ in range(2)]
+
+    assert [result.duplicate for result in results] == [False, True]
+    assert (api.webhooks.failed(), api.webhooks.replay()) == ([], 0)
+
+
+def test_settings_and_voters_are_read_and_changed(api: Any) -> None:
+    lease_ttl = api.settings.get()["lease_ttl"] + 1
+
+    api.settings.set(lease_ttl=lease_ttl)
+
+    assert api.settings.get() == {"lease_ttl": lease_ttl}
+    assert api.voters.names() == ["a"]
+    assert refusal(api.voters.remove, "a") == "invalid"
