@@ -1,8 +1,8 @@
 """
-The admin API of a node, over HTTP: shows the cluster as the node sees it, and accepts changes.
+A node's HTTP admin API: reports the node's view of the cluster, and accepts changes.
 
-Importing aiohttp takes a noticeable part of a node's start. So only `routes` and `bodies` import it, and the server
-imports these when it starts.
+Importing aiohttp slows down startup noticeably, so only the request-handling modules import it. The server loads them
+when it starts.
 """
 
 from pydrm.admin.server import AdminServer, Manager

@@ -1,11 +1,11 @@
 """
-`Access`: who may use the admin API of a node.
+Authentication for the admin API.
 
-    Rule 1.  If neither a token file nor TLS is configured, everyone who reaches the address may.
-    Rule 2.  Otherwise a request must show one of the tokens, or a certificate that the cluster's CA has signed for a
-             node or a client of this cluster. This is also true on loopback.
-    Rule 3.  The files may be replaced while the node runs. A token file that cannot be read lets nobody in. While the
-             TLS files do not fit together, as between two renames, those before them count.
+    Rule 1.  If neither a token file nor TLS is configured, anyone who can reach the address has access.
+    Rule 2.  Otherwise a request must present an admin token, or a certificate that the cluster's CA issued to a node or
+             a client of this cluster. This also applies on loopback.
+    Rule 3.  The files may be replaced while the node runs. If the token file is unreadable, no token is accepted. While
+             the TLS files are inconsistent, for example between two renames, the previous ones stay in use.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ logger = get_logger(__name__)
 
 class Access:
     """
-    Reads no file before `load`.
+    Authenticates requests by token or client certificate. No file is read until `load` is called.
 
     Args:
-        token_file: A file with tokens, one a line; None: there are no tokens.
-        cert, key, ca: PEM files; None: the server has no TLS.
+        token_file: A file with one admin token per line, or None to accept no tokens.
+        cert, key, ca: PEM files, or None to disable TLS.
 
     Raises:
-        ConfigurationError: Some of the three PEM files are missing.
+        ConfigurationError: Only some of the three PEM files are given.
     """
 
     def __init__(
@@ -50,7 +50,9 @@ class Access:
         self._tls_files = {name: path for name, path in files.items() if path is not None}
         if self._tls_files and len(self._tls_files) < len(files):
             missing = next(name for name in files if name not in self._tls_files)
-            raise ConfigurationError("is missing: tls_cert, tls_key and tls_ca belong together", field=f"tls_{missing}")
+            raise ConfigurationError(
+                "is missing: tls_cert, tls_key and tls_ca must be set together", field=f"tls_{missing}"
+            )
         self._token_file = token_file
         self._cluster = ""
         self._tokens: list[bytes] = []
@@ -64,15 +66,15 @@ class Access:
 
     @property
     def context(self) -> ssl.SSLContext | None:
-        """Return the context for the server's sockets. It always has the newest files. None: the server has no TLS."""
+        """The server's TLS context, which always uses the latest files; None if TLS is disabled."""
         return self._context
 
     def load(self, cluster: str) -> None:
         """
-        Read the files.
+        Load the token file and the TLS files.
 
         Args:
-            cluster: The cluster for which certificates count.
+            cluster: The name of the cluster whose certificates are accepted.
 
         Raises:
             ConfigurationError: A file cannot be used.
@@ -82,55 +84,55 @@ class Access:
             self._token_stamp = stamp(self._token_file)
             self._tokens = _tokens_in(self._token_file)
         if self._tls_files:
-            self._tls_stamp = self._look_at_tls_files()
+            self._tls_stamp = self._stamp_tls_files()
             self._context = self._read_context()
 
     def lets_in(self, authorization: str, certificate: Mapping[str, Any] | None) -> bool:
         """
-        Return whether a request is answered.
+        Return whether a request is authorized.
 
         Args:
-            authorization: Its header of that name, or "".
-            certificate: That of the client, as `getpeercert` returns it. The TLS library has checked who signed it.
+            authorization: The Authorization header, or "".
+            certificate: The client certificate from `getpeercert`. The TLS library has already verified its issuer.
         """
         if not self.is_restricted:
             return True
         if certificate and client_named_in(certificate)[0] == self._cluster:
             return True
         scheme, _, token = authorization.partition(" ")
-        return scheme.lower() == "bearer" and self._knows(token.strip().encode(errors="surrogateescape"))
+        return scheme.lower() == "bearer" and self._is_valid_token(token.strip().encode(errors="surrogateescape"))
 
-    def _knows(self, token: bytes) -> bool:
+    def _is_valid_token(self, token: bytes) -> bool:
         if self._token_file is not None and (seen := stamp(self._token_file)) != self._token_stamp:
             self._token_stamp = seen
             try:
                 self._tokens = _tokens_in(self._token_file)
             except ConfigurationError as error:
                 self._tokens = []
-                logger.error("no token opens the admin API: %s", error, extra=event("admin.token_unusable"))
+                logger.error("the admin API rejects all tokens: %s", error, extra=event("admin.token_unusable"))
         return any(hmac.compare_digest(token, one) for one in self._tokens)
 
     def _read_context(self) -> ssl.SSLContext:
         context = context_of(ssl.PROTOCOL_TLS_SERVER, **self._tls_files)
-        # A client may show a token instead.
+        # A client may present a token instead.
         context.verify_mode = ssl.CERT_OPTIONAL
-        # OpenSSL calls this at the beginning of each handshake, also if the client names no server.
-        context.sni_callback = self._take_newest
+        # OpenSSL calls this at the beginning of each handshake, even if the client sends no server name.
+        context.sni_callback = self._use_latest_context
         return context
 
-    def _take_newest(self, connection: ssl.SSLObject, name: str | None, context: ssl.SSLContext) -> None:
-        if (seen := self._look_at_tls_files()) != self._tls_stamp:
+    def _use_latest_context(self, connection: ssl.SSLObject, name: str | None, context: ssl.SSLContext) -> None:
+        if (seen := self._stamp_tls_files()) != self._tls_stamp:
             self._tls_stamp = seen
             try:
                 self._context = self._read_context()
             except ConfigurationError as error:
                 logger.error(
-                    "the admin API goes on with its certificate as it was: %s", error, extra=event("tls.files_unusable")
+                    "the admin API keeps using its previous certificate: %s", error, extra=event("tls.files_unusable")
                 )
         if self._context is not None and self._context is not context:
             connection.context = self._context
 
-    def _look_at_tls_files(self) -> object:
+    def _stamp_tls_files(self) -> object:
         return [stamp(path) for path in self._tls_files.values()]
 
 

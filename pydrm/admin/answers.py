@@ -1,5 +1,5 @@
 """
-`answer` and `answer_of`: the JSON answers of the admin API, and `MANAGER`, the key of the manager that knows them.
+JSON responses of the admin API, and `MANAGER`, the application key under which handlers find the manager.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ __all__ = ["MANAGER", "answer", "answer_of", "failure"]
 
 ROWS_MAX = 2000
 
-# A longer answer is sent in parts. All at once, 100,000 resources would keep the event loop busy for 25 ms.
+# Larger responses are streamed in chunks. Sending 100,000 resources at once would block the event loop for 25 ms.
 PART_BYTES_MAX = 256 * 1024
 
 MANAGER: web.AppKey[Manager] = web.AppKey("manager")
@@ -31,15 +31,16 @@ def answer(value: object) -> web.Response:
 
 async def answer_of(read: Callable[[], object]) -> web.Response:
     """
-    Answer the value that *read* returns. In a thread: with 100,000 resources, listing them takes a second, and counting
-    them for the status a quarter of one.
+    Call *read* in a thread and return its result as a JSON response.
+
+    With 100,000 resources, listing them takes a second, and counting them for the status takes 250 ms.
     """
 
     def body() -> bytes:
         value = read()
         if not isinstance(value, list):
             return _encoder.encode(value)
-        # In parts, because the encoder keeps all other threads waiting.
+        # Encode in chunks, because the encoder holds the GIL.
         parts = [_encoder.encode(value[start : start + ROWS_MAX])[1:-1] for start in range(0, len(value), ROWS_MAX)]
         return b"[" + b",".join(parts) + b"]"
 

@@ -1,5 +1,5 @@
 """
-Reads the bodies of requests to the admin API, and their ?timeout. Each class is the form of one body.
+Parses request bodies and the ?timeout parameter. Each class is the schema of one request body.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ LINES_TYPES = ("application/x-ndjson", "application/jsonl")
 TIMEOUT_DEFAULT_S = 10.0
 TIMEOUT_MAX_S = 600.0
 
-# How many resources are read before the loop has its next turn: some milliseconds' worth.
+# Number of resources to parse before yielding to the event loop: a few milliseconds of work.
 PART_MAX = 50
 
 _decoder = msgspec.json.Decoder()
@@ -94,7 +94,7 @@ class EventToPublish(msgspec.Struct, forbid_unknown_fields=True):
 
     @property
     def content(self) -> Any:
-        """The payload: bytes if the body has them in `base64`."""
+        """The payload, or the decoded bytes if the body has `base64`."""
         return self.payload if self.base64 is None else self.base64
 
 
@@ -118,10 +118,10 @@ async def body(request: web.Request, type: type[T], form: str) -> T:
     Read the JSON body of *request* as *type*.
 
     Args:
-        form: An example of the body, for the error.
+        form: An example of the body, for the error message.
 
     Raises:
-        ConfigurationError: The body has another form.
+        ConfigurationError: The body does not match *type*.
     """
     try:
         return msgspec.json.decode(as_utf8(await request.read()), type=type)
@@ -131,16 +131,16 @@ async def body(request: web.Request, type: type[T], form: str) -> T:
 
 async def resources_in(request: web.Request) -> list[Resource]:
     """
-    Return the resources in the body of *request*: one or an array of them in JSON, or one a line.
+    Parse the resources in the body of *request*: a JSON object, a JSON array, or JSON Lines.
 
-    The loop has its turn after each part, because the handlers of the node deliver messages on it.
+    Yields to the event loop after each batch, because the node's handlers deliver messages on the same loop.
 
     Raises:
         ConfigurationError: The body is not valid JSON.
-        InvalidResource: One cannot be a resource. Its fields are not checked with its kind.
+        InvalidResource: An item is not a valid resource. Kind-specific fields are not validated.
     """
     body = await request.read()
-    # Each step takes some hundredths of a second with a body of 16 MiB.
+    # Each step takes tens of milliseconds with a body of 16 MiB.
     await asyncio.sleep(0)
     body = as_utf8(body)
     found: list[Resource] = []
@@ -158,7 +158,7 @@ async def resources_in(request: web.Request) -> list[Resource]:
 
 def definitions(content_type: str, body: bytes) -> list[object]:
     """
-    Return the resources in *body*: one or an array of them in JSON, or one a line. Their fields are not checked.
+    Decode the definitions in *body* (a JSON object, a JSON array, or JSON Lines) without validating them.
 
     Raises:
         ConfigurationError: *body* is not valid JSON.
@@ -170,9 +170,9 @@ def definitions(content_type: str, body: bytes) -> list[object]:
 
 
 def _pieces(content_type: str, body: bytes) -> list[bytes] | list[msgspec.Raw]:
-    """Cut *body* into the JSON of each resource, which takes a fraction of the time of decoding it."""
+    """Split *body* into the raw JSON of each resource, which is much faster than decoding it."""
     if content_type in LINES_TYPES:
-        # An object may go over several lines, as `jq` prints it.
+        # An object may span several lines, as `jq` prints it.
         return _raw_line_decoder.decode_lines(body)
     return _raw_decoder.decode(body) if body.lstrip()[:1] == b"[" else [body]
 
@@ -190,7 +190,9 @@ def timeout_of(request: web.Request) -> float:
     except ValueError:
         seconds = 0.0
     if not 0 < seconds <= TIMEOUT_MAX_S:
-        raise ConfigurationError(f"must be seconds, above 0 and up to {TIMEOUT_MAX_S:g}, not {text!r}", field="timeout")
+        raise ConfigurationError(
+            f"must be above 0 and at most {TIMEOUT_MAX_S:g} seconds, not {text!r}", field="timeout"
+        )
     return seconds
 
 

@@ -1,4 +1,4 @@
-"""Answers requests for the limits that all nodes together keep."""
+"""Routes for budgets: rate limits and quotas shared by all nodes."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ async def _set_budget(request: web.Request) -> web.Response:
     group = limits.pop("group", None)
     for name in limits:
         if name not in LIMITS:
-            raise ConfigurationError(f"is unknown; known are {', '.join(LIMITS)}", field=name)
+            raise ConfigurationError(f"unknown limit; valid limits: {', '.join(LIMITS)}", field=name)
     if not isinstance(group, str):
-        raise ConfigurationError("is missing, or not a string", field="group")
+        raise ConfigurationError("is required and must be a string", field="group")
     budgets = request.app[MANAGER].budgets
-    # In the first version `set` returned nothing, and an app may have its own.
+    # `set` returned None in the first release, and an app may supply its own manager.
     groups = await budgets.set(group, timeout=timeout, **limits) or [group]
     used = sum(row["resources"] for row in await asyncio.to_thread(budgets.list) if row["group"] in groups)
     return answer({"set": group, "groups": groups, "resources": used})

@@ -1,4 +1,4 @@
-"""Answers requests for the nodes, and changes their votes, their protocol and the settings that they share."""
+"""Routes for cluster status, nodes, voters, rebalancing, protocol upgrades and cluster-wide settings."""
 
 from __future__ import annotations
 

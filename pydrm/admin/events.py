@@ -1,4 +1,4 @@
-"""Answers requests for events and their deliveries to webhooks."""
+"""Routes for events and webhook deliveries."""
 
 from __future__ import annotations
 
@@ -31,6 +31,6 @@ async def _failed(request: web.Request) -> web.Response:
 @ROUTES.post("/v1/webhooks/replay")
 async def _replay(request: web.Request) -> web.Response:
     timeout = timeout_of(request)
-    asked = await body(request, Replay, '{"resource": ..., "event_ids": [...]}')
+    params = await body(request, Replay, '{"resource": ..., "event_ids": [...]}')
     webhooks = request.app[MANAGER].webhooks
-    return answer({"replayed": await webhooks.replay(asked.resource, event_ids=asked.event_ids, timeout=timeout)})
+    return answer({"replayed": await webhooks.replay(params.resource, event_ids=params.event_ids, timeout=timeout)})

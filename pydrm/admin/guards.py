@@ -1,11 +1,10 @@
 """
-The checks that come before each answer of the admin API, and the answers to requests that fail.
+Middleware of the admin API: request checks and error responses.
 
-A request must show who sends it, if `Access` wants that. Two more rules keep out web pages that are open in a browser
-on the node's machine. A POST needs a JSON content type, which a page of another origin may not send without permission
-(Fetch standard, "CORS-safelisted request-header"). And where nobody has to show a token or a certificate, the Host
-header must be an IP address, localhost or the configured name: an attacker's host name that resolves to 127.0.0.1 is
-refused. The probes are for everyone.
+A request must authenticate if `Access` requires it. Two more rules block web pages that are open in a browser on the
+node's machine. First, a POST requires a JSON content type, which a cross-origin page cannot send without permission
+(Fetch standard, "CORS-safelisted request-header"). Second, if authentication is disabled, the Host header must be an IP
+address, localhost or the configured name, which defeats DNS rebinding. The probes are exempt from all checks.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ __all__ = ["ACCESS", "BODY_BYTES_MAX", "OWN_HOST", "answer_errors", "keep_connec
 
 logger = get_logger("pydrm.admin.routes")
 
-# The whole body is in memory several times.
+# Parsing keeps several copies of the body in memory.
 BODY_BYTES_MAX = 16 * 1024 * 1024
 
 ACCESS: web.AppKey[Access] = web.AppKey("access")
@@ -44,37 +43,37 @@ async def answer_errors(request: web.Request, handler: Handler) -> web.StreamRes
     try:
         return await handler(request)
     except DrmError as error:
-        return failure(problem_of(error, has_majority=await _has_majority(error, request.app[MANAGER])))
+        return failure(problem_of(error, has_majority=await _has_quorum(error, request.app[MANAGER])))
     except web.HTTPRequestEntityTooLarge:
         return failure(Problem(413, "too-large", f"the body is longer than {BODY_BYTES_MAX} bytes"))
     except web.HTTPException as error:
-        answer = failure(
+        response = failure(
             Problem(error.status, error.reason.lower().replace(" ", "-"), f"{request.path}: {error.reason}")
         )
         if "Allow" in error.headers:
-            # A 405 must have it (RFC 9110, section 15.5.6).
-            answer.headers["Allow"] = error.headers["Allow"]
-        return answer
+            # Required in a 405 response (RFC 9110, section 15.5.6).
+            response.headers["Allow"] = error.headers["Allow"]
+        return response
     except Exception:
-        # A bug of pydrm must not look like the client's mistake, nor end the node.
+        # A bug in pydrm must neither look like a client error nor crash the node.
         logger.exception(
-            "the admin API failed to answer %s %s", request.method, request.path, extra=event("admin.failed")
+            "the admin API failed to handle %s %s", request.method, request.path, extra=event("admin.failed")
         )
-        return failure(Problem(500, "failed", "this is a bug in pydrm; the node's log has the details"))
+        return failure(Problem(500, "failed", "this is a bug in pydrm; see the node's logs for details"))
 
 
-async def _has_majority(error: DrmError, manager: Manager) -> bool:
-    """Whether the node is in touch with a majority. Only the answer to Unavailable depends on it."""
+async def _has_quorum(error: DrmError, manager: Manager) -> bool:
+    """Return whether the node has quorum. This only affects the response to Unavailable."""
     if not isinstance(error, Unavailable):
         return True
     seen = await asyncio.to_thread(manager.status)
-    # A node that hears a majority but does not reach it has none either; such a node's lease is over.
+    # A node that can receive from a majority but not send to it has no quorum either, and its lease expires.
     return bool(seen["has_majority"] and seen["lease"]["valid"])
 
 
 @web.middleware
 async def keep_connection_from_children(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Have the client's connection end with this process, although a forked child lives on."""
+    """Make sure that the client's connection closes with this process, even if a forked child outlives it."""
     if (sock := request.get_extra_info("socket")) is not None:
         keep_from_children(sock.fileno())
     return await handler(request)
@@ -83,23 +82,23 @@ async def keep_connection_from_children(request: web.Request, handler: Handler) 
 @web.middleware
 async def refuse_web_pages(request: web.Request, handler: Handler) -> web.StreamResponse:
     if request.path in PATHS:
-        # An orchestrator may use any name of this machine and has no token, and these answers change nothing.
+        # Probes are read-only, and an orchestrator has no token and may use any host name.
         return await handler(request)
     access = request.app[ACCESS]
     authorization, certificate = request.headers.get("Authorization", ""), request.get_extra_info("peercert")
-    if not (_is_for_all(request) or access.lets_in(authorization, certificate)):
-        refused = failure(Problem(401, "unauthorized", "the request shows no valid token, and no certificate"))
-        refused.headers["WWW-Authenticate"] = "Bearer"
-        return refused
+    if not (_is_public(request) or access.lets_in(authorization, certificate)):
+        response = failure(Problem(401, "unauthorized", "a valid admin token or client certificate is required"))
+        response.headers["WWW-Authenticate"] = "Bearer"
+        return response
     if not access.is_restricted and not _is_own_host(request.host, request.app[OWN_HOST]):
-        return failure(Problem(403, "forbidden", f"this node is not {request.host!r}"))
+        return failure(Problem(403, "forbidden", f"invalid Host header: {request.host!r}"))
     if request.method == "POST" and request.content_type not in ("application/json", *LINES_TYPES):
         return failure(Problem(415, "wrong-type", "the content type must be application/json or application/x-ndjson"))
     return await handler(request)
 
 
-def _is_for_all(request: web.Request) -> bool:
-    """Whether this is the page, which asks people for the token; it says nothing of the cluster."""
+def _is_public(request: web.Request) -> bool:
+    """Return whether *request* is for the admin page, which prompts for the token and contains no cluster data."""
     return request.path == "/" or request.path.startswith("/page/")
 
 

@@ -1,4 +1,4 @@
-"""Answers requests for the history of the resources, and for the reasons of their states."""
+"""Routes for the history of resources and the explanation of their states."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ ROUTES = web.RouteTableDef()
 
 WAIT_MAX_S = 30.0
 
-_LOOK_AGAIN_S = 0.1
+_POLL_INTERVAL_S = 0.1
 
 
 @ROUTES.get("/v1/history")
 async def _history(request: web.Request) -> web.Response:
-    """With ?wait, an answer without entries comes only when that time is over. So a client can follow the history."""
+    """Return history entries. With ?wait, long-poll until there is an entry or that time has elapsed."""
     after, since, wait_s = (_number(request, name) for name in ("after", "since", "wait"))
     read = partial(
         request.app[MANAGER].history,
@@ -30,8 +30,8 @@ async def _history(request: web.Request) -> web.Response:
         since=since,
     )
     until = asyncio.get_running_loop().time() + min(wait_s or 0.0, WAIT_MAX_S)
-    while asyncio.get_running_loop().time() < until and not read():  # noqa: ASYNC110 (the state announces nothing)
-        await asyncio.sleep(_LOOK_AGAIN_S)
+    while asyncio.get_running_loop().time() < until and not read():  # noqa: ASYNC110 (no event to wait on)
+        await asyncio.sleep(_POLL_INTERVAL_S)
     return await answer_of(read)
 
 
@@ -43,12 +43,12 @@ async def _why(request: web.Request) -> web.Response:
 
 
 def _number(request: web.Request, name: str) -> float | None:
-    """Return the number *name* of the query; None if it is left out. Raises ConfigurationError."""
+    """Return the numeric query parameter *name*, or None if absent. Raise ConfigurationError if it is invalid."""
     text = request.query.get(name)
     try:
         number = float(text) if text is not None else None
     except ValueError:
         number = -1.0
     if number is not None and not 0 <= number < 2**63:
-        raise ConfigurationError(f"must be a number from 0 up, not {text!r}", field=name)
+        raise ConfigurationError(f"must be a non-negative number, not {text!r}", field=name)
     return number

@@ -1,4 +1,4 @@
-"""`LocalServer`: the admin API of a node at a Unix socket, for other processes of the same user."""
+"""Serves a node's admin API on a Unix socket, for other processes of the same user."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ _SHUTDOWN_TIMEOUT_S = 1.0
 
 class LocalServer:
     """
-    Asks for no token: the directory of the socket decides who may connect.
+    An admin server without tokens: the permissions of the socket's directory control access.
 
     Args:
-        path: That of the socket. Its directory must exist.
+        path: The path of the socket. Its directory must exist.
     """
 
     def __init__(self, manager: Manager, path: Path) -> None:
@@ -39,26 +39,26 @@ class LocalServer:
 
     def open(self) -> None:
         """
-        Listen, and answer soon.
+        Bind the socket, and start serving in the background.
 
         Raises:
-            ConfigurationError: There can be no socket at the path.
+            ConfigurationError: The socket cannot be created.
         """
         try:
             self._socket = listening(self._path)
         except OSError as error:
-            raise ConfigurationError(f"cannot listen at {self._path}: {error}", field="data_dir") from error
+            raise ConfigurationError(f"cannot listen on {self._path}: {error}", field="data_dir") from error
         keep_from_children(self._socket.fileno())
         self._starting = asyncio.create_task(self._start(self._socket), name="pydrm admin for other workers")
 
     async def _start(self, listener: socket.socket) -> None:
-        # In a thread, because it takes some tenths of a second.
+        # Import in a thread, because it takes a few hundred milliseconds.
         routes = await asyncio.to_thread(importlib.import_module, "pydrm.admin.routes")
         application = routes.application(self._manager, own_host="localhost")
         self._runner = await routes.serve(application, listener, shutdown_timeout_s=_SHUTDOWN_TIMEOUT_S)
 
     async def close(self) -> None:
-        """Return when the open requests are answered, or after a second. Idempotent."""
+        """Stop the server, waiting up to a second for pending requests. Idempotent."""
         starting, self._starting = self._starting, None
         if starting is not None:
             starting.cancel()

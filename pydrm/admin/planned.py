@@ -1,4 +1,4 @@
-"""Answers requests for changes that an operator has planned, such as a deploy."""
+"""Routes for planned maintenance, such as a deploy: cordon, drain, plan and move."""
 
 from __future__ import annotations
 
@@ -32,26 +32,26 @@ async def _drain(request: web.Request) -> web.Response:
 
 @ROUTES.get("/v1/nodes/left")
 async def _left(request: web.Request) -> web.Response:
-    name = _asked(request, "name")
+    name = _required_param(request, "name")
     return await answer_of(lambda: request.app[MANAGER].left_at(name))
 
 
 @ROUTES.get("/v1/plan")
 async def _plan(request: web.Request) -> web.Response:
-    without = _asked(request, "without")
+    without = _required_param(request, "without")
     return await answer_of(lambda: request.app[MANAGER].plan(without=without))
 
 
 @ROUTES.post("/v1/resources/move")
 async def _move(request: web.Request) -> web.Response:
     timeout = timeout_of(request)
-    asked = await body(request, Move, '{"id": "...", "node": "..."}')
-    await request.app[MANAGER].move(asked.id, asked.node, timeout=timeout)
-    return answer({"moved": asked.id, "to": asked.node})
+    params = await body(request, Move, '{"id": "...", "node": "..."}')
+    await request.app[MANAGER].move(params.id, params.node, timeout=timeout)
+    return answer({"moved": params.id, "to": params.node})
 
 
-def _asked(request: web.Request, name: str) -> str:
-    """Return *name* of the query. Raises ConfigurationError."""
+def _required_param(request: web.Request, name: str) -> str:
+    """Return the query parameter *name*. Raise ConfigurationError if it is missing or empty."""
     if not request.query.get(name):
         raise ConfigurationError("is missing", field=name)
     return request.query[name]

@@ -1,4 +1,4 @@
-"""Answers the requests of orchestrators and Prometheus, which need no password and may address the node by any name."""
+"""Routes for health probes and metrics. They require no authentication and accept any Host header."""
 
 from __future__ import annotations
 

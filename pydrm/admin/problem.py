@@ -1,18 +1,18 @@
 """
-`Problem`: the answer to a request that failed.
+Error responses of the admin API.
 
 | reason | status | what the client can do |
 |---|---|---|
 | invalid | 400 | correct `field` |
-| unauthorized | 401 | show a token or a certificate |
+| unauthorized | 401 | present a token or a certificate |
 | forbidden | 403 | address the node by an IP address, localhost or its configured name |
 | not-found | 404 | |
 | any other reason of `ClusterRefused` | 409 | |
-| too-large | 413 | send less at once |
+| too-large | 413 | send a smaller request |
 | wrong-type | 415 | send application/json or application/x-ndjson |
-| failed | 500 | read the node's log |
-| no-majority, timeout | 503 | repeat the request; it may have taken effect |
-| unsent | 503 | repeat the request; nothing was sent |
+| failed | 500 | check the node's logs |
+| no-majority, timeout | 503 | retry the request; it may have taken effect |
+| unsent | 503 | retry the request; nothing was sent |
 """
 
 from __future__ import annotations
@@ -27,10 +27,12 @@ __all__ = ["Problem", "problem_of"]
 @attrs.frozen
 class Problem:
     """
+    The status and body of an error response.
+
     Attributes:
         status: The HTTP status.
-        reason: A short word for programs.
-        error: A sentence for people.
+        reason: A machine-readable error code.
+        error: A human-readable message.
         resource, field: The resource and the field at fault, or "".
     """
 
@@ -43,10 +45,10 @@ class Problem:
 
 def problem_of(error: DrmError, *, has_majority: bool) -> Problem:
     """
-    Return the answer to a request that raised *error*.
+    Return the error response for a request that raised *error*.
 
     Args:
-        has_majority: Whether the node is in touch with a majority now. It tells a slow cluster from a lost majority.
+        has_majority: Whether the node currently has quorum. Distinguishes a slow cluster from a loss of quorum.
     """
     match error:
         case InvalidResource():

@@ -1,4 +1,4 @@
-"""Answers requests for resources."""
+"""Routes for resources."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ async def _add(request: web.Request) -> web.Response:
     resources = await resources_in(request)
     views = await request.app[MANAGER].add(*resources, timeout=timeout) if resources else []
     added = await _added(request, resources)
-    # In the first version a manager could return anything, and an app may have its own.
+    # In the first release `add` could return anything, and an app may supply its own manager.
     if request.query.get("assignments") == "true" and isinstance(views, list):
         added["assignments"] = views
     await free_in_parts(resources)
@@ -108,17 +108,17 @@ async def _resume(request: web.Request) -> web.Response:
 @ROUTES.post("/v1/resources/release")
 async def _release(request: web.Request) -> web.Response:
     timeout = timeout_of(request)
-    asked = await body(request, Release, '{"id": "...", "reason": "..."}')
-    await request.app[MANAGER].force_release(asked.id, reason=asked.reason, timeout=timeout)
-    return answer({"released": asked.id})
+    params = await body(request, Release, '{"id": "...", "reason": "..."}')
+    await request.app[MANAGER].force_release(params.id, reason=params.reason, timeout=timeout)
+    return answer({"released": params.id})
 
 
 @ROUTES.post("/v1/resources/reconnect")
 async def _reconnect(request: web.Request) -> web.Response:
     timeout = timeout_of(request)
-    asked = await body(request, Reconnection, '{"id": "...", "reason": "..."}')
-    await request.app[MANAGER].reconnect(asked.id, reason=asked.reason, timeout=timeout)
-    return answer({"reconnected": asked.id})
+    params = await body(request, Reconnection, '{"id": "...", "reason": "..."}')
+    await request.app[MANAGER].reconnect(params.id, reason=params.reason, timeout=timeout)
+    return answer({"reconnected": params.id})
 
 
 @ROUTES.get("/v1/audit")
@@ -129,15 +129,15 @@ async def _audit(request: web.Request) -> web.Response:
 @ROUTES.post("/v1/send")
 async def _send(request: web.Request) -> web.Response:
     timeout = timeout_of(request)
-    asked = await body(request, Sending, '{"id": "...", "text": "..."}, or with "base64" instead of "text"')
-    if asked.data is None:
+    params = await body(request, Sending, '{"id": "...", "text": "..."}, or with "base64" instead of "text"')
+    if params.data is None:
         raise ConfigurationError('the body must have either "text" or "base64"')
-    delivered = await request.app[MANAGER].send(asked.id, asked.data, timeout=timeout)
+    delivered = await request.app[MANAGER].send(params.id, params.data, timeout=timeout)
     return answer({"node": delivered.node, "token": delivered.token})
 
 
 async def _added(request: web.Request, resources: Sequence[Resource]) -> dict[str, object]:
-    """Return the number of the *resources* that were added, and remarks on their ids for people."""
+    """Return the response body for added *resources*: their count, and any warnings about their ids."""
     remarks = []
     for number, resource in enumerate(resources, 1):
         if number % PART_MAX == 0:
@@ -149,7 +149,7 @@ async def _added(request: web.Request, resources: Sequence[Resource]) -> dict[st
 
 def _counted(request: web.Request, verb: str, ids: list[str], done: list[str]) -> web.Response:
     """
-    Answer the number of the resources that were *verb*, such as "removed"; with ?missing=skip, their ids too.
+    Respond with the number of affected resources under *verb*, such as "removed". With ?missing=skip, add their ids.
 
     Raises:
         ClusterRefused: Some of *ids* do not exist, and ?missing=skip was not given. The request took effect for the

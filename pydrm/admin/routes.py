@@ -1,7 +1,7 @@
 """
-Answers the requests of the admin API. docs/admin-api.md lists them.
+Builds and serves the aiohttp application of the admin API. docs/admin-api.md lists the routes.
 
-New routes are a `web.RouteTableDef` in a module of their own, and that module's name in `application`.
+To add a route, register a handler in the `ROUTES` of the module for its topic. List a new module in `application`.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ __all__ = ["application", "serve", "serve_also"]
 
 def application(manager: Manager, *, own_host: str, access: Access | None = None) -> web.Application:
     """
-    Make the API of *manager*.
+    Create the admin application for *manager*.
 
     Args:
-        own_host: May be in the Host header, besides IP addresses and localhost.
-        access: None: it is open to all.
+        own_host: A name to accept in the Host header, in addition to IP addresses and localhost.
+        access: The authentication settings. If None, no authentication is required.
     """
     guards = [keep_connection_from_children, answer_errors, refuse_web_pages]
     app = web.Application(client_max_size=BODY_BYTES_MAX, middlewares=guards)
@@ -50,7 +50,7 @@ def application(manager: Manager, *, own_host: str, access: Access | None = None
 async def serve(
     app: web.Application, listener: socket.socket, *, shutdown_timeout_s: float, tls: ssl.SSLContext | None = None
 ) -> web.AppRunner:
-    """Start to answer requests on *listener*; `cleanup` of the returned runner ends it."""
+    """Start serving *app* on *listener*. Call `cleanup` on the returned runner to stop."""
     runner = web.AppRunner(app, access_log=None, shutdown_timeout=shutdown_timeout_s)
     await runner.setup()
     await serve_also(runner, listener, tls)
@@ -58,5 +58,5 @@ async def serve(
 
 
 async def serve_also(runner: web.AppRunner, listener: socket.socket, tls: ssl.SSLContext | None = None) -> None:
-    """Answer the requests on *listener* too."""
+    """Serve the application of *runner* on an additional *listener*."""
     await web.SockSite(runner, listener, ssl_context=tls).start()

@@ -1,8 +1,8 @@
 """
-`AdminServer`: listens for the admin API of one node.
+The server for a node's admin API.
 
-The server listens at once, and imports aiohttp in a thread: a restarted node must take its resources back without
-waiting for that. Until then, clients wait in the socket's queue.
+It binds its socket immediately and imports aiohttp in a thread, so that the import does not delay a restarted node in
+reclaiming its resources. Meanwhile, clients wait in the listen backlog.
 """
 
 from __future__ import annotations
@@ -174,14 +174,14 @@ class AdminServer:
     """
     The admin API of a node, as an async context manager.
 
-    Without a token file or TLS, everyone who reaches the address can add and remove resources. The API may start before
-    the node has joined, and answers what the node knows then.
+    Without a token file or TLS, anyone who can reach the address can add and remove resources. The server may start
+    before the node has joined; it then reports the node's local state.
 
     Args:
         manager: The node; a `pydrm.ResourceManager`.
-        address: host:port to listen on; port 0 takes any free port.
-        token_file: A file with tokens, one a line. A client must show one of them.
-        tls_cert, tls_key, tls_ca: PEM files for TLS. A client may show a certificate of this CA instead of a token.
+        address: host:port to listen on; port 0 selects a free port.
+        token_file: A file with one admin token per line. Clients must present one of them.
+        tls_cert, tls_key, tls_ca: PEM files for TLS. Clients may present a certificate from this CA instead of a token.
     """
 
     def __init__(
@@ -204,15 +204,15 @@ class AdminServer:
 
     @classmethod
     def of(cls, manager: Manager, config: Config) -> Self:
-        """Make the server for *manager*, at the address `admin` in *config*, which must be set."""
+        """Create a server for *manager* from *config*, whose `admin` address must be set."""
         assert config.admin is not None
         tls = {"tls_cert": config.tls_cert, "tls_key": config.tls_key, "tls_ca": config.tls_ca}
         return cls(manager, config.admin, token_file=config.admin_token_file, **(tls if config.admin_tls else {}))
 
     @property
     def url(self) -> str:
-        """The URL of the API, with the real port."""
-        assert self._socket is not None, "the server does not listen"
+        """The URL of the API, with the port that was actually bound."""
+        assert self._socket is not None, "the server is not listening"
         host, port = self._socket.getsockname()[:2]
         scheme = "http" if self._access.context is None else "https"
         return f"{scheme}://[{host}]:{port}" if ":" in host else f"{scheme}://{host}:{port}"
@@ -233,7 +233,7 @@ class AdminServer:
 
     async def start(self) -> None:
         """
-        Listen, and return once requests are answered. Idempotent.
+        Start the server, and return once it is serving requests. Idempotent.
 
         Raises:
             ConfigurationError: As for `listen`.
@@ -251,7 +251,7 @@ class AdminServer:
             await routes.serve_also(self._runner, listener, access.context)
 
     async def stop(self) -> None:
-        """Stop listening; return when the open requests are answered, or after a second. Idempotent."""
+        """Stop the server, waiting up to a second for pending requests. Idempotent."""
         runner, self._runner = self._runner, None
         listener, self._socket = self._socket, None
         if runner is not None:
@@ -277,30 +277,30 @@ def _path(given: Path | str | None) -> Path | None:
 
 def _listeners(address: str) -> list[socket.socket]:
     """
-    Return a socket that listens at *address*; for localhost one for each of its addresses, with one port.
+    Return listening sockets for *address*. localhost gets one for each of its IP addresses, all on the same port.
 
     Raises:
-        ConfigurationError: The first one cannot be bound.
+        ConfigurationError: The first socket cannot be bound.
     """
     host, port = split_address(address)
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except OSError as error:
-        raise ConfigurationError(f"cannot listen at {address}: {error.strerror}", field="admin") from error
+        raise ConfigurationError(f"cannot listen on {address}: {error.strerror}", field="admin") from error
     # Clients try the first address first, too.
     (family, resolved), *others = dict.fromkeys((family, resolved) for family, _, _, _, resolved in found)
     try:
         listeners = [_listener(family, resolved)]
     except OSError as error:
-        raise ConfigurationError(f"cannot listen at {address}: {error.strerror}", field="admin") from error
+        raise ConfigurationError(f"cannot listen on {address}: {error.strerror}", field="admin") from error
     port = listeners[0].getsockname()[1]
     for family, resolved in others if host == "localhost" else ():
         try:
             listeners.append(_listener(family, (resolved[0], port, *resolved[2:])))
         except OSError as error:
-            # A machine may have a name for ::1, and no IPv6.
+            # localhost may resolve to ::1 on a machine without IPv6.
             logger.info(
-                "the admin API does not listen at %s: %s",
+                "the admin API cannot listen on %s: %s",
                 resolved[0],
                 error.strerror,
                 extra=event("admin.address_skipped"),
@@ -311,7 +311,7 @@ def _listeners(address: str) -> list[socket.socket]:
 def _listener(family: int, address: tuple[Any, ...]) -> socket.socket:
     listener = socket.socket(family, socket.SOCK_STREAM)
     try:
-        # Otherwise a killed node could not start again while its last connections are in TIME_WAIT.
+        # Otherwise a killed node could not restart while its last connections are in TIME_WAIT.
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind(address)
         listener.listen(_BACKLOG)

@@ -1,14 +1,14 @@
 """
-Answers `GET /v1/watch` with the state of the cluster, and with what changes, until the client goes.
+`GET /v1/watch`: streams the cluster state and its changes until the client disconnects.
 
-The answer is JSON lines. Each second there is a look at the state, which all clients share. Of each look there are
+The response is JSON Lines. Once per second the server takes a snapshot of the state, shared by all clients, and sends:
 
-    {"resources": [...]}     any number of such lines, with the rows of `GET /v1/resources` that are new or have changed
-    {"status": {...}, ...}   then this one, also if nothing has changed, so that a client notices a node that hangs:
-                             the cluster as this node sees it; `gone`, the ids of resources that were removed; `budgets`
-                             and `failed`, all rows of `GET /v1/budgets` and `GET /v1/webhooks/failed`, if they differ
+    {"resources": [...]}     zero or more lines with the new or changed rows of `GET /v1/resources`
+    {"status": {...}, ...}   always one line, so that a client can detect a hung node: this node's view of the cluster;
+                             `gone`, the ids of removed resources; and, if they changed, `budgets` and `failed`, with
+                             all rows of `GET /v1/budgets` and `GET /v1/webhooks/failed`
 
-The first look has everything.
+The first update contains the full state.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ from pydrm.errors import DrmError
 __all__ = ["ROUTES", "Watch", "add_watch"]
 
 EVERY_S = 1.0
-# With 100,000 resources a look takes a second. Then the next one comes later.
-PART_OF_A_CORE_MAX = 0.05
+# With 100,000 resources a snapshot takes a second. The interval then grows to stay within this share of a CPU.
+CPU_SHARE_MAX = 0.05
 
 ROUTES = web.RouteTableDef()
 
@@ -37,66 +37,66 @@ _encoder = msgspec.json.Encoder()
 
 
 @attrs.frozen
-class Look:
+class Snapshot:
     status: dict[str, Any]
     budgets: Sequence[Any]
     failed: Sequence[Any]
     resources: dict[str, Any]
 
 
-NOTHING = Look({}, (), (), {})
+NOTHING = Snapshot({}, (), (), {})
 
 
 class Watch:
-    """Looks at the state for all clients, and ends their answers when the server stops."""
+    """Takes state snapshots for all clients, and closes their streams when the server stops."""
 
     def __init__(self, manager: Manager) -> None:
         self._manager = manager
         self._newest = NOTHING
-        self._next_look_at = 0.0
-        self._looking = asyncio.Lock()
-        self._answers: set[asyncio.Task[Any]] = set()
+        self._next_snapshot_at = 0.0
+        self._lock = asyncio.Lock()
+        self._streams: set[asyncio.Task[Any]] = set()
 
     async def lines(self) -> AsyncIterator[dict[str, Any]]:
-        """Yield the lines of one answer for as long as the client wants more."""
+        """Yield the lines of one response, indefinitely."""
         seen = NOTHING
         while True:
-            look = await self._after(seen)
-            for line in await asyncio.to_thread(_changes, seen, look):
+            snapshot = await self._after(seen)
+            for line in await asyncio.to_thread(_changes, seen, snapshot):
                 yield line
-            seen = look
+            seen = snapshot
 
     async def send(self, answer: web.StreamResponse) -> None:
-        """Send the lines until the client or this server goes."""
+        """Stream updates until the client disconnects or the server stops."""
         task = asyncio.current_task()
         assert task is not None
-        self._answers.add(task)
+        self._streams.add(task)
         try:
             async for line in self.lines():
                 await answer.write(await asyncio.to_thread(_encoder.encode, line) + b"\n")
         except ConnectionError:
-            pass  # the client has gone
+            pass  # the client disconnected
         finally:
-            self._answers.discard(task)
+            self._streams.discard(task)
 
     async def close(self, app: web.Application) -> None:
-        """End all answers. The server would wait for them."""
-        for task in self._answers:
+        """Cancel all streams, which would otherwise delay the server's shutdown."""
+        for task in self._streams:
             task.cancel()
 
-    async def _after(self, seen: Look) -> Look:
-        """Return a look that is newer than *seen*. One is made each second at most, for all clients."""
+    async def _after(self, seen: Snapshot) -> Snapshot:
+        """Return a snapshot newer than *seen*. At most one is taken per second, and all clients share it."""
         clock = asyncio.get_running_loop().time
-        async with self._looking:
+        async with self._lock:
             if self._newest is seen:
-                await asyncio.sleep(self._next_look_at - clock())
+                await asyncio.sleep(self._next_snapshot_at - clock())
                 began_at = clock()
-                self._newest = await self._look()
+                self._newest = await self._take_snapshot()
                 took_s = clock() - began_at
-                self._next_look_at = began_at + max(EVERY_S, took_s / PART_OF_A_CORE_MAX)
+                self._next_snapshot_at = began_at + max(EVERY_S, took_s / CPU_SHARE_MAX)
             return self._newest
 
-    async def _look(self) -> Look:
+    async def _take_snapshot(self) -> Snapshot:
         manager = self._manager
         resources = await asyncio.to_thread(lambda: {row["id"]: row for row in manager.resources()})
         budgets: Sequence[Any] = ()
@@ -105,13 +105,13 @@ class Watch:
             budgets = manager.budgets.list()
             failed = [attrs.asdict(row) for row in await manager.webhooks.failed()]
         except DrmError:
-            pass  # the node does not run yet, or any more
-        return Look(dict(manager.status()), budgets, failed, resources)
+            pass  # the node has not started yet, or has stopped
+        return Snapshot(dict(manager.status()), budgets, failed, resources)
 
 
-def _changes(old: Look, new: Look) -> list[dict[str, Any]]:
+def _changes(old: Snapshot, new: Snapshot) -> list[dict[str, Any]]:
     changed = [row for id, row in new.resources.items() if old.resources.get(id) != row]
-    # In parts, because the encoder keeps all other threads waiting.
+    # Send in chunks, because the encoder holds the GIL.
     lines = [{"resources": changed[start : start + ROWS_MAX]} for start in range(0, len(changed), ROWS_MAX)]
     last = {"status": new.status, "gone": [id for id in old.resources if id not in new.resources]}
     tables = {"budgets": new.budgets, "failed": new.failed}
@@ -125,7 +125,7 @@ WATCH: web.AppKey[Watch] = web.AppKey("watch")
 
 
 def add_watch(app: web.Application) -> None:
-    """Let *app*, which has its manager, answer `/v1/watch`."""
+    """Add the `/v1/watch` route to *app*. `app[MANAGER]` must already be set."""
     app[WATCH] = watch = Watch(app[MANAGER])
     app.on_shutdown.append(watch.close)
     app.add_routes(ROUTES)
@@ -133,7 +133,7 @@ def add_watch(app: web.Application) -> None:
 
 @ROUTES.get("/v1/watch")
 async def _watch(request: web.Request) -> web.StreamResponse:
-    answer = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"})
-    await answer.prepare(request)
-    await request.app[WATCH].send(answer)
-    return answer
+    response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"})
+    await response.prepare(request)
+    await request.app[WATCH].send(response)
+    return response

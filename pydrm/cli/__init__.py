@@ -1,6 +1,6 @@
 """
-The command line: runs a node, or asks the admin API of one.
+The `pydrm` command: runs a node, or sends requests to a node's admin API.
 
-Data goes to stdout, and everything else to stderr. `main` imports only the module of the command that it runs, so that
-each command starts fast.
+Data goes to stdout and everything else to stderr. To start quickly, `main` imports only the module of the command that
+it runs.
 """

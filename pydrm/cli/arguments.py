@@ -58,8 +58,8 @@ COMMANDS = {
     "completion": Command("help", "print a shell completion script"),
 }
 
-# What other programs call these commands.
-_ELSEWHERE = {
+# Names that other tools use for these commands.
+_SYNONYMS = {
     "certificates": "certs",
     "delete": "remove",
     "events": "history",
@@ -85,7 +85,7 @@ _ELSEWHERE = {
     "voters": "nodes",
 }
 
-_CHOICES_NAMED = 6
+_CHOICES_LISTED_MAX = 6
 
 # The positional arguments that are paths.
 _PATHS = ("CONFIG.toml", "DATA_DIR", "FILE")
@@ -93,19 +93,19 @@ _PATHS = ("CONFIG.toml", "DATA_DIR", "FILE")
 
 def make_parser(words: Sequence[str] | None = None) -> argparse.ArgumentParser:
     """
-    Make the parser of `pydrm`; `command` in its result names the command.
+    Build the argument parser. The parsed namespace has the command's name in `command`.
 
     Args:
-        words: The words of a command line. If it begins with a command, the parser knows no other one: `pydrm status`
-            must start fast. Otherwise only commands among them get their arguments. None: all commands get them.
+        words: The command line. If it starts with a command, only that command is registered, to keep startup fast.
+            Otherwise all commands are registered, but only those in *words* get their arguments. If None, all do.
     """
     parser = Parser(
         prog="pydrm",
         description="Distributed real-time resources, each held by exactly one node.",
-        epilog="Exit codes: 0 ok, 1 failure, 2 usage, 3 node unreachable, 4 no majority, "
-        "5 not found or conflict, 6 timeout, 7 configuration or data invalid, 8 not safe to stop.",
+        epilog="Exit codes: 0 ok, 1 failure, 2 usage, 3 node unreachable, 4 no quorum, "
+        "5 not found or conflict, 6 timeout, 7 invalid configuration or data, 8 not safe to stop.",
     )
-    # Of the class, because errors come from the parsers of the commands too.
+    # These are class attributes because subparsers report errors too.
     Parser.words, Parser.commands = tuple(words or ()), tuple(COMMANDS)
     parser.add_argument("--version", "-V", action=_Version, nargs=0, help="print the version of pydrm")
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
@@ -127,7 +127,7 @@ def _load(prefix: str, name: str) -> Any:
 
 
 class _Version(argparse.Action):
-    """Prints the version, which every report of a bug needs."""
+    """Prints the version and exits."""
 
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
         from pydrm import __version__
@@ -138,7 +138,7 @@ class _Version(argparse.Action):
 
 class Parser(argparse.ArgumentParser):
     """
-    The parser of `pydrm` and those of its commands.
+    An argument parser that suggests a command after a typo. Also used for subparsers.
 
     Attributes:
         words: The command line.
@@ -153,22 +153,22 @@ class Parser(argparse.ArgumentParser):
             super()._check_value(action, value)
             return
         choices = list(action.choices)
-        text = f"there is no command `{self.prog} {value}`"
-        guess = meant(value, choices, self.words) if self.prog == "pydrm" else _alike(value, choices)
+        text = f"unknown command `{self.prog} {value}`"
+        guess = suggest_command(value, choices, self.words) if self.prog == "pydrm" else _closest_match(value, choices)
         if guess:
             text += f"; did you mean `{self.prog} {guess}`?"
         elif self.prog != "pydrm" and value in ("list", "ls", "show") and not action.required:
-            text += f"; `{self.prog}` alone lists them"
-        elif len(choices) <= _CHOICES_NAMED:
-            text += f"; there is {', '.join(choices)}"
+            text += f"; `{self.prog}` without a subcommand shows the list"
+        elif len(choices) <= _CHOICES_LISTED_MAX:
+            text += f"; valid commands: {', '.join(choices)}"
         else:
-            text += f"; `{self.prog} --help` lists all"
+            text += f"; `{self.prog} --help` lists all commands"
         self.error(text)
 
     def _get_value(self, action: argparse.Action, arg_string: str) -> Any:
         if arg_string == "" and action.metavar in _PATHS and not action.option_strings:
-            # Otherwise `pydrm recover "$DATA"` would take the working directory.
-            raise argparse.ArgumentError(action, "is empty; is a variable of your shell not set?")
+            # Otherwise `pydrm recover "$DATA"` would use the working directory.
+            raise argparse.ArgumentError(action, "is empty; is a shell variable unset?")
         return super()._get_value(action, arg_string)
 
     def error(self, message: str) -> Any:
@@ -178,15 +178,15 @@ class Parser(argparse.ArgumentParser):
         super().error(message)
 
 
-def meant(word: str, commands: Collection[str], words: tuple[str, ...] = ()) -> str:
-    """Return the command that the user may have meant by *word*, the first of *words*; or ""."""
-    if word.lower() in _ELSEWHERE:
-        return _ELSEWHERE[word.lower()]
+def suggest_command(word: str, commands: Collection[str], words: tuple[str, ...] = ()) -> str:
+    """Return the command that the user probably meant by *word* (the first of *words*), or ""."""
+    if word.lower() in _SYNONYMS:
+        return _SYNONYMS[word.lower()]
     if word in ("set", "add") and words[1:] and words[1] in commands:
         # `pydrm set budgets ...`
         return f"{words[1]} {word}"
-    return _alike(word, commands)
+    return _closest_match(word, commands)
 
 
-def _alike(word: str, names: Iterable[str]) -> str:
+def _closest_match(word: str, names: Iterable[str]) -> str:
     return next(iter(difflib.get_close_matches(word.lower(), list(names), n=1, cutoff=0.7)), "")

@@ -1,8 +1,8 @@
 """
-`Authority`: a cluster's own CA, which signs the certificates of its nodes, in PEM (RFC 5280). Needs the extra `tls`.
+A cluster's own certificate authority, which issues node certificates in PEM (RFC 5280). Requires the `tls` extra.
 
-Only `pydrm certs` needs this module: a node reads its certificate with the standard library. `pydrm.system.tls_context`
-describes the certificates.
+Only `pydrm certs` uses this module; nodes load their certificates with the standard library. See
+`pydrm.system.tls_context` for the certificate format.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-# A host whose clock is a little behind must not refuse a new certificate.
+# A host whose clock is slightly behind must not reject a new certificate.
 _BACKDATED = timedelta(hours=1)
 
 _Key = ec.EllipticCurvePrivateKey
@@ -41,7 +41,7 @@ class Authority:
 
     @classmethod
     def make(cls, cluster: str, *, days: float) -> Authority:
-        """Make a new CA for *cluster*, valid from now on for so many *days*."""
+        """Create a CA for *cluster* that expires in *days* days."""
         key = ec.generate_private_key(ec.SECP256R1())
         name = _name(cluster, "pydrm CA")
         now = datetime.now(UTC)
@@ -54,19 +54,19 @@ class Authority:
     @classmethod
     def read(cls, pair: KeyPair) -> Authority:
         """
-        Read a CA that `make` has made.
+        Load a CA created by `make`.
 
         Raises:
-            ValueError: *pair* is not valid PEM, its two parts do not belong together, or it is not such a CA.
+            ValueError: *pair* is not valid PEM, its key and certificate do not match, or it is not a pydrm CA.
             TypeError: The key is encrypted.
         """
         certificate = x509.load_pem_x509_certificate(pair.certificate)
         key = serialization.load_pem_private_key(pair.key, password=None)
         if not isinstance(key, _Key) or key.public_key() != certificate.public_key():
-            raise ValueError("the key does not belong to the certificate")
+            raise ValueError("the key does not match the certificate")
         clusters = [uri.removeprefix("pydrm://") for uri in _uris(certificate) if uri.startswith("pydrm://")]
         if len(clusters) != 1 or "/" in clusters[0]:
-            raise ValueError("it is not the CA of a pydrm cluster")
+            raise ValueError("not the CA of a pydrm cluster")
         return cls(clusters[0], certificate, key)
 
     @property
@@ -79,12 +79,12 @@ class Authority:
 
     def sign(self, name: str, *, since: datetime | None = None, until: datetime, of_client: bool = False) -> KeyPair:
         """
-        Make a key and a certificate for the node *name*.
+        Issue a key and a certificate for the node *name*.
 
         Args:
-            of_client: Make it for a client of the admin API instead, which cannot act as a node.
-            since: When the certificate becomes valid; None: an hour ago, for hosts whose clocks are behind.
-            until: When the certificate expires, at the latest: it does not outlive the CA.
+            of_client: Issue an admin API client certificate instead, which cannot be used as a node's.
+            since: Start of the validity period. Defaults to an hour ago, to allow for clock skew.
+            until: End of the validity period, capped at the expiry of the CA.
         """
         key = ec.generate_private_key(ec.SECP256R1())
         begins = since or datetime.now(UTC) - _BACKDATED
@@ -108,7 +108,7 @@ class CertificateInfo:
     The readable contents of a certificate.
 
     Attributes:
-        names: The URIs, pydrm://CLUSTER/NODE; of a client, pydrm-client://CLUSTER/NAME; of a CA, pydrm://CLUSTER.
+        names: URIs: pydrm://CLUSTER/NODE (node), pydrm-client://CLUSTER/NAME (client) or pydrm://CLUSTER (CA).
         serial: In hexadecimal, as nodes log it.
     """
 
@@ -128,11 +128,11 @@ def read_certificates(path: Path) -> list[CertificateInfo]:
 
     Raises:
         OSError: The file cannot be read.
-        ValueError: It has no valid certificate.
+        ValueError: The file contains no valid certificate.
     """
     data = path.read_bytes()
     if b"-----BEGIN CERTIFICATE-----" not in data:
-        raise ValueError("has no certificate in PEM, which begins with -----BEGIN CERTIFICATE-----")
+        raise ValueError("no PEM certificate found (expected -----BEGIN CERTIFICATE-----)")
     return [_info(certificate) for certificate in x509.load_pem_x509_certificates(data)]
 
 
@@ -155,7 +155,7 @@ def _info(certificate: x509.Certificate) -> CertificateInfo:
 
 
 def _name(cluster: str, name: str) -> x509.Name:
-    # For people only: nodes check the URI.
+    # Informational only: nodes check the URI.
     parts = [(NameOID.ORGANIZATION_NAME, cluster), (NameOID.COMMON_NAME, name)]
     return x509.Name([x509.NameAttribute(kind, text) for kind, text in parts])
 

@@ -1,4 +1,4 @@
-"""`client_of`: makes the client with which a command asks a node."""
+"""Creates the admin API client from command-line options."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pydrm.errors import ConfigurationError
 
 
 def client_of(arguments: argparse.Namespace) -> Client:
-    """Return a client for the nodes in --admin or PYDRM_ADMIN, with the time limit in --timeout."""
+    """Return a client for the nodes in --admin or PYDRM_ADMIN, with --timeout applied."""
     try:
         return Client(arguments.admin or None, timeout=arguments.timeout)
     except ConfigurationError as error:

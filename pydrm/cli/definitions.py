@@ -1,7 +1,7 @@
 """
-`read_definitions` reads resources from a file or stdin, and `send_definitions` gives them to a node.
+Reads resource definitions from a file or stdin, and sends them to a node.
 
-Everything but the fields of their kinds is checked before a node is asked. Each error names the file, the line and the
+Everything except kind-specific fields is validated before the first request. Errors name the file, the line and the
 resource.
 """
 
@@ -28,10 +28,12 @@ _WHITE_SPACE = " \t\n"
 @attrs.frozen
 class Definitions:
     """
+    The resources read from one file.
+
     Attributes:
-        name: The file, for errors.
+        name: The file name, for error messages.
         resources: The resources by id.
-        lines: The line where each begins, by id; empty if that is unknown.
+        lines: The first line of each resource, by id; empty if unknown.
     """
 
     name: str
@@ -39,7 +41,7 @@ class Definitions:
     lines: Mapping[str, int] = attrs.field(factory=dict)
 
     def where(self, id: str) -> str:
-        """Return the place of the resource *id*, for an error."""
+        """Return the location of the resource *id*, for an error message."""
         return f"{self.name}, line {self.lines[id]}" if id in self.lines else self.name
 
 
@@ -47,10 +49,10 @@ def read_definitions(source: str) -> Definitions:
     """
     Return the resources in the file *source*; "-" reads stdin.
 
-    The file has JSON: resources one after the other, each on one line or on several, or arrays of them.
+    The file contains a sequence of JSON objects or arrays of objects. Each may span several lines.
 
     Raises:
-        Failed: The file cannot be read, or does not have valid resources.
+        Failed: The file cannot be read, or contains an invalid resource.
     """
     if not source:
         raise Failed("FILE is empty", exit=Exit.USAGE)
@@ -60,7 +62,7 @@ def read_definitions(source: str) -> Definitions:
     except OSError as error:
         raise Failed(f"{name} cannot be read: {error.strerror}", exit=Exit.INVALID) from error
     except UnicodeDecodeError as error:
-        raise Failed(f"{name} is not UTF-8, so save it as UTF-8: {error}", exit=Exit.INVALID) from error
+        raise Failed(f"{name} must be encoded as UTF-8: {error}", exit=Exit.INVALID) from error
     resources, lines = dict[str, Resource](), dict[str, int]()
     for line, flat in _values(text.replace("\r\n", "\n").replace("\r", "\n"), name):
         try:
@@ -68,7 +70,7 @@ def read_definitions(source: str) -> Definitions:
         except InvalidResource as error:
             raise Failed(f"{name}, line {line}: {error}", exit=Exit.INVALID) from error
         if resource.id in lines:
-            message = f"{name}, line {line}: resource {resource.id!r} is in line {lines[resource.id]} already"
+            message = f"{name}, line {line}: resource {resource.id!r} is already defined on line {lines[resource.id]}"
             raise Failed(message, exit=Exit.INVALID)
         resources[resource.id], lines[resource.id] = resource, line
     return Definitions(name, resources, lines)
@@ -76,15 +78,15 @@ def read_definitions(source: str) -> Definitions:
 
 def send_definitions(found: Definitions, add: Callable[..., object]) -> int:
     """
-    Add the resources to the cluster, many of them in parts; return their number.
+    Add the resources to the cluster, in batches if there are many, and return their count.
 
-    All are checked by the node before the first is added.
+    The node validates all of them before it adds the first.
 
     Args:
-        add: `Client.add`, or another method with its arguments.
+        add: `Client.add`, or a method with the same signature.
 
     Raises:
-        Failed: A resource does not fit its kind.
+        Failed: A resource is invalid for its kind.
         DrmError: As for `Client.add`.
     """
     with Progress(len(found.resources)) as progress:
@@ -97,7 +99,7 @@ def send_definitions(found: Definitions, add: Callable[..., object]) -> int:
 
 
 def _values(text: str, name: str) -> Iterator[tuple[int, object]]:
-    """Yield each JSON value in *text*, and each in an array at the top, with the number of the line where it begins."""
+    """Yield the line number and value of each top-level JSON value in *text*, flattening top-level arrays."""
     at, line, counted = 0, 1, 0
     in_array, needs_comma = False, False
     while True:
@@ -107,7 +109,7 @@ def _values(text: str, name: str) -> Iterator[tuple[int, object]]:
         counted = at
         if at == len(text):
             if in_array:
-                raise _invalid(name, line, "the array has no end")
+                raise _invalid(name, line, "unterminated array")
             return
         match text[at]:
             case "[" if not in_array:
@@ -120,23 +122,23 @@ def _values(text: str, name: str) -> Iterator[tuple[int, object]]:
                 needs_comma, at = False, at + 1
                 continue
         if in_array and needs_comma:
-            raise _invalid(name, line, "a comma is missing before this")
+            raise _invalid(name, line, "missing comma before this value")
         try:
             value, end = _decoder.raw_decode(text, at)
         except json.JSONDecodeError as raised:
             error = _at_bracket(text, raised)
             raise _invalid(name, error.lineno, f"{_cause(text, error)} (column {error.colno})") from raised
         except RecursionError as error:
-            raise _invalid(name, line, "it is nested too deep") from error
+            raise _invalid(name, line, "too deeply nested") from error
         except ValueError as error:  # a number with thousands of digits
-            # After the semicolon Python names a setting of its own.
+            # The part after the semicolon refers to an interpreter setting.
             raise _invalid(name, line, str(error).partition(";")[0]) from error
         yield line, value
         needs_comma, at = True, end
 
 
 def _at_bracket(text: str, error: json.JSONDecodeError) -> json.JSONDecodeError:
-    """Move the error from a comma to the closing bracket after it, where Python before 3.13 has it."""
+    """Move a trailing-comma error to the closing bracket, where Python reported it before 3.13."""
     if text[error.pos : error.pos + 1] == ",":
         rest = text[error.pos + 1 :].lstrip()
         if rest[:1] in ("}", "]"):
@@ -145,10 +147,10 @@ def _at_bracket(text: str, error: json.JSONDecodeError) -> json.JSONDecodeError:
 
 
 def _cause(text: str, error: json.JSONDecodeError) -> str:
-    """Explain a syntax *error*: by the usual slips of people at that place, or else in Python's words."""
+    """Describe a syntax *error* as a common typo if it is one; otherwise return Python's message."""
     before = text[: error.pos].rstrip()
     if before.endswith(",") and text[error.pos : error.pos + 1] in ("}", "]"):
-        return f"the comma before {text[error.pos]} is one too many"
+        return f"trailing comma before {text[error.pos]}"
     line = text[text.rfind("\n", 0, error.pos) + 1 :].partition("\n")[0]
     return typed_oddity(line, is_json=True) or error.msg
 

@@ -1,4 +1,4 @@
-"""`Exit`, the exit codes of all commands, and `Failed`, which ends a command with one."""
+"""Exit codes, and the exception that aborts a command with one."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Exit(enum.IntEnum):
 
 
 class Failed(Exception):
-    """Ends a command: `main` prints the message to stderr and exits with *exit*."""
+    """Aborts a command: `main` prints the message to stderr and exits with *exit*."""
 
     def __init__(self, message: str, *, exit: Exit) -> None:
         super().__init__(message)
@@ -35,7 +35,7 @@ _BY_REASON = {
 
 
 def exit_for(error: DrmError) -> Exit:
-    """Return the exit code for an error of `Client`."""
+    """Return the exit code for an error raised by `Client`."""
     match error:
         case Unavailable():
             return _BY_REASON.get(getattr(error, "reason", ""), Exit.TIMEOUT)

@@ -1,4 +1,4 @@
-"""`listed` and `repeated`: print a listing once or, with --watch, again and again."""
+"""Prints a listing once, or repeatedly with --watch."""
 
 from __future__ import annotations
 
@@ -17,46 +17,47 @@ from pydrm.text.escaping import one_line
 
 WATCH_S = 2.0
 
-# Moves the cursor to the corner, and clears the screen from there.
+# Moves the cursor to the top left corner and clears the screen.
 _CLEAR = "\x1b[H\x1b[2J"
 
 
-def listed(arguments: argparse.Namespace, show: Callable[[Client], None], *, tells_majority: bool = False) -> Exit:
+def listed(arguments: argparse.Namespace, show: Callable[[Client], None], *, shows_quorum: bool = False) -> Exit:
     """
-    Call *show*, which prints the list to stdout. With --watch, do so each 2 seconds until Ctrl-C.
+    Call *show* to print a listing to stdout. With --watch, repeat every 2 seconds until Ctrl-C.
 
-    Without a majority the list may be out of date. A line on stderr tells that, unless *tells_majority*: then
-    the list does.
+    Without quorum the listing may be stale, so a warning goes to stderr. Set *shows_quorum* to suppress the warning if
+    the listing itself reports the quorum.
     """
     client = client_of(arguments)
 
-    def look() -> Exit:
+    def render() -> Exit:
         show(client)
         return Exit.OK
 
-    return repeated(arguments, look, then=lambda: None if tells_majority else _warn_without_majority(client))
+    return repeated(arguments, render, then=lambda: None if shows_quorum else _warn_without_quorum(client))
 
 
 def repeated(
-    arguments: argparse.Namespace, look: Callable[[], Exit], *, then: Callable[[], object] = lambda: None
+    arguments: argparse.Namespace, render: Callable[[], Exit], *, then: Callable[[], object] = lambda: None
 ) -> Exit:
     """
-    Call *look*, which prints to stdout, and then *then*, which prints to stderr. With --watch, do so each 2 seconds
-    until Ctrl-C, whatever fails meanwhile.
+    Call *render*, which prints to stdout, followed by *then*, which prints to stderr.
+
+    With --watch, repeat every 2 seconds until Ctrl-C, even after errors.
     """
     if not arguments.watch:
-        code = look()
+        code = render()
         then()
         return code
     while True:
         screen, problem = _Screen(), ""
         try:
             with contextlib.redirect_stdout(screen):
-                look()
+                render()
         except Failed as failure:
             problem = str(failure)
         except DrmError as error:
-            # The node may be back at the next look.
+            # The node may be back by the next refresh.
             problem = one_line(str(error))
         if screen.getvalue():
             print(f"{_CLEAR if sys.stdout.isatty() else ''}{screen.getvalue()}", flush=True)
@@ -68,14 +69,14 @@ def repeated(
 
 
 class _Screen(io.StringIO):
-    """Collects the output, so that the screen is not empty while the node is asked."""
+    """Buffers output so that the screen is not blank while a request is in progress."""
 
     def isatty(self) -> bool:
         return sys.__stdout__ is not None and sys.__stdout__.isatty()
 
 
-def _warn_without_majority(client: Client) -> None:
+def _warn_without_quorum(client: Client) -> None:
     with contextlib.suppress(DrmError):
         seen = client.status()
         if not (seen["has_majority"] and seen["lease"]["valid"]):
-            print(f"no majority answers {seen['node']}: this is what it knew last", file=sys.stderr, flush=True)
+            print(f"no quorum: showing the last state known to node {seen['node']}", file=sys.stderr, flush=True)

@@ -18,17 +18,17 @@ from pydrm.text.escaping import one_line
 
 def main(argv: Sequence[str] | None = None) -> int:
     """
-    Run the command that *argv* names, by default that of this process; return its exit code.
+    Run the command in *argv* (default: `sys.argv[1:]`) and return its exit code.
 
     Raises:
-        SystemExit: The arguments cannot be understood, or ask for help.
+        SystemExit: The arguments are invalid, or help was requested.
     """
     _prepare_streams()
     words = list(sys.argv[1:] if argv is None else argv)
     if words[:1] == ["help"]:
         # As `git help add` does.
         words = [*words[1:], "--help"]
-    # For errors that come before the command is known.
+    # For errors that occur before the command is known.
     arguments = argparse.Namespace(command="")
     try:
         try:
@@ -38,14 +38,14 @@ def main(argv: Sequence[str] | None = None) -> int:
             _check_watch(arguments)
             code = run_command(arguments)
         finally:
-            # Only now a disk may turn out to be full. The help text ends with SystemExit.
+            # A full disk may only show up on flush. This includes --help, which raises SystemExit.
             sys.stdout.flush()
         return code
     except Failed as failure:
         print(f"pydrm {arguments.command}: {failure}", file=sys.stderr)
         return failure.exit
     except DrmError as error:
-        # Of a node, whose text may have that of a third party in it.
+        # Escaped, because a node's error message may include text from a third party.
         print(f"pydrm {arguments.command}: {one_line(str(error))}", file=sys.stderr)
         return exit_for(error)
     except KeyboardInterrupt:
@@ -55,14 +55,14 @@ def main(argv: Sequence[str] | None = None) -> int:
         _drop_output()
         return Exit.FAILURE
     except OSError as error:
-        # Such as a full disk behind stdout.
+        # For example, stdout is redirected to a full disk.
         _drop_output()
         print(f"{f'pydrm {arguments.command}'.strip()}: {error}", file=sys.stderr)
         return Exit.FAILURE
 
 
 class _Warnings(logging.Handler):
-    """Prints the warnings of the library. `pydrm run` has a log instead."""
+    """Prints the library's warnings to stderr. `pydrm run` sets up full logging instead."""
 
     def emit(self, record: logging.LogRecord) -> None:
         print(one_line(record.getMessage()), file=sys.stderr)
@@ -72,21 +72,21 @@ _warnings = _Warnings(logging.WARNING)
 
 
 def _prepare_streams() -> None:
-    """Have stdout and stderr escape characters that they cannot print, and replace closed streams by /dev/null."""
+    """Make stdout and stderr escape unencodable characters, and replace closed streams with /dev/null."""
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         stream = getattr(sys, name)
         if stream is None:
-            setattr(sys, name, open(os.devnull, mode, encoding="utf-8"))  # noqa: SIM115 (as long as the process)
+            setattr(sys, name, open(os.devnull, mode, encoding="utf-8"))  # noqa: SIM115 (stays open until exit)
         elif mode == "w" and isinstance(stream, io.TextIOWrapper) and stream.errors == "strict":
             stream.reconfigure(errors="backslashreplace")
 
 
 def _drop_output() -> None:
-    """Send stdout nowhere. Otherwise Python would print one more error when it flushes stdout at exit."""
+    """Redirect stdout to /dev/null, so that Python's final flush does not print another error."""
     with contextlib.suppress(OSError, ValueError):
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def _check_watch(arguments: argparse.Namespace) -> None:
     if getattr(arguments, "watch", False) and getattr(arguments, "change", None):
-        raise Failed(f"--watch is for the list, and not for {arguments.change}", exit=Exit.USAGE)
+        raise Failed(f"--watch only applies to listings, not to {arguments.change}", exit=Exit.USAGE)

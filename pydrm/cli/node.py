@@ -1,9 +1,9 @@
 """
-`pydrm run`: runs one node in a process of its own.
+The implementation of `pydrm run`: a standalone node process.
 
-After the first SIGTERM or SIGINT the node hands over its resources, and the process exits with 0. A second signal ends
-the process at once, with 128 + the signal's number, as shells report it. For systemd the process is ready when its node
-has joined.
+On the first SIGTERM or SIGINT, the node hands over its resources and the process exits with 0. A second signal makes it
+exit immediately with 128 + the signal number, following the shell convention. The process reports readiness to systemd
+once the node has joined.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ SetUp = Callable[[ResourceManager], object]
 
 
 def run(arguments: argparse.Namespace) -> Exit:
-    # Also before the node has started, its log may be a terminal that was stopped with Ctrl-S, or a full pipe.
+    # Logging can block even before the node starts: stderr may be a full pipe, or a terminal stopped with Ctrl-S.
     begin_queueing()
     try:
         code = _run(arguments)
@@ -69,7 +69,7 @@ def _run(arguments: argparse.Namespace) -> Exit:
 
 
 def _allow_many_sockets() -> None:
-    """Raise the soft limit of open files, often 1,024, to the hard one: each resource may need a socket."""
+    """Raise the soft limit on open files (often 1,024) to the hard limit: each resource may need a socket."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != hard:
         with contextlib.suppress(ValueError, OSError):
@@ -77,7 +77,7 @@ def _allow_many_sockets() -> None:
 
 
 def load_app(name: str) -> SetUp:
-    """Import the function *name*, MODULE:ATTR. The working directory comes first, as with `python -m`."""
+    """Import the function *name* (MODULE:ATTR). The working directory is searched first, as with `python -m`."""
     module_name, _, attribute = name.partition(":")
     if not module_name or not attribute:
         raise ConfigurationError(f"must be MODULE:ATTR, not {name!r}", field="--app")
@@ -85,12 +85,12 @@ def load_app(name: str) -> SetUp:
     try:
         module = importlib.import_module(module_name)
     except ModuleNotFoundError as error:
-        # A module that MODULE itself cannot import is a bug of the app, which keeps its traceback.
+        # A failed import inside MODULE is a bug in the app, so keep its traceback.
         if error.name is None or not (module_name + ".").startswith(error.name + "."):
             raise
-        raise ConfigurationError(f"there is no module {error.name!r}", field="--app") from error
+        raise ConfigurationError(f"no module named {error.name!r}", field="--app") from error
     if not hasattr(module, attribute):
-        raise ConfigurationError(f"the module {module_name!r} has no {attribute!r}", field="--app")
+        raise ConfigurationError(f"module {module_name!r} has no attribute {attribute!r}", field="--app")
     set_up: SetUp = getattr(module, attribute)
     if not callable(set_up) or inspect.iscoroutinefunction(set_up):
         raise ConfigurationError(f"{name!r} must be a plain function that takes a ResourceManager", field="--app")
@@ -105,13 +105,13 @@ async def _serve(config: Config, set_up: SetUp | None) -> None:
     if admin is not None:
         admin.listen()
     notify("STATUS=joining")
-    # Until the end of the handover, which may take longer than systemd waits for a sign of life.
-    life_signs = asyncio.create_task(keep_alive(), name="pydrm watchdog")
+    # Runs until the handover is complete, which may take longer than systemd's watchdog timeout.
+    watchdog = asyncio.create_task(keep_alive(), name="pydrm watchdog")
     try:
         async with until_signal(), asyncio.TaskGroup() as tasks:
-            tasks.create_task(_live(manager))
+            tasks.create_task(_run_manager(manager))
             if admin is not None:
-                # Already while the node joins, so that `pydrm status` shows the reason if it has to wait.
+                # Start while the node is still joining, so that `pydrm status` can show why it is waiting.
                 tasks.create_task(_start_admin(admin))
     except ExceptionGroup as group:
         # The first failure cancelled the other task, so it is the cause.
@@ -121,16 +121,16 @@ async def _serve(config: Config, set_up: SetUp | None) -> None:
         await manager.stop()
         if admin is not None:
             await admin.stop()
-        life_signs.cancel()
+        watchdog.cancel()
 
 
-async def _live(manager: ResourceManager) -> None:
+async def _run_manager(manager: ResourceManager) -> None:
     try:
         await manager.start()
     except ConfigurationError:
         raise
     except DrmError as error:
-        logger.error("the node does not start: %s", error, extra=event("node.not_started"))
+        logger.error("node failed to start: %s", error, extra=event("node.not_started"))
         raise
     notify("READY=1", "STATUS=joined")
     await manager.wait_closed()
@@ -138,4 +138,4 @@ async def _live(manager: ResourceManager) -> None:
 
 async def _start_admin(admin: AdminServer) -> None:
     await admin.start()
-    logger.info("the admin API is at %s", admin.url, extra=event("admin.listening"))
+    logger.info("admin API listening on %s", admin.url, extra=event("admin.listening"))

@@ -1,7 +1,7 @@
 """
-Tells systemd how a node is, for units with `Type=notify` and `WatchdogSec=`: see sd_notify(3).
+Reports the node's state to systemd, for units with `Type=notify` and `WatchdogSec=`. See sd_notify(3).
 
-Without systemd nothing happens.
+Does nothing when not running under systemd.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import socket
 def notify(*states: str) -> None:
     """Send *states*, such as "READY=1", to the service manager that started this process, if there is one."""
     address = os.environ.get("NOTIFY_SOCKET", "")
-    # The "@" stands for the zero byte with which an abstract address begins.
+    # "@" stands for the leading null byte of an abstract socket address.
     if address.startswith(("/", "@")):
         with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender:
             sender.settimeout(1)
@@ -23,7 +23,7 @@ def notify(*states: str) -> None:
 
 
 async def keep_alive() -> None:
-    """Say twice in each `WatchdogSec=` that this event loop works, until cancelled; return if nobody wants to know."""
+    """Ping the watchdog twice per `WatchdogSec=` until cancelled. Return immediately if it is disabled."""
     usec = os.environ.get("WATCHDOG_USEC", "")
     if usec.isdecimal() and os.environ.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid()):
         while True:

@@ -1,6 +1,6 @@
 """
 Metrics of a node and its cluster, for Prometheus.
 
-No metric has a label for each resource. One of the whole cluster begins with `pydrm_cluster_`, and every node reports
-the same. All others are of one node, so that their sum over the nodes is right.
+No metric has per-resource labels. Cluster-wide metrics start with `pydrm_cluster_`, and every node reports the same
+values. All other metrics are per node and can be summed across nodes.
 """

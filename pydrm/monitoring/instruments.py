@@ -1,4 +1,4 @@
-"""`Histogram` and `Tally`: numbers that a node notes while it works. Each is written by one thread, and read by any."""
+"""Histograms and labelled counters. Each has a single writer thread and may be read from any thread."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections import Counter
 
 _SECONDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 
-# More labels than this are one, so that a definition with a host of its own for each resource does no harm.
+# Labels beyond this limit are merged into one, to bound cardinality when each resource has its own host.
 _LABELS_MAX = 100
 
 OTHERS = "others"
@@ -15,11 +15,11 @@ OTHERS = "others"
 
 class Histogram:
     """
-    How many values, in seconds, are below each of some bounds.
+    A histogram of durations in seconds.
 
     Attributes:
-        bounds: In ascending order. A value equal to a bound counts as below it.
-        counts: The values between two bounds, and those above the last one.
+        bounds: The inclusive upper bounds of the buckets, in ascending order.
+        counts: The number of values in each bucket (not cumulative), followed by the number above the last bound.
         total: The sum of all values.
     """
 
@@ -36,7 +36,7 @@ class Histogram:
 
 
 class Tally:
-    """How often something has happened, by label. Labels that come after the first hundred are `OTHERS`."""
+    """A counter with one label. Labels beyond the first 100 are counted as `OTHERS`."""
 
     def __init__(self) -> None:
         self._counts: Counter[str] = Counter()

@@ -1,4 +1,4 @@
-"""`collector` and `metrics_text`: the metrics, if the extra `metrics` is installed."""
+"""Entry points for metrics, which import the optional `metrics` extra on demand."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 
 def collector(read: Callable[[], Reading]) -> Collector:
     """
-    Return a collector for a registry of prometheus-client.
+    Return a collector for a prometheus-client registry.
 
     Raises:
-        ConfigurationError: prometheus-client is missing.
+        ConfigurationError: prometheus-client is not installed.
     """
     try:
         from pydrm.monitoring.prometheus import Collector
@@ -27,7 +27,7 @@ def collector(read: Callable[[], Reading]) -> Collector:
 
 
 def metrics_text(read: Callable[[], Reading]) -> str:
-    """Return the metrics in Prometheus' text format. Raises as `collector` does."""
+    """Return the metrics in Prometheus' text format. Raises the same errors as `collector`."""
     found = collector(read)
     from pydrm.monitoring.prometheus import exposed
 

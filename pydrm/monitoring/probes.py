@@ -1,12 +1,12 @@
 """
-`Probes`: tells an orchestrator and Prometheus how a node is.
+Health probes for orchestrators, and the metrics endpoint for Prometheus.
 
-    /livez   red after the node has ended by itself, because only a new process helps
-    /readyz  red until the node has joined, and from the moment on in which it stops
-    /metrics numbers of the node and its cluster
+    /livez   fails once the node has stopped on its own, because only a process restart can fix that
+    /readyz  fails until the node has joined, and again as soon as it starts shutting down
+    /metrics node and cluster metrics
 
-A majority that is lost later makes neither red. Otherwise all replicas would leave the load balancer at once, and in
-Kubernetes they would lose the names by which they find each other again.
+A later loss of quorum fails neither probe. Otherwise all replicas would leave the load balancer at once, and in
+Kubernetes they would lose the DNS names that they need to find each other again.
 """
 
 from __future__ import annotations
@@ -28,9 +28,11 @@ Message = MutableMapping[str, Any]
 @attrs.frozen
 class Health:
     """
+    The liveness and readiness of a node.
+
     Attributes:
-        failure: Why the node has ended by itself; "" if it has not.
-        unready: Why the process is to get no requests, whether not yet or not any more; "" if it is.
+        failure: Why the node stopped on its own, or "" if it did not.
+        unready: Why the process should not receive requests, or "" if it is ready.
     """
 
     failure: str
@@ -46,11 +48,11 @@ class ProbeAnswer:
 
 class Probes:
     """
-    An ASGI app that changes nothing, for `app.mount("/drm", drm.probes())`.
+    A read-only ASGI app that serves the probes and metrics: `app.mount("/drm", drm.probes())`.
 
     Args:
-        metrics: Returns the answer to /metrics, on a thread of its own. Raises ConfigurationError if there is none.
-        elsewhere: Returns the function that answers in place of this process; None if this process does.
+        metrics: Returns the body of /metrics; called in a thread. Raises ConfigurationError if metrics are unavailable.
+        elsewhere: Returns a function that forwards the request to another process, or None to respond locally.
     """
 
     def __init__(
@@ -64,23 +66,23 @@ class Probes:
         self._elsewhere = elsewhere
 
     async def answer(self, path: str) -> ProbeAnswer:
-        """Answer a GET of *path*, which is one of `PATHS`."""
+        """Return the response to a GET of *path*, which is one of `PATHS`."""
         if path in PATHS and (other := self._elsewhere()) is not None:
             return await other(path)
         match path:
             case "/livez":
-                return _green_unless(self._health().failure)
+                return _ok_unless(self._health().failure)
             case "/readyz":
                 health = self._health()
-                return _green_unless(health.failure or health.unready)
+                return _ok_unless(health.failure or health.unready)
             case "/metrics":
-                return await self._answer_metrics()
+                return await self._metrics_response()
             case _:
-                return ProbeAnswer(HTTPStatus.NOT_FOUND, f"there are {', '.join(PATHS)}\n")
+                return ProbeAnswer(HTTPStatus.NOT_FOUND, f"not found; valid paths: {', '.join(PATHS)}\n")
 
-    async def _answer_metrics(self) -> ProbeAnswer:
+    async def _metrics_response(self) -> ProbeAnswer:
         try:
-            # Counting 100,000 resources takes some tenths of a second.
+            # Counting 100,000 resources takes a few hundred milliseconds.
             text = await asyncio.to_thread(self._metrics)
         except ConfigurationError as error:
             return ProbeAnswer(HTTPStatus.NOT_IMPLEMENTED, f"{error}\n")
@@ -93,17 +95,17 @@ class Probes:
             await send({"type": "websocket.close"})
             return
         if scope["type"] != "http":
-            # The ASGI specification has a server go on without a lifespan then.
-            raise NotImplementedError(f"probes have no {scope['type']}")
+            # According to the ASGI specification, the server then continues without lifespan events.
+            raise NotImplementedError(f"unsupported ASGI scope type: {scope['type']}")
         if scope["method"] in ("GET", "HEAD"):
             answer = await self.answer(scope["path"].removeprefix(scope.get("root_path", "")))
         else:
-            answer = ProbeAnswer(HTTPStatus.METHOD_NOT_ALLOWED, "only GET and HEAD\n")
+            answer = ProbeAnswer(HTTPStatus.METHOD_NOT_ALLOWED, "only GET and HEAD are allowed\n")
         body = answer.body.encode()
         headers = [(b"content-type", answer.content_type.encode()), (b"content-length", str(len(body)).encode())]
         await send({"type": "http.response.start", "status": int(answer.status), "headers": headers})
         await send({"type": "http.response.body", "body": b"" if scope["method"] == "HEAD" else body})
 
 
-def _green_unless(reason: str) -> ProbeAnswer:
+def _ok_unless(reason: str) -> ProbeAnswer:
     return ProbeAnswer(HTTPStatus.SERVICE_UNAVAILABLE, f"{reason}\n") if reason else ProbeAnswer(HTTPStatus.OK, "ok\n")

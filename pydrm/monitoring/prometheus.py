@@ -1,4 +1,4 @@
-"""`Collector`: makes the metrics that Prometheus gets of a `Reading`. Only this module needs prometheus-client."""
+"""Converts a `Reading` to Prometheus metrics. Only this module needs prometheus-client."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ def exposed(collector: AnyCollector) -> str:
 
 
 class Collector(AnyCollector):
-    """To be registered at any registry of prometheus-client."""
+    """A collector that can be registered with any prometheus-client registry."""
 
     def __init__(self, read: Callable[[], Reading]) -> None:
         self._read = read
 
     def describe(self) -> list[Metric]:
-        """Nothing, so that registering reads no numbers. Names of one node cannot collide with others."""
+        """Return no metrics, so that registration does not trigger a collection. One node's names cannot collide."""
         return []
 
     def collect(self) -> Iterator[Metric]:
@@ -42,39 +42,39 @@ def _node(reading: Reading) -> Iterator[Metric]:
     info = GaugeMetricFamily("pydrm_info", "Always 1; the labels name the node.", labels=list(names))
     info.add_metric(list(names.values()), 1)
     yield info
-    yield _gauge("pydrm_has_majority", "Whether this node is in touch with a majority.", reading.has_majority)
-    yield _gauge("pydrm_has_lease", "Whether this node may hold resources.", reading.has_lease)
+    yield _gauge("pydrm_has_majority", "Whether this node has quorum.", reading.has_majority)
+    yield _gauge("pydrm_has_lease", "Whether this node has a valid lease and may hold resources.", reading.has_lease)
     yield _gauge(
         "pydrm_tolerated_voter_failures",
         "How many more voters may fail before the cluster loses its quorum.",
         reading.tolerated_voter_failures,
     )
-    yield _gauge("pydrm_is_leader", "Whether this node leads.", reading.is_leader)
-    yield _gauges("pydrm_held_resources", "Resources that this node holds.", "condition", reading.held)
-    yield _counters("pydrm_moves", "Resources that came to this node from another one.", "reason", reading.moves)
-    yield _counters("pydrm_reconnects", "Further tries to open a resource.", "third_party", reading.reconnects)
-    yield _counters("pydrm_refusals", 'Answers that mean "not now".', "third_party", reading.refusals)
+    yield _gauge("pydrm_is_leader", "Whether this node is the Raft leader.", reading.is_leader)
+    yield _gauges("pydrm_held_resources", "Resources held by this node.", "condition", reading.held)
+    yield _counters("pydrm_moves", "Resources moved to this node from another node.", "reason", reading.moves)
+    yield _counters("pydrm_reconnects", "Repeated attempts to open a resource.", "third_party", reading.reconnects)
+    yield _counters("pydrm_refusals", "Responses that asked this node to back off.", "third_party", reading.refusals)
     yield _counter("pydrm_callback_failures", "Messages whose callback raised an error.", reading.callback_failures)
-    yield _counters("pydrm_lost_messages", "Messages that no callback got.", "reason", reading.lost_messages)
-    yield _counter("pydrm_elections_won", "How often this node became the leader.", reading.elections_won)
-    yield _histogram("pydrm_callback_seconds", "How long callbacks took.", reading.callbacks)
-    yield _histogram("pydrm_lease_left_seconds", "What was left of the lease when it was renewed.", reading.lease_left)
-    yield _histogram("pydrm_loop_lag_seconds", "How late the app's event loop answered.", reading.loop_lag)
-    yield _histogram("pydrm_disk_sync_seconds", "How long it took until the log was on disk.", reading.syncs)
+    yield _counters("pydrm_lost_messages", "Messages that did not reach a callback.", "reason", reading.lost_messages)
+    yield _counter("pydrm_elections_won", "Leader elections won by this node.", reading.elections_won)
+    yield _histogram("pydrm_callback_seconds", "Duration of message callbacks.", reading.callbacks)
+    yield _histogram("pydrm_lease_left_seconds", "Remaining lease time at each renewal.", reading.lease_left)
+    yield _histogram("pydrm_loop_lag_seconds", "Lag of the app's event loop.", reading.loop_lag)
+    yield _histogram("pydrm_disk_sync_seconds", "Time to sync the write-ahead log to disk.", reading.syncs)
 
 
 def _cluster(whole: ClusterReading) -> Iterator[Metric]:
-    yield _gauges("pydrm_cluster_resources", "Resources of the cluster.", "state", whole.resources)
-    yield _gauges("pydrm_cluster_nodes", "Nodes of the cluster.", "state", whole.nodes)
-    yield _gauge("pydrm_cluster_unheld_seconds", "The longest time without a holder, of any resource.", whole.unheld_s)
+    yield _gauges("pydrm_cluster_resources", "Resources in the cluster.", "state", whole.resources)
+    yield _gauges("pydrm_cluster_nodes", "Nodes in the cluster.", "state", whole.nodes)
+    yield _gauge("pydrm_cluster_unheld_seconds", "Longest current wait of a resource for a holder.", whole.unheld_s)
     yield _gauges(
         "pydrm_cluster_held_back_seconds",
-        "How long no node may connect to a third party, because it has asked for that.",
+        "Remaining cooldown requested by a third party, during which no node connects to it.",
         "third_party",
         whole.held_back_s,
     )
     yield _gauge(
-        "pydrm_cluster_failed_deliveries", "Webhook deliveries that are not tried any more.", whole.failed_deliveries
+        "pydrm_cluster_failed_deliveries", "Webhook deliveries that are no longer retried.", whole.failed_deliveries
     )
 
 

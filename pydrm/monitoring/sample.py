@@ -1,4 +1,4 @@
-"""`Reading`: the numbers of a node and its cluster at one moment."""
+"""A point-in-time sample of node and cluster metrics."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from pydrm.monitoring.instruments import Histogram
 @attrs.frozen
 class ClusterReading:
     """
-    The cluster, as one node knows it.
+    Cluster-wide metrics, as seen by one node.
 
     Attributes:
-        resources: Their number by state.
-        nodes: Their number by state; a voter that never joined is "absent".
-        unheld_s: For how long the resource that has waited the longest has had no holder.
-        held_back_s: For how many seconds each third party is still held back.
-        failed_deliveries: The number of webhook deliveries that are not tried any more.
+        resources: The number of resources by state.
+        nodes: The number of nodes by state; a voter that never joined is "absent".
+        unheld_s: The longest time that a resource has currently been without a holder.
+        held_back_s: The remaining cooldown of each third party.
+        failed_deliveries: The number of webhook deliveries that are no longer retried.
     """
 
     resources: Mapping[str, int]
@@ -32,15 +32,17 @@ class ClusterReading:
 @attrs.frozen
 class Reading:
     """
+    The metrics of one node.
+
     Attributes:
-        cluster, node: Their names.
+        cluster, node: The names of the cluster and the node.
         is_leader, has_majority, has_lease, tolerated_voter_failures: As in `ResourceManager.status`.
         held: The number of resources that the node holds, by condition.
-        moves: How many resources have come from another node to this one, by reason.
-        reconnects, refusals: How often this node has opened a resource again, and was told "not now", by third party.
+        moves: The number of resources moved to this node from another, by reason.
+        reconnects, refusals: The numbers of reconnection attempts and of rate-limit responses, by third party.
         lost_messages: The number of messages that did not reach the app, by reason.
-        lease_left: How much of the lease was left at each renewal.
-        whole: None while the node has neither quorum nor a lease.
+        lease_left: The remaining lease time at each renewal.
+        whole: The cluster-wide metrics; None while the node has neither quorum nor a lease.
     """
 
     cluster: str

@@ -1,8 +1,8 @@
 """
-`pydrm demo`: shows in a quarter of a minute, on one machine, what pydrm is for.
+The implementation of `pydrm demo`: a 15-second failover demo on one machine.
 
-It starts a third party and some nodes, each in a process of its own. One node is killed with SIGKILL and started again,
-another one is stopped gracefully. The result is read from the third party's diary, never from the nodes.
+Starts a fake third party and several nodes, each in its own process. One node is killed with SIGKILL and restarted, and
+another is stopped gracefully. The results come from the third party's connection log, never from the nodes.
 """
 
 from __future__ import annotations
@@ -33,12 +33,15 @@ from pydrm.testing.witness import Witness
 __all__ = ["add_arguments", "run"]
 
 SETTLE_TIMEOUT_S = 30.0
-LINGER_S = 2.0  # after each step, so that people can follow, and an overlap would show
+LINGER_S = 2.0  # after each step, so that viewers can follow and any overlap has time to appear
 
 
 def run(arguments: argparse.Namespace) -> int:
     """
-    Return 0 if no resource was held twice and each is held at the end, 1 if not, and 128 + the number of a signal.
+    Run the demo and return its exit code.
+
+    The code is 0 if no resource was held twice and all are held at the end, 1 otherwise, and 128 + the signal number
+    if the demo was interrupted.
     """
     try:
         with _Interruption() as interruption, contextlib.ExitStack() as closing:
@@ -56,13 +59,13 @@ def run(arguments: argparse.Namespace) -> int:
             demo = _Demo(cluster, witness, view, [str(resource["id"]) for resource in resources], interruption, result)
             return demo.play()
     except _Interrupted as interrupted:
-        print("interrupted; everything that was started is stopped", file=sys.stderr)
+        print("interrupted; all demo processes were stopped", file=sys.stderr)
         return 128 + interrupted.number
 
 
 @attrs.frozen
 class _Step:
-    """One thing that was done to the cluster. It lasts until the next one."""
+    """An action on the cluster, and the period until the next action."""
 
     title: str
     from_s: float
@@ -79,7 +82,7 @@ class _Demo:
         interruption: _Interruption,
         result: TextIO | None = None,
     ) -> None:
-        """*result*: where the result is printed as JSON; None: nowhere."""
+        """If *result* is given, the result is also written to it as JSON."""
         self._cluster = cluster
         self._witness = witness
         self._view = view
@@ -101,7 +104,7 @@ class _Demo:
         self._view.close()
         return self._report()
 
-    # Each of these does something to the cluster, and returns the time just before.
+    # Each of these methods acts on the cluster and returns the time just before the action.
 
     def _start(self, *names: str) -> float:
         started_s = self._cluster.start(*names)
@@ -122,16 +125,16 @@ class _Demo:
         nodes = [name for name, state in self._states.items() if state == "running"]
 
         def settled(diary: Diary) -> bool:
-            self._look(diary)
+            self._refresh(diary)
             return diary.settled(self._resources, nodes, from_s) < time.monotonic()
 
         if self._witness.wait_until(settled, timeout_s=SETTLE_TIMEOUT_S):
             loads = self._witness.diary().loads(nodes)
             shares = ", ".join(f"{name} {load}" for name, load in sorted(loads.items()))
-            self._say(f"  each resource is held once, loads are at most one apart: {shares}")
+            self._say(f"  each resource is held once, and the load is balanced: {shares}")
         else:
-            self._say(f"  not well after {SETTLE_TIMEOUT_S:.0f} s\n{self._cluster.log_tails(8)}")
-        self._witness.wait_until(self._look, timeout_s=LINGER_S)
+            self._say(f"  not settled after {SETTLE_TIMEOUT_S:.0f} s\n{self._cluster.log_tails(8)}")
+        self._witness.wait_until(self._refresh, timeout_s=LINGER_S)
         self._steps.append(_Step(title, from_s, time.monotonic()))
 
     def _leader(self) -> str:
@@ -140,13 +143,13 @@ class _Demo:
         except RuntimeError:
             return self._cluster.names[-1]
 
-    # The numbers that are printed.
+    # Output.
 
     def _say(self, text: str) -> None:
         self._view.say(time.monotonic() - self._began_s, text)
 
-    def _look(self, diary: Diary) -> bool:
-        """Show the present picture; return False, so that the caller goes on waiting."""
+    def _refresh(self, diary: Diary) -> bool:
+        """Update the view. Return False so that the caller keeps waiting."""
         self._interruption.check()
         held = diary.held()
         loads = diary.loads(self._cluster.names)
@@ -161,7 +164,7 @@ class _Demo:
 
     def _report(self) -> int:
         diary = self._witness.diary()
-        print("\nWhat the third party's diary says\n")
+        print("\nResults from the third party's connection log\n")
         head = ("step", "opened", "unheld, median", "unheld, longest", "held twice")
         print_table(head, [_row(diary, step, self._resources) for step in self._steps])
         print()
@@ -174,15 +177,15 @@ class _Demo:
         for overlap in overlaps[:10]:
             print(f"HELD TWICE: {overlap}")
         if unheld:
-            print(f"HELD BY NOBODY AT THE END: {', '.join(unheld[:10])}{' ...' if len(unheld) > 10 else ''}")
+            print(f"NOT HELD AT THE END: {', '.join(unheld[:10])}{' ...' if len(unheld) > 10 else ''}")
         if overlaps or unheld:
             return 1
-        print("No resource was ever held twice, and each of them is held at the end.")
+        print("No resource was ever held twice, and all are held at the end.")
         return 0
 
 
 def _figures(diary: Diary, step: _Step, resources: Sequence[str]) -> dict[str, object]:
-    """Return the row of *step* for programs. A gap that has not ended is null."""
+    """Return the results of *step* for the JSON output. A gap that has not ended is null."""
     gaps = [gap.seconds for gap in diary.gaps(resources, step.from_s, step.until_s)]
     longest = max(gaps, default=0.0)
     return {
@@ -220,7 +223,7 @@ def _listed(names: Sequence[str]) -> str:
 def _view(nodes: int, resources: int) -> Iterator[View]:
     title = (
         f"{nodes} nodes share {resources} websocket connection{'' if resources == 1 else 's'} to a third party, "
-        "which keeps a diary of who is connected"
+        "which logs every connection"
     )
     view = (rich_view(title) if sys.stdout.isatty() else None) or PlainView(title)
     try:
@@ -237,10 +240,9 @@ class _Interrupted(Exception):
 
 class _Interruption:
     """
-    While this is entered, SIGINT and SIGTERM have an effect only where `check` is called.
+    A context manager that defers SIGINT and SIGTERM until `check` is called.
 
-    A KeyboardInterrupt could come between the start of a process and the line that remembers the process, or during the
-    clean-up.
+    A KeyboardInterrupt could otherwise arrive during cleanup, or between starting a process and recording it.
     """
 
     def __init__(self) -> None:

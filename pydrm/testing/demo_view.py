@@ -1,4 +1,4 @@
-"""The output of the demo: a live picture with rich on a terminal, plain lines elsewhere."""
+"""The output of the demo: a live display with rich on a terminal, and plain lines otherwise."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ class Picture:
     The connections at one moment, as the third party sees them.
 
     Attributes:
-        holders: For each resource the node and the token of each of its connections.
-        nodes: For each node the last thing that was done to its process, and the number of its connections.
+        holders: For each resource, the node and fencing token of each of its connections.
+        nodes: For each node, the state of its process and its number of connections.
     """
 
     elapsed_s: float
@@ -38,7 +38,7 @@ class Picture:
 
 
 class View(Protocol):
-    """To be called from one thread. `show` may be called at any rate."""
+    """Displays the demo. Not thread-safe. `show` may be called at any rate."""
 
     def say(self, elapsed_s: float, text: str) -> None:
         """Print a step of the demo, or its outcome."""
@@ -46,11 +46,11 @@ class View(Protocol):
     def show(self, picture: Picture) -> None: ...
 
     def close(self) -> None:
-        """Leave the last picture on the screen. Idempotent."""
+        """Leave the last frame on the screen. Idempotent."""
 
 
 class PlainView:
-    """Prints a line for each thing that happens, and now and then one while a resource is not held once."""
+    """Prints a line for each step, and periodic updates while a resource has no holder or more than one."""
 
     def __init__(self, title: str) -> None:
         self._line = ""
@@ -65,7 +65,7 @@ class PlainView:
         twice = sum(1 for _, connections in picture.holders if len(connections) > 1)
         if not unheld and not twice:
             return
-        line = "  ".join(f"{name} {load}" for name, _, load in picture.nodes) + f"  nobody {unheld}"
+        line = "  ".join(f"{name} {load}" for name, _, load in picture.nodes) + f"  unheld {unheld}"
         line += f"  TWICE {twice}" if twice else ""
         if line != self._line and picture.elapsed_s - self._shown_s >= LINE_EVERY_S:
             self._line, self._shown_s = line, picture.elapsed_s
@@ -76,7 +76,7 @@ class PlainView:
 
 
 def rich_view(title: str) -> View | None:
-    """Return the live picture; None if rich is not installed."""
+    """Return the live view, or None if rich is not installed."""
     try:
         from rich.console import Console
         from rich.live import Live
@@ -148,7 +148,7 @@ def _cell(name: str, connections: Sequence[tuple[str, int]], colours: dict[str, 
 
     cell = Text(f"{name:<5} ")
     if not connections:
-        cell.append("nobody", style="bold white on red")
+        cell.append("unheld", style="bold white on red")
     elif len(connections) > 1:
         cell.append("TWICE " + ", ".join(node for node, _ in connections), style="bold white on red")
     else:

@@ -1,7 +1,7 @@
 """
-Answers requests for the admin page: `/`, and the files beside this one, as `/page/NAME`.
+Routes for the admin page: `/`, and the static files in this package as `/page/NAME`.
 
-The page is plain HTML, CSS and JavaScript modules, without a build step. It loads nothing from elsewhere.
+The page is plain HTML, CSS and JavaScript modules, without a build step. It loads no external assets.
 """
 
 from __future__ import annotations

@@ -11,14 +11,14 @@ export const pause = ({ id }) => confirm({
 
 export const resume = ({ id }) => confirm({
   title: `Resume ${id}?`,
-  text: "A node opens it at once.",
+  text: "A node opens it immediately.",
   verb: "Resume",
   run: () => ask("v1/resources/resume", { body: { ids: [id] } }),
 });
 
 export const reconnect = ({ id, holder }) => confirm({
   title: `Reconnect ${id}?`,
-  text: `${holder} closes its connection, and opens another one.`,
+  text: `${holder} closes the connection and opens a new one.`,
   verb: "Reconnect",
   reason: "optional",
   run: (reason) => ask("v1/resources/reconnect", { body: { id, reason } }),
@@ -26,8 +26,8 @@ export const reconnect = ({ id, holder }) => confirm({
 
 export const release = ({ id, holder }) => confirm({
   title: `Take ${id} from ${holder} by force?`,
-  text: `Another node opens it at once. If ${holder} still has it open, the third party sees both. ` +
-    `This is for a holder that does not close it.`,
+  text: `Another node opens it immediately. If ${holder} still has it open, the third party sees both. ` +
+    `Use this only if the holder does not close it.`,
   verb: "Release by force",
   reason: "required",
   run: (reason) => ask("v1/resources/release", { body: { id, reason } }),
@@ -35,40 +35,40 @@ export const release = ({ id, holder }) => confirm({
 
 export const cordon = ({ node }) => confirm({
   title: `Cordon ${node}?`,
-  text: "It keeps what it has, and gets nothing new until it is uncordoned, also after it was started again.",
+  text: "The node keeps its resources but gets no new ones until it is uncordoned, even across restarts.",
   verb: "Cordon",
   run: () => ask("v1/nodes/cordon", { body: { name: node } }),
 });
 
 export const drain = ({ node }) => confirm({
   title: `Drain ${node}?`,
-  text: "It hands over all that it holds, and gets nothing new until it is uncordoned. Its process goes on.",
+  text: "The node hands over all its resources and gets no new ones until it is uncordoned. It keeps running.",
   verb: "Drain",
   run: () => ask("v1/nodes/drain?timeout=2", { body: { name: node } }),
 });
 
 export const uncordon = ({ node }) => confirm({
   title: `Uncordon ${node}?`,
-  text: "It gets its share of the resources after a while, or at once by: pydrm balance",
+  text: "Resources are rebalanced after a delay. To rebalance now, run: pydrm balance",
   verb: "Uncordon",
   run: () => ask("v1/nodes/uncordon", { body: { name: node } }),
 });
 
 export const resumeThirdParty = ({ group }) => confirm({
   title: `Resume ${group}?`,
-  text: "All nodes may connect to it again now, although it asked them to wait. What it has refused itself still waits.",
+  text: "This ends the cooldown that the third party requested. Resources that it rejected keep their own backoff.",
   verb: "Resume",
   run: () => ask("v1/budgets/resume", { body: { group } }),
 });
 
 export const replay = ({ resource, event_id }) => confirm({
   title: `Replay ${event_id}?`,
-  text: `The webhook ${resource} sends it again. Its receiver may have had it already.`,
+  text: `The webhook ${resource} sends it again. Its receiver may already have received it.`,
   verb: "Replay",
   run: () => ask("v1/webhooks/replay", { body: { resource, event_ids: [event_id] } }),
 });
 
-/** Ask first. Then run it, and stay open with the error if it fails. */
+/** Ask for confirmation, then run the action. If it fails, keep the dialog open and show the error. */
 function confirm({ title, text, verb, reason, run }) {
   const dialog = part("confirmation");
   const input = reason && element("input", { id: "reason", maxlength: 200, required: reason === "required" });
@@ -79,7 +79,7 @@ function confirm({ title, text, verb, reason, run }) {
     {},
     element("h2", { id: "confirmation-title" }, title),
     element("p", {}, text),
-    reason ? element("label", { for: "reason" }, `Reason, which others see (${reason})`) : null,
+    reason ? element("label", { for: "reason" }, `Reason, visible to others (${reason})`) : null,
     input || null,
     error,
     element("div", { class: "buttons" },

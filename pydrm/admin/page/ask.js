@@ -5,35 +5,35 @@ const TOKEN = "pydrm-token";
 let login = null;
 
 /**
- * Send a request to the node that has served this page. With a body it is a POST.
- * Ask for the token if the node wants one, and send the request again.
+ * Send a request to the node that served this page: a POST if there is a body, otherwise a GET.
+ * If the node requires a token, prompt for it and retry.
  */
 export async function ask(path, { body, signal } = {}) {
   const headers = {};
   const token = sessionStorage.getItem(TOKEN);
   if (token) headers.Authorization = `Bearer ${token}`;
   if (body) headers["Content-Type"] = "application/json";
-  const answer = await fetch(path, {
+  const response = await fetch(path, {
     method: body ? "POST" : "GET",
     headers,
     body: body && JSON.stringify(body),
     cache: "no-store",
     signal,
   });
-  if (answer.status === 401) {
-    // Another request may have asked meanwhile.
+  if (response.status === 401) {
+    // Another request may have prompted in the meantime.
     if (sessionStorage.getItem(TOKEN) === token) await (login ??= askForToken(token !== null));
     return ask(path, { body, signal });
   }
-  if (!answer.ok) {
-    const { error } = await answer.json().catch(() => ({ error: `answered with status ${answer.status}` }));
+  if (!response.ok) {
+    const { error } = await response.json().catch(() => ({ error: `request failed with status ${response.status}` }));
     throw new Error(error);
   }
-  return answer;
+  return response;
 }
 
-/** Return when there is a token. It is kept until the tab is closed. */
-function askForToken(wasRefused) {
+/** Prompt for the admin token, which is kept until the tab is closed. */
+function askForToken(wasRejected) {
   return new Promise((resolve) => {
     const dialog = part("login");
     const input = element("input", { type: "password", id: "token", autocomplete: "off", required: true });
@@ -41,8 +41,8 @@ function askForToken(wasRefused) {
       "form",
       { method: "dialog" },
       element("h2", { id: "login-title" }, "Token"),
-      element("p", {}, "This node answers those who know its token. It is in the file that admin_token_file names."),
-      wasRefused ? element("p", { class: "error", role: "alert" }, "The node has refused that token.") : null,
+      element("p", {}, "This node requires an admin token. You can find it in the file set by admin_token_file."),
+      wasRejected ? element("p", { class: "error", role: "alert" }, "The node rejected that token.") : null,
       element("label", { for: "token" }, "Token"),
       input,
       element("div", { class: "buttons" }, element("button", { class: "main" }, "Continue")),

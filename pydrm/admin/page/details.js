@@ -6,20 +6,20 @@ const HISTORY_MAX = 30;
 const PARKED = ["paused", "quarantined"];
 const NOTHING = { why: null, history: [] };
 
-/** The resource whose details are open, and what the node has told of it. */
+/** The resource whose details are open, and its explanation and history from the node. */
 let shown = null;
-let told = NOTHING;
+let loaded = NOTHING;
 
 export function showDetails(row) {
   const dialog = part("details");
   dialog.onclose = () => (shown = null);
-  // A click beside the dialog closes it.
+  // A click outside the dialog closes it.
   dialog.onclick = (event) => event.target === dialog && dialog.close();
   shown = row;
-  told = NOTHING;
+  loaded = NOTHING;
   fill();
   dialog.showModal();
-  learn();
+  load();
 }
 
 /** Show a change of a resource, if its details are open. */
@@ -27,32 +27,32 @@ export function noteChange(row) {
   if (shown?.id !== row.id) return;
   shown = row;
   fill();
-  learn();
+  load();
 }
 
 export function noteRemoval(id) {
   if (shown?.id === id) part("details").close();
 }
 
-/** Ask the node what has happened to the resource, and why it is as it is. */
-async function learn() {
+/** Fetch the resource's history and the explanation of its state. */
+async function load() {
   const { id } = shown;
   const query = `?id=${encodeURIComponent(id)}`;
   try {
-    const answers = await Promise.all([ask(`v1/resources/why${query}`), ask(`v1/history${query}`)]);
-    const [why, history] = await Promise.all(answers.map((answer) => answer.json()));
+    const responses = await Promise.all([ask(`v1/resources/why${query}`), ask(`v1/history${query}`)]);
+    const [why, history] = await Promise.all(responses.map((response) => response.json()));
     if (shown?.id !== id) return;
-    told = { why, history: history.slice(-HISTORY_MAX).reverse() };
+    loaded = { why, history: history.slice(-HISTORY_MAX).reverse() };
     fill();
   } catch (error) {
-    // It was removed meanwhile, or the node has ended. The page shows both.
+    // The resource was removed or the node is down. The page already shows either case.
     console.info("pydrm:", error.message);
   }
 }
 
 function fill() {
   const focused = document.activeElement?.dataset.action;
-  const { why, history } = told;
+  const { why, history } = loaded;
   const facts = {
     State: chip(shown.state),
     Holder: shown.holder ?? "no node",
@@ -60,9 +60,9 @@ function fill() {
     Kind: shown.kind,
     "Why not open": why?.because,
     Detail: why?.because?.includes(shown.detail) ? "" : shown.detail,
-    "What helps": why?.remedy,
-    "Next try": shown.next_try ? timeOf(shown.next_try) : "",
-    "Brought by": shown.source,
+    Remedy: why?.remedy,
+    "Next attempt": shown.next_try ? timeOf(shown.next_try) : "",
+    "Owned by": shown.source,
     "Why here": why?.here,
   };
   const given = Object.entries(facts).filter(([, value]) => value);
@@ -70,7 +70,7 @@ function fill() {
     element("h2", { id: "details-title", dir: "auto" }, shown.id),
     element("dl", {}, ...given.flatMap(([name, value]) => [element("dt", {}, name), element("dd", { dir: "auto" }, value)])),
     element("div", { class: "buttons" }, ...actions(shown)),
-    element("h3", {}, "What has happened"),
+    element("h3", {}, "History"),
     element("ol", { class: "history" }, ...history.map(({ at, text }) =>
       element("li", {}, element("time", {}, at ? timeOf(at) : "–"), text))),
   );

@@ -1,4 +1,4 @@
-/** Make an element. A string becomes text, and never HTML. */
+/** Create an element. Strings are inserted as text, never as HTML. */
 export function element(name, attributes = {}, ...children) {
   const made = document.createElement(name);
   for (const [attribute, value] of Object.entries(attributes)) {
@@ -10,13 +10,13 @@ export function element(name, attributes = {}, ...children) {
   return made;
 }
 
-/** Return the element that index.html has under this id. */
+/** Return the element with this id in index.html. */
 export const part = (id) => document.getElementById(id);
 
-/** Show a state as a word in its colour. */
+/** Render a state as a coloured label. */
 export const chip = (state) => element("span", { class: "chip", "data-is": state }, state);
 
-/** Set a text only if it differs, so that a screen reader says it once. */
+/** Set the text only if it changed, so that a screen reader announces it once. */
 export function setText(target, text) {
   if (target.textContent !== text) target.textContent = text;
 }
@@ -24,10 +24,10 @@ export function setText(target, text) {
 /** Return a time of day, such as 12:03:04. */
 export const timeOfDay = (date) => date.toLocaleTimeString(undefined, { hour12: false });
 
-/** Return the time of day, and before it the date if that is not today's. */
+/** Return the time of day, preceded by the date unless it is today. */
 export function timeOf(seconds) {
   const date = new Date(seconds * 1000);
-  // Swedish dates are as those of `pydrm history`: 2026-12-23.
+  // The Swedish locale formats dates like `pydrm history`: 2026-12-23.
   return date.toDateString() === new Date().toDateString()
     ? timeOfDay(date) : `${date.toLocaleDateString("sv")} ${timeOfDay(date)}`;
 }

@@ -1,32 +1,32 @@
 import { ask } from "./ask.js";
 
-// The node sends its status each second, or more rarely if it has very many resources.
+// The node sends its status every second, or less often if it has very many resources.
 const SILENT_MS = 15_000;
-const AGAIN_MS = 1_000;
+const RETRY_MS = 1_000;
 
 /**
- * Call `onLook` with each look at the state, without an end, and `onLoss` when an answer ends.
- * A look is {status, resources, gone, budgets, failed, isAll}. If `isAll`, there are no other resources.
+ * Call `onUpdate` with each state update, indefinitely, and `onLoss` whenever the stream ends.
+ * An update is {status, resources, gone, budgets, failed, isAll}. If `isAll` is set, `resources` is complete.
  */
-export async function watch({ onLook, onLoss }) {
+export async function watch({ onUpdate, onLoss }) {
   for (;;) {
-    const patience = new AbortController();
+    const controller = new AbortController();
     try {
-      let timer = setTimeout(() => patience.abort(), SILENT_MS);
-      const answer = await ask("v1/watch", { signal: patience.signal });
+      let timer = setTimeout(() => controller.abort(), SILENT_MS);
+      const response = await ask("v1/watch", { signal: controller.signal });
       let resources = [];
       let isAll = true;
-      for await (const line of linesOf(answer.body)) {
+      for await (const line of linesOf(response.body)) {
         clearTimeout(timer);
-        timer = setTimeout(() => patience.abort(), SILENT_MS);
+        timer = setTimeout(() => controller.abort(), SILENT_MS);
         const found = JSON.parse(line);
         resources = resources.concat(found.resources ?? []);
         if (found.status) {
-          onLook({ ...found, resources, isAll });
+          onUpdate({ ...found, resources, isAll });
           resources = [];
           isAll = false;
         } else {
-          // Thousands of rows are on their way. Between two lines the page can react.
+          // Thousands of rows may follow. Yield between lines to keep the page responsive.
           await new Promise((resolve) => setTimeout(resolve));
         }
       }
@@ -34,7 +34,7 @@ export async function watch({ onLook, onLoss }) {
       console.info("pydrm:", error.message);
     }
     onLoss();
-    await new Promise((resolve) => setTimeout(resolve, AGAIN_MS));
+    await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
   }
 }
 

@@ -5,22 +5,22 @@ import { showBudgets, showFailed, showNodes } from "./tables.js";
 
 const shownResources = new Resources();
 let node = "this node";
-let answers = true;
+let isConnected = true;
 
 watch({
-  onLook(look) {
-    answers = true;
-    showStatus(look.status);
-    if (look.budgets) showBudgets(look.budgets);
-    if (look.failed) showFailed(look.failed);
-    shownResources.change(look);
+  onUpdate(update) {
+    isConnected = true;
+    showStatus(update.status);
+    if (update.budgets) showBudgets(update.budgets);
+    if (update.failed) showFailed(update.failed);
+    shownResources.change(update);
   },
   onLoss() {
-    if (!answers) return;
-    answers = false;
+    if (!isConnected) return;
+    isConnected = false;
     const connection = part("connection");
     connection.dataset.is = "lost";
-    setText(connection, `${node} has not answered since ${timeOfDay(new Date())}`);
+    setText(connection, `${node} has not responded since ${timeOfDay(new Date())}`);
   },
 });
 
@@ -32,7 +32,7 @@ function showStatus(status) {
   const connection = part("connection");
   connection.dataset.is = status.has_majority ? "live" : "lost";
   const fragile = status.voters.length > 1 && status.tolerated_voter_failures === 0 ? ", but no other voter may fail" : "";
-  setText(connection, status.has_majority ? `live${fragile}` : `no majority answers ${node}: this is what it knew last`);
+  setText(connection, status.has_majority ? `live${fragile}` : `no quorum: showing the last state known to node ${node}`);
   const problem = part("problem");
   problem.hidden = !status.problem;
   setText(problem, status.problem);
@@ -43,7 +43,7 @@ function showStatus(status) {
 
 const LOST = {
   callback_failures: "failed in a callback",
-  dropped_messages: "came when the lease was over",
+  dropped_messages: "arrived after the lease expired",
   overflowed_messages: "were dropped for newer ones",
   undecodable_messages: "were not JSON",
   cut_off_entries: "were removed by Redis before they were read",
@@ -54,10 +54,10 @@ function showMessages({ node, messages }) {
   const lost = Object.entries(LOST).filter(([name]) => messages[name])
     .map(([name, words]) => `${messages[name].toLocaleString("en")} ${words}`);
   part("messages").hidden = !lost.length;
-  setText(part("messages"), `Messages at ${node} since it started: ${lost.join(", ")}. Its log has more.`);
+  setText(part("messages"), `Messages at ${node} since it started: ${lost.join(", ")}. See its logs for details.`);
 }
 
-// What each count is called, and the choice of the filter "State" that finds its resources.
+// The label of each count, and the "State" filter value that selects its resources.
 const COUNTS = {
   total: ["resources", "any"],
   open: ["open", "open"],

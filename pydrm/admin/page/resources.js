@@ -9,7 +9,7 @@ const SPARE = 8;
 const ANY = "any";
 const NO_NODE = "no node";
 
-// The choices of the filter "State" that stand for several states.
+// The "State" filter values that stand for several states.
 const GROUPS = {
   "not open": (state) => state !== "open",
   failing: (state) => ["retrying", "failed", "stuck"].includes(state),
@@ -18,9 +18,9 @@ const GROUPS = {
 };
 
 const KEYS = "Click a resource for its details and actions, or choose it with the arrow keys and Enter.";
-const NOTHING = "There is no resource yet. Your app adds them by drm.add, and you by: pydrm add FILE";
+const NOTHING = "No resources yet. Add them with drm.add in your app, or with: pydrm add FILE";
 
-/** The resources that were found, in a list of which only the rows in view exist. */
+/** The filtered resources, as a virtual list that renders only the visible rows. */
 export class Resources {
   #rows = new Map();
   #ids = [];
@@ -50,7 +50,7 @@ export class Resources {
     part("kind").append(element("option", {}, ANY));
   }
 
-  /** Take over what a look at the state has found. If `isAll`, there are no other resources. */
+  /** Apply a state update. If `isAll` is set, `resources` is complete. */
   change({ resources, gone, isAll }) {
     if (isAll) {
       const all = new Set(resources.map((row) => row.id));
@@ -74,7 +74,7 @@ export class Resources {
     this.#find();
   }
 
-  /** Find the resources of this choice of the filter "State", whatever was looked for before. */
+  /** Reset all filters, then filter by this state. */
   choose(state) {
     part("filters").reset();
     this.#offer("state", [state]);
@@ -83,7 +83,7 @@ export class Resources {
     part("filters").scrollIntoView({ block: "nearest" });
   }
 
-  /** Add to the choices of a filter what has appeared. */
+  /** Add new values to the options of a filter. */
   #offer(name, values) {
     const select = part(name);
     const known = new Set(Array.from(select.options, (option) => option.value));
@@ -104,7 +104,7 @@ export class Resources {
     this.#active = active === undefined ? -1 : this.#found.indexOf(active);
     const [found, all] = [this.#found.length, this.#rows.size].map((count) => count.toLocaleString("en"));
     setText(part("found"), found === all ? `${all}` : `${found} of ${all}`);
-    setText(part("keys"), this.#found.length ? KEYS : this.#rows.size ? "No resource is like that." : NOTHING);
+    setText(part("keys"), this.#found.length ? KEYS : this.#rows.size ? "No matching resources." : NOTHING);
     this.grid.setAttribute("aria-rowcount", this.#found.length + 1);
     this.space.style.height = `${this.#found.length * ROW_PX}px`;
     this.#drawSoon();
@@ -174,7 +174,7 @@ export class Resources {
 
   #scrollToActive() {
     const top = this.#active * ROW_PX;
-    // The heads stay at the top, and cover a row.
+    // The sticky header covers one row.
     const height = this.grid.clientHeight - ROW_PX;
     if (top < this.grid.scrollTop) this.grid.scrollTop = top;
     else if (top + ROW_PX > this.grid.scrollTop + height) this.grid.scrollTop = top + ROW_PX - height;

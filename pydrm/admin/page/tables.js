@@ -3,7 +3,7 @@ import { chip, element, part } from "./elements.js";
 
 const LEASES = { alive: "valid", draining: "valid", left: "ended" };
 
-/** Without a majority these are the nodes as they were when there was one. */
+/** Show the nodes. Without quorum, this is their last known state. */
 export function showNodes(nodes, isNow) {
   const most = Math.max(1, ...nodes.map((node) => node.held));
   fill("nodes", ["Node", "State", "Lease", "Role", "Resources", "Actions"], nodes.map((node) => [
@@ -11,7 +11,7 @@ export function showNodes(nodes, isNow) {
     element("span", { class: "buttons" },
       isNow ? chip(node.state) : element("span", { class: "chip" }, `was ${node.state}`),
       node.cordon ? chip(node.cordon) : null),
-    isNow ? LEASES[node.state] ?? "none" : "not known",
+    isNow ? LEASES[node.state] ?? "none" : "unknown",
     node.votes ? "voter" : "worker",
     element("span", { class: "load" },
       element("meter", { min: 0, max: most, value: node.held, "aria-label": `Load of ${node.node}` }),
@@ -23,10 +23,10 @@ export function showNodes(nodes, isNow) {
 
 const LIMITS = {
   connections: "connections",
-  connections_per_node: "connections for each node",
-  connects_per_second: "connects a second",
-  requests_per_second: "requests a second",
-  sessions_per_day: "sessions a day",
+  connections_per_node: "connections per node",
+  connects_per_second: "connects per second",
+  requests_per_second: "requests per second",
+  sessions_per_day: "sessions per day",
 };
 
 export function showBudgets(budgets) {
@@ -49,7 +49,7 @@ const FAILED_MAX = 100;
 
 export function showFailed(failed) {
   const newest = failed.slice(-FAILED_MAX).reverse();
-  const heads = ["Webhook", "Event", "Topic", "Attempts", "Reason", "Again"];
+  const heads = ["Webhook", "Event", "Topic", "Attempts", "Reason", "Actions"];
   fill("failed", heads, newest.map((delivery) => [
     element("strong", {}, delivery.resource),
     delivery.event_id,
@@ -57,21 +57,21 @@ export function showFailed(failed) {
     String(delivery.attempts),
     delivery.reason,
     element("button", { "aria-label": `Replay ${delivery.event_id}`, onclick: () => replay(delivery) }, "Replay"),
-  ]), "No delivery has failed for good.");
+  ]), "No failed deliveries.");
   if (failed.length > FAILED_MAX) {
     const rest = `${failed.length - FAILED_MAX} older ones: pydrm webhooks failed`;
     part("failed").append(element("caption", {}, rest));
   }
 }
 
-/** Show rows in a table. Nothing is touched if they are as before, so that the focus stays where it is. */
+/** Show rows in a table. The DOM is left untouched if they are unchanged, to preserve the focus. */
 function fill(id, heads, rows, ifEmpty = "") {
   const table = part(id);
   const body = rows.length
     ? [
         element("thead", {}, element("tr", {}, ...heads.map((head) => element("th", { scope: "col" }, head)))),
         element("tbody", {}, ...rows.map((cells) => element("tr", {},
-          // In a narrow window each cell shows its head itself.
+          // In a narrow window each cell shows its own column header.
           ...cells.map((cell, column) => element("td", { "data-head": heads[column] }, cell))))),
       ]
     : [element("tbody", {}, element("tr", {}, element("td", { class: "none" }, ifEmpty)))];

@@ -35,45 +35,45 @@ from pydrm.sources.names import APPLIED, APPLIED_KIND, listed_in
 
 Limits = Mapping[str, Any]
 
-# The rest of the definition is for the budgets.
+# The other half of the definition is reserved for budgets.
 _LISTED_BYTES_MAX = FIELDS_BYTES_MAX // 2
 
 
 def configure_apply(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("config", metavar="CONFIG.toml")
-    parser.add_argument("--dry-run", action="store_true", help="only print what would change")
+    parser.add_argument("--dry-run", action="store_true", help="print the changes without applying them")
     parser.add_argument(
-        "--prune", action="store_true", help="also remove what an earlier `apply` has listed and the file no longer has"
+        "--prune", action="store_true", help="also remove previously applied entries that are no longer in the file"
     )
     add_client_options(parser)
 
 
 def run_apply(arguments: argparse.Namespace) -> Exit:
-    """Print what differs, and change it unless that is a dry run."""
+    """Print the differences and, unless this is a dry run, apply them."""
     try:
         applicable = Applicable.load(arguments.config)
     except ConfigurationError as error:
         text = str(error) if error.field == arguments.config else f"{arguments.config}: {error}"
         raise Failed(text, exit=Exit.INVALID) from error
     client = client_of(arguments)
-    _refuse_another_cluster(applicable, client, arguments.config)
+    _check_cluster_name(applicable, client, arguments.config)
     differences = Differences.find(applicable, client, prune=arguments.prune)
     if not arguments.json:
         _print(differences)
     if not arguments.dry_run:
-        differences.end(client, arguments.config)
+        differences.apply(client, arguments.config)
     if arguments.json:
         print_json({**differences.as_json(), "applied": not arguments.dry_run})
     elif arguments.dry_run:
-        print("nothing was changed: this was a dry run", file=sys.stderr)
+        print("dry run: nothing was changed", file=sys.stderr)
     return Exit.OK
 
 
-def _refuse_another_cluster(applicable: Applicable, client: Client, config: str) -> None:
+def _check_cluster_name(applicable: Applicable, client: Client, config: str) -> None:
     cluster = client.status()["cluster"]
     if applicable.cluster not in (None, cluster):
-        message = f"{config} is for the cluster {applicable.cluster!r}, and the node is one of {cluster!r}"
-        raise Failed(f"{message}: name another by --admin", exit=Exit.CONFLICT)
+        message = f"{config} is for cluster {applicable.cluster!r}, but the node belongs to {cluster!r}"
+        raise Failed(f"{message}; select another node with --admin", exit=Exit.CONFLICT)
 
 
 def _print(differences: Differences) -> None:
@@ -88,25 +88,27 @@ def _print(differences: Differences) -> None:
     for group in differences.gone_budgets:
         print(f"budget   {group}: removed")
     if differences.is_empty:
-        print("the cluster has all of this already")
+        print("the cluster is already up to date")
     if differences.others:
-        why = "resources that are not in the file and stay, because `apply` has not added them"
+        why = "resources not in the file, kept because `apply` did not add them"
         print(f"{why}: {differences.others}", file=sys.stderr)
 
 
 @attrs.frozen
 class Differences:
     """
+    The differences between a cluster and a configuration file.
+
     Attributes:
-        resources: Those that the cluster lacks, or has with other fields.
-        taken_over: Unchanged ones that a node has added, and for which `listed` has no room.
-        listed: The ids to remember from now on; None if they stay the same.
-        new: The ids of those that it lacks.
-        changed: By id of the others, the names of the fields that differ.
+        resources: Resources that are missing from the cluster or have different fields there.
+        taken_over: Unchanged resources that a node added and that do not fit into `listed`.
+        listed: The new value of the source's `listed` field; None if unchanged.
+        new: The ids of the missing resources.
+        changed: The names of the differing fields, by resource id.
         gone: The ids of the resources to remove.
-        budgets: By group, the limits that the cluster lacks.
+        budgets: The limits to set, by group.
         gone_budgets: The groups whose limits are to be removed.
-        others: If there is something to remove, how many resources are not in the file and stay.
+        others: When pruning, the number of resources that are not in the file but are kept.
     """
 
     resources: Sequence[Resource]
@@ -156,15 +158,15 @@ class Differences:
     def is_empty(self) -> bool:
         return not (self.resources or self.gone or self.budgets or self.gone_budgets)
 
-    def end(self, client: Client, config: str) -> None:
+    def apply(self, client: Client, config: str) -> None:
         """
-        End the differences: add, replace and remove in the cluster.
+        Add, replace and remove resources and budgets so that the cluster matches the file.
 
         Args:
-            config: The name of the file, for errors.
+            config: The file name, for error messages.
 
         Raises:
-            Failed: A resource does not fit its kind.
+            Failed: A resource is invalid for its kind.
             DrmError: As for the methods of `Client`.
         """
         if self.resources or self.taken_over:
@@ -173,7 +175,7 @@ class Differences:
         if self.gone:
             client.applied.remove(*self.gone)
         if self.listed is not None:
-            _note(client, listed=self.listed)
+            _update_source(client, listed=self.listed)
         if self.budgets or self.gone_budgets:
             set_before = _budgets_set_before(client)
             set_now = {
@@ -182,7 +184,7 @@ class Differences:
             for group in self.gone_budgets:
                 client.budgets.remove(group)
             kept = {group: limits for group, limits in set_before.items() if group not in self.gone_budgets}
-            _note(client, budgets=kept | set_now)
+            _update_source(client, budgets=kept | set_now)
 
     def as_json(self) -> dict[str, Any]:
         return {
@@ -195,13 +197,13 @@ class Differences:
 
 
 def _fitting(ids: Sequence[str]) -> list[str]:
-    """Return the first of *ids* that fit into the field `listed`, each once."""
+    """Deduplicate *ids* and return the longest prefix that fits into the `listed` field."""
     unique = list(dict.fromkeys(ids))
     sizes = accumulate(len(id.encode()) + 3 for id in unique)
     return [id for id, size in zip(unique, sizes, strict=True) if size <= _LISTED_BYTES_MAX]
 
 
-def _note(client: Client, **fields: Any) -> None:
+def _update_source(client: Client, **fields: Any) -> None:
     """Set *fields* in the definition of the source `APPLIED`, and keep its other fields."""
     source = client.get(APPLIED)
     client.add(Resource(APPLIED, kind=APPLIED_KIND, **{**(source.fields if source is not None else {}), **fields}))
@@ -214,7 +216,7 @@ def _budgets_set_before(client: Client) -> dict[str, Limits]:
 
 
 def _missing_budgets(budgets: Sequence[SetBudget], rows: Sequence[Mapping[str, Any]]) -> dict[str, Limits]:
-    """Return the limits of each budget that the cluster lacks or has with other limits."""
+    """Return the limits of each budget that is missing from the cluster or differs there."""
     current = {row["group"]: row for row in rows}
     missing: dict[str, Limits] = {}
     for budget in budgets:

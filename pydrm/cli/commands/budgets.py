@@ -1,4 +1,4 @@
-"""`pydrm budgets`: lists, sets and removes the limits that all nodes together keep towards third parties."""
+"""`pydrm budgets`: list, set and remove cluster-wide rate limits and quotas for third parties."""
 
 from __future__ import annotations
 
@@ -18,25 +18,25 @@ from pydrm.cli.output.tables import print_table
 
 
 def configure_budgets(parser: argparse.ArgumentParser) -> None:
-    parser.description = "List the groups of resources that are limited or held back. With a CHANGE: change one group."
+    parser.description = "List resource groups that have limits or are held back (in cooldown), or change one group."
     parser.set_defaults(change=None)
     add_client_options(parser, listing=True)
     changes = parser.add_subparsers(dest="change", metavar="CHANGE")
-    set_budget = changes.add_parser("set", help="limit a group; replaces all limits that it has")
-    set_budget.add_argument(
-        "group", metavar="GROUP", help="a host, or the name that resources have in their field budget"
-    )
+    set_budget = changes.add_parser("set", help="set a group's limits, replacing all existing ones")
+    set_budget.add_argument("group", metavar="GROUP", help="a host, or the value of the resources' budget field")
     set_budget.add_argument("--connects-per-second", type=float, metavar="N")
-    set_budget.add_argument("--connections", type=int, metavar="N", help="open at the same time")
+    set_budget.add_argument("--connections", type=int, metavar="N", help="maximum concurrent connections")
     set_budget.add_argument("--requests-per-second", type=float, metavar="N")
     set_budget.add_argument("--sessions-per-day", type=int, metavar="N")
-    set_budget.add_argument("--connections-per-node", type=int, metavar="N", help="of each node, by its address")
+    set_budget.add_argument(
+        "--connections-per-node", type=int, metavar="N", help="maximum connections per node, counted by address"
+    )
     add_client_options(set_budget, again=True)
     remove = changes.add_parser("remove", help="remove all limits of a group")
     remove.add_argument("group", metavar="GROUP")
     add_client_options(remove, again=True)
-    resume = changes.add_parser("resume", help="have nodes connect again to a third party that is held back")
-    resume.add_argument("group", metavar="GROUP", help="as `pydrm budgets` shows it")
+    resume = changes.add_parser("resume", help="end the cooldown of a third party that is held back")
+    resume.add_argument("group", metavar="GROUP", help="as shown by `pydrm budgets`")
     add_client_options(resume, again=True)
 
 
@@ -44,7 +44,7 @@ def run_budgets(arguments: argparse.Namespace) -> Exit:
     client = client_of(arguments)
     match arguments.change:
         case "set":
-            from pydrm.config.budget_limits import LIMITS  # imports the state machine, which takes time
+            from pydrm.config.budget_limits import LIMITS  # imports the state machine, which is slow
 
             given = {limit: getattr(arguments, limit) for limit in LIMITS}
             limits = {name: limit for name, limit in given.items() if limit is not None}
@@ -55,9 +55,9 @@ def run_budgets(arguments: argparse.Namespace) -> Exit:
             removed = [name for name in LIMITS if before.get(name) is not None and name not in limits]
             text = f"set the budget of {groups}"
             if not any(seen["resources"] for seen in client.budgets.list() if seen["group"] in limited):
-                print(f"no node holds a resource of {groups} now; `pydrm budgets` lists the groups", file=sys.stderr)
+                print(f"no assigned resource belongs to {groups}; `pydrm budgets` lists the groups", file=sys.stderr)
             if removed:
-                text += f"; not limited any more: {', '.join(f'{name} (was {before[name]:g})' for name in removed)}"
+                text += f"; limits removed: {', '.join(f'{name} (was {before[name]:g})' for name in removed)}"
             _print(arguments, {"set": arguments.group, "not_limited_any_more": removed}, text)
         case "remove":
             if not client.budgets.remove(arguments.group):
@@ -66,7 +66,7 @@ def run_budgets(arguments: argparse.Namespace) -> Exit:
         case "resume":
             if not client.budgets.resume(arguments.group):
                 raise Failed(f"{arguments.group!r} is not held back", exit=Exit.CONFLICT)
-            text = f"{arguments.group} is not held back any more; resources that it has refused wait for their next try"
+            text = f"{arguments.group} is no longer held back; resources that it rejected wait for their next attempt"
             _print(arguments, {"resumed": arguments.group}, text)
         case _:
             show = print_json if arguments.json else print_budgets

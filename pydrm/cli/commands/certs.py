@@ -1,7 +1,7 @@
 """
-`pydrm certs`: makes a CA for a cluster and a certificate for each node, and prints certificates.
+`pydrm certs`: create a cluster's CA and node certificates, and inspect certificates.
 
-A file is written under another name and then renamed, so that a running node never reads half of it.
+Files are written under a temporary name and then renamed, so that a running node never reads a partial file.
 """
 
 from __future__ import annotations
@@ -38,17 +38,17 @@ T = TypeVar("T")
 
 
 def configure_certs(parser: argparse.ArgumentParser) -> None:
-    parser.description = "Certificates for TLS between nodes. Needs `pip install pydrm[tls]`."
+    parser.description = "Manage certificates for TLS between nodes. Requires `pip install pydrm[tls]`."
     actions = parser.add_subparsers(dest="action", required=True, metavar="ACTION")
-    init = actions.add_parser("init", help="make a CA for a cluster")
+    init = actions.add_parser("init", help="create a CA for a cluster")
     init.add_argument("--cluster", metavar="NAME", help="the cluster's name (default: PYDRM_CLUSTER)")
-    _add_writing(init, CA_DAYS)
-    node = actions.add_parser("node", help="make a certificate for one node, signed by the CA")
+    _add_write_options(init, CA_DAYS)
+    node = actions.add_parser("node", help="create a certificate for a node, signed by the CA")
     node.add_argument("name", metavar="NAME", help="the node's name")
-    _add_writing(node, NODE_DAYS)
-    client = actions.add_parser("client", help="make a certificate for a client of the admin API")
-    client.add_argument("name", metavar="NAME", help="a name for people, such as that of an operator")
-    _add_writing(client, NODE_DAYS)
+    _add_write_options(node, NODE_DAYS)
+    client = actions.add_parser("client", help="create a certificate for an admin API client")
+    client.add_argument("name", metavar="NAME", help="a descriptive name, such as the operator's")
+    _add_write_options(client, NODE_DAYS)
     show = actions.add_parser("show", help="print the certificates in a file")
     show.add_argument("file", metavar="FILE", type=_path)
     show.add_argument("--json", action="store_true", help="print JSON")
@@ -61,12 +61,12 @@ def run_certs(arguments: argparse.Namespace) -> Exit:
     except ModuleNotFoundError as error:
         if error.name is None or not error.name.startswith("cryptography"):
             raise
-        raise Failed("this needs the library `cryptography`: pip install pydrm[tls]", exit=Exit.FAILURE) from error
+        raise Failed("this command requires `cryptography`: pip install pydrm[tls]", exit=Exit.FAILURE) from error
     match arguments.action:
         case "init":
             return _init(arguments)
         case "node" | "client":
-            return _member(arguments)
+            return _issue(arguments)
         case _:
             return repeated(arguments, lambda: _show(arguments))
 
@@ -79,33 +79,33 @@ def _init(arguments: argparse.Namespace) -> Exit:
         raise Failed("init: --cluster is required", exit=Exit.USAGE)
     _check_name(cluster, "--cluster")
     directory: Path = arguments.dir
-    _refuse_to_overwrite(directory, _CA, arguments.force)
+    _check_overwrite(directory, _CA, arguments.force)
     authority = Authority.make(cluster, days=arguments.days)
     _write(directory, _CA, authority.pair)
     if arguments.json:
         files = {"cert": str(directory / "ca.pem"), "key": str(directory / "ca.key")}
         print(json.dumps({"cluster": cluster, "until": authority.until.isoformat(), **files}, ensure_ascii=False))
         return Exit.OK
-    print(f"a CA for cluster {cluster}, valid until {_date(authority.until)}: {directory / 'ca.pem'}")
-    print(f"Do not keep {directory / 'ca.key'} on a node: everyone who has it can pose as any node.")
+    print(f"created a CA for cluster {cluster}, valid until {_date(authority.until)}: {directory / 'ca.pem'}")
+    print(f"Do not keep {directory / 'ca.key'} on a node: anyone who has it can impersonate any node.")
     return Exit.OK
 
 
-def _member(arguments: argparse.Namespace) -> Exit:
-    """Make the certificate of a node or a client, and print how to use it."""
+def _issue(arguments: argparse.Namespace) -> Exit:
+    """Issue a node or client certificate, and print how to use it."""
     name: str = arguments.name
     of_client = arguments.action == "client"
     directory: Path = arguments.dir
     _check_name(name, "NAME")
     if name == _CA:
-        raise Failed(f"a {arguments.action} cannot be called {_CA}: the CA's files have that name", exit=Exit.USAGE)
-    authority = _attempt(lambda: _read_authority(directory), directory / "ca.pem")
-    _refuse_to_overwrite(directory, name, arguments.force)
+        raise Failed(f"a {arguments.action} cannot be named {_CA}: that name is reserved for the CA", exit=Exit.USAGE)
+    authority = _read_or_fail(lambda: _read_authority(directory), directory / "ca.pem")
+    _check_overwrite(directory, name, arguments.force)
     until = datetime.now(UTC) + timedelta(days=arguments.days)
     _write(directory, name, authority.sign(name, until=until, of_client=of_client))
     until = min(until, authority.until)
     files = {"tls_cert": f"{name}.pem", "tls_key": f"{name}.key", "tls_ca": "ca.pem"}
-    # Variables count in any directory, and settings in that of the node.
+    # Environment variables must work from any directory; settings are relative to the node's directory.
     there = directory.absolute() if of_client else directory
     paths = {field: str(there / file) for field, file in files.items()}
     if arguments.json:
@@ -130,7 +130,7 @@ def _read_authority(directory: Path) -> Authority:
 def _show(arguments: argparse.Namespace) -> Exit:
     from pydrm.cli.authority import read_certificates
 
-    certificates = _attempt(lambda: read_certificates(arguments.file), arguments.file)
+    certificates = _read_or_fail(lambda: read_certificates(arguments.file), arguments.file)
     if arguments.json:
         print(json.dumps([_as_json(certificate) for certificate in certificates], indent=2, ensure_ascii=False))
     else:
@@ -175,7 +175,7 @@ def _check_name(name: str, what: str) -> None:
         raise Failed(f"{what}: must be 1 to 64 letters, digits, '.', '_' or '-', not {name!r}", exit=Exit.USAGE)
 
 
-def _attempt(read: Callable[[], T], path: Path) -> T:
+def _read_or_fail(read: Callable[[], T], path: Path) -> T:
     """Return the result of *read*, which reads *path*; turn its errors into `Failed`."""
     try:
         return read()
@@ -185,49 +185,49 @@ def _attempt(read: Callable[[], T], path: Path) -> T:
         raise Failed(f"{path}: {error}", exit=Exit.INVALID) from error
 
 
-def _refuse_to_overwrite(directory: Path, name: str, force: bool) -> None:
+def _check_overwrite(directory: Path, name: str, force: bool) -> None:
     if directory.exists() and not directory.is_dir():
-        raise Failed(f"{directory} is no directory", exit=Exit.INVALID)
+        raise Failed(f"{directory} is not a directory", exit=Exit.INVALID)
     for file in (directory / f"{name}.key", directory / f"{name}.pem"):
         if file.exists() and not force:
-            raise Failed(f"{file} exists; --force replaces it", exit=Exit.CONFLICT)
+            raise Failed(f"{file} already exists; use --force to overwrite it", exit=Exit.CONFLICT)
 
 
 def _write(directory: Path, name: str, pair: KeyPair) -> None:
     try:
         directory.mkdir(parents=True, exist_ok=True)
-        key = _written_beside(directory / f"{name}.key", pair.key, _SECRET)
-        certificate = _written_beside(directory / f"{name}.pem", pair.certificate, _PUBLIC)
-        # Without a pause: between the two, key and certificate do not match, and a node that reads them logs an error.
+        key = _write_temporary(directory / f"{name}.key", pair.key, _SECRET)
+        certificate = _write_temporary(directory / f"{name}.pem", pair.certificate, _PUBLIC)
+        # Rename back to back: in between, key and certificate do not match, and a node reading them logs an error.
         key.replace(directory / f"{name}.key")
         certificate.replace(directory / f"{name}.pem")
     except OSError as error:
         raise Failed(f"{error.filename}: {error.strerror}", exit=Exit.FAILURE) from error
 
 
-def _written_beside(path: Path, content: bytes, mode: int) -> Path:
-    beside = path.with_name(f".{path.name}.new")
-    beside.unlink(missing_ok=True)
-    descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+def _write_temporary(path: Path, content: bytes, mode: int) -> Path:
+    temporary = path.with_name(f".{path.name}.new")
+    temporary.unlink(missing_ok=True)
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     with open(descriptor, "wb") as file:
         file.write(content)
         file.flush()
         os.fsync(descriptor)
-    return beside
+    return temporary
 
 
-def _add_writing(parser: argparse.ArgumentParser, days: int) -> None:
+def _add_write_options(parser: argparse.ArgumentParser, days: int) -> None:
     """Add the options of an action that writes a certificate; it is valid for *days* by default."""
-    parser.add_argument("--dir", metavar="DIR", type=_path, default="certs", help="default: certs")
+    parser.add_argument("--dir", metavar="DIR", type=_path, default="certs", help="output directory (default: certs)")
     parser.add_argument("--days", type=_days, default=days, help=f"how long the certificate is valid (default: {days})")
-    parser.add_argument("--force", action="store_true", help="replace files that exist")
+    parser.add_argument("--force", action="store_true", help="overwrite existing files")
     parser.add_argument("--json", action="store_true", help="print JSON")
 
 
 def _days(text: str) -> float:
     days = float(text)
     if not 0 < days <= DAYS_MAX:
-        raise argparse.ArgumentTypeError(f"must be above 0 and up to {DAYS_MAX}")
+        raise argparse.ArgumentTypeError(f"must be greater than 0 and at most {DAYS_MAX}")
     return days
 
 

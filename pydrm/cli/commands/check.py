@@ -1,4 +1,4 @@
-"""`pydrm check`: reads a configuration as `pydrm run` does, and starts nothing."""
+"""`pydrm check`: validate a configuration without starting a node."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from pydrm.system.token_file import tokens_in
 
 def configure_check(parser: argparse.ArgumentParser) -> None:
     parser.description = (
-        "Read a configuration as `pydrm run` does, with PYDRM_* of the environment, and check it. Starts nothing and "
-        "connects to nothing. Exits with 7 if a node would not start with it."
+        "Load and validate a configuration as `pydrm run` does, including PYDRM_* environment variables, without "
+        "starting a node or opening connections. Exits with 7 if a node would fail to start."
     )
     parser.add_argument("config", metavar="CONFIG.toml")
     parser.add_argument("--app", metavar="MODULE:ATTR", help="as for `pydrm run`: registers kinds and callbacks")
-    parser.add_argument("--node", metavar="NAME", help="the node's name, if the file leaves it to the environment")
+    parser.add_argument("--node", metavar="NAME", help="the node's name, if the file does not set it")
     parser.add_argument("--json", action="store_true", help="print JSON")
 
 
@@ -39,7 +39,7 @@ def run_check(arguments: argparse.Namespace) -> Exit:
         if config.admin is not None and config.admin_token_file is not None:
             tokens_in(config.admin_token_file, "admin_token_file")
     except ConfigurationError as error:
-        hint = "; name the app that registers it: --app MODULE:ATTR" if _needs_app(error) and not arguments.app else ""
+        hint = "; pass the app that registers it: --app MODULE:ATTR" if _needs_app(error) and not arguments.app else ""
         text = str(error) if error.field == arguments.config else f"{arguments.config}: {error}"
         raise Failed(f"{text}{hint}", exit=Exit.INVALID) from error
     counts = {name: len(getattr(config, name)) for name in ("resources", "sources", "budgets")}
@@ -47,7 +47,7 @@ def run_check(arguments: argparse.Namespace) -> Exit:
         print(json.dumps({"good": True, "cluster": config.cluster, "node": config.node, **counts}))
     else:
         listed = ", ".join(f"{count} {name if count != 1 else name[:-1]}" for name, count in counts.items())
-        print(f"{arguments.config} is good for node {config.node} of cluster {config.cluster}: {listed}")
+        print(f"{arguments.config} is valid for node {config.node} of cluster {config.cluster}: {listed}")
     return Exit.OK
 
 

@@ -16,7 +16,7 @@ from pydrm.text.escaping import one_line
 
 
 def configure_settings(parser: argparse.ArgumentParser) -> None:
-    parser.description = "Show the settings that all nodes share. With set: change one, while the cluster works."
+    parser.description = "Show the cluster-wide settings, or change one while the cluster is running."
     parser.set_defaults(change=None)
     add_client_options(parser, listing=True)
     changes = parser.add_subparsers(dest="change", metavar="CHANGE")
@@ -32,7 +32,7 @@ def run_settings(arguments: argparse.Namespace) -> Exit:
     client = client_of(arguments)
     known = client.settings.get()
     if arguments.name not in known:
-        raise Failed(f"there is no setting {arguments.name!r}; there is {', '.join(known)}", exit=Exit.USAGE)
+        raise Failed(f"unknown setting {arguments.name!r}; valid settings: {', '.join(known)}", exit=Exit.USAGE)
     client.settings.set(**{arguments.name: arguments.value})
     _show_settings(arguments, client.settings.get())
     return Exit.OK
@@ -51,12 +51,13 @@ def _text(value: float | None) -> str:
 
 def configure_upgrade(parser: argparse.ArgumentParser) -> None:
     parser.description = (
-        "Tell which protocol is in force. Until a newer one is, nodes can go back to their former version of pydrm."
+        "Show the active protocol version. Until a newer one is activated, nodes can be rolled back to their previous "
+        "version of pydrm."
     )
     parser.set_defaults(change=None)
     add_client_options(parser, listing=True)
     changes = parser.add_subparsers(dest="change", metavar="CHANGE")
-    finish = changes.add_parser("finish", help="use all that is new now, and not a day after the upgrade")
+    finish = changes.add_parser("finish", help="activate the new protocol now instead of a day after the upgrade")
     add_client_options(finish, again=True)
 
 
@@ -67,16 +68,16 @@ def run_upgrade(arguments: argparse.Namespace) -> Exit:
     if arguments.json:
         print_json({"protocol": protocol})
     else:
-        print(f"protocol {protocol} is in force")
+        print(f"protocol {protocol} is active")
     return Exit.OK
 
 
 def _show_upgrade(arguments: argparse.Namespace, seen: Mapping[str, Any]) -> None:
-    # A node of 0.1.0 does not tell.
+    # Nodes running 0.1.0 do not report the protocol.
     protocol = seen.get("protocol", {"in_force": 1, "newest": 1, "waits_for": ""})
     if arguments.json:
         print_json(protocol)
         return
-    print(f"protocol {protocol['in_force']} is in force")
+    print(f"protocol {protocol['in_force']} is active")
     if protocol["waits_for"]:
-        print(f"protocol {protocol['newest']} waits: {one_line(protocol['waits_for'])}")
+        print(f"protocol {protocol['newest']} is pending: {one_line(protocol['waits_for'])}")

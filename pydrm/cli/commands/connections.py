@@ -27,7 +27,7 @@ def run_reconnect(arguments: argparse.Namespace) -> Exit:
     if arguments.json:
         print_json({"reconnected": arguments.id})
     else:
-        print(f"{arguments.id} gets another connection")
+        print(f"{arguments.id} is reconnecting")
     return Exit.OK
 
 
@@ -39,7 +39,7 @@ def configure_send(parser: argparse.ArgumentParser) -> None:
 
 
 def run_send(arguments: argparse.Namespace) -> Exit:
-    """Send the argument, or all of stdin with its last line break."""
+    """Send DATA, or all of stdin including any trailing newline."""
     if arguments.data != "-":
         data: str | bytes = arguments.data.encode() if arguments.binary else arguments.data
     else:
@@ -52,14 +52,14 @@ def run_send(arguments: argparse.Namespace) -> Exit:
     if arguments.json:
         print_json({"node": delivered.node, "token": delivered.token})
     else:
-        print(f"sent by {delivered.node} under token {delivered.token}")
+        print(f"sent by {delivered.node} with fencing token {delivered.token}")
     return Exit.OK
 
 
 def configure_release(parser: argparse.ArgumentParser) -> None:
     parser.description = (
-        "Take a resource from a holder that does not close it. Another node opens it at once, although the old holder "
-        "may still have it open: the third party may see both."
+        "Force-release a resource from a holder that does not close it. Another node opens it immediately, even if the "
+        "old holder still has it open, so the third party may see both."
     )
     parser.add_argument("id", metavar="ID")
     parser.add_argument("--reason", metavar="TEXT", required=True, help="shown by `pydrm audit`")

@@ -18,8 +18,8 @@ DIRECTORIES = ("DIR", "DATA_DIR")
 
 
 def configure_docs(parser: argparse.ArgumentParser) -> None:
-    parser.description = "Print a page of the documentation of this version. Without PAGE: list the pages."
-    parser.add_argument("page", metavar="PAGE", nargs="?", help="such as limits; errors name the page that helps")
+    parser.description = "Print a documentation page for this version, or list the pages if PAGE is omitted."
+    parser.add_argument("page", metavar="PAGE", nargs="?", help="such as limits; error messages name the relevant page")
     parser.add_argument("--json", action="store_true", help="print JSON")
 
 
@@ -30,7 +30,7 @@ def run_docs(arguments: argparse.Namespace) -> Exit:
         return Exit.OK
     text = pages.text_of(arguments.page)
     if text is None:
-        raise Failed(f"there is no page {arguments.page!r}; `pydrm docs` lists them", exit=Exit.CONFLICT)
+        raise Failed(f"unknown page {arguments.page!r}; `pydrm docs` lists them", exit=Exit.CONFLICT)
     if arguments.json:
         print(json.dumps({"page": arguments.page, "text": text}, ensure_ascii=False))
     elif not (sys.stdout.isatty() and _print_rich(text)):
@@ -50,8 +50,8 @@ def _print_rich(text: str) -> bool:
 
 def configure_completion(parser: argparse.ArgumentParser) -> None:
     parser.description = (
-        "Print a script for your shell. In bash: pydrm completion bash > "
-        "~/.local/share/bash-completion/completions/pydrm. Needs `pip install pydrm[cli]`."
+        "Print a shell completion script. In bash: pydrm completion bash > "
+        "~/.local/share/bash-completion/completions/pydrm. Requires `pip install pydrm[cli]`."
     )
     parser.add_argument("shell", choices=SHELLS)
     parser.add_argument("--json", action="store_true", help="print JSON")
@@ -72,18 +72,18 @@ def _script(shell: str) -> str:
     try:
         import shtab
     except ModuleNotFoundError as error:
-        raise Failed("this needs the library `shtab`: pip install pydrm[cli]", exit=Exit.FAILURE) from error
+        raise Failed("this command requires `shtab`: pip install pydrm[cli]", exit=Exit.FAILURE) from error
     parser = make_parser()
-    ways = dict.fromkeys(FILES, shtab.FILE) | dict.fromkeys(DIRECTORIES, shtab.DIRECTORY)
-    _complete_paths(parser, ways)
+    completers = dict.fromkeys(FILES, shtab.FILE) | dict.fromkeys(DIRECTORIES, shtab.DIRECTORY)
+    _complete_paths(parser, completers)
     return str(shtab.complete(parser, shell))
 
 
-def _complete_paths(parser: argparse.ArgumentParser, ways: Mapping[str, object]) -> None:
-    """Have shtab complete the arguments of *parser* that are paths. Their metavar tells which these are."""
+def _complete_paths(parser: argparse.ArgumentParser, completers: Mapping[str, object]) -> None:
+    """Enable path completion for the arguments of *parser* whose metavar denotes a path."""
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
             for command in action.choices.values():
-                _complete_paths(command, ways)
-        elif isinstance(action.metavar, str) and action.metavar in ways:
-            action.complete = ways[action.metavar]  # type: ignore[attr-defined]
+                _complete_paths(command, completers)
+        elif isinstance(action.metavar, str) and action.metavar in completers:
+            action.complete = completers[action.metavar]  # type: ignore[attr-defined]

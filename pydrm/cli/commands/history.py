@@ -38,7 +38,7 @@ def run_why(arguments: argparse.Namespace) -> Exit:
     if seen["since"]:
         since = f", since {datetime.fromtimestamp(seen['since'], UTC).astimezone():%Y-%m-%d %H:%M:%S}"
     lines = [f"{seen['id']} is {seen['state']}{at}{since}"]
-    for label, text in (("why there", seen["here"]), ("why not open", seen["because"]), ("what helps", seen["remedy"])):
+    for label, text in (("why there", seen["here"]), ("why not open", seen["because"]), ("remedy", seen["remedy"])):
         if text:
             lines.append(f"{label + ':':<14}{text}")
     print("\n".join(one_line(line) for line in lines))
@@ -47,8 +47,8 @@ def run_why(arguments: argparse.Namespace) -> Exit:
 
 def configure_history(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("id", metavar="ID", nargs="?", help="only this resource")
-    parser.add_argument("--since", metavar="AGE", type=_age, help="only the last seconds, or 30m, 1h, 2d")
-    parser.add_argument("--follow", action="store_true", help="go on with each new entry, until Ctrl-C")
+    parser.add_argument("--since", metavar="AGE", type=_age, help="maximum age in seconds, or such as 30m, 1h, 2d")
+    parser.add_argument("--follow", action="store_true", help="keep printing new entries until Ctrl-C")
     add_client_options(parser, listing=True)
 
 
@@ -56,7 +56,7 @@ def run_history(arguments: argparse.Namespace) -> Exit:
     if not arguments.follow:
         return listed(arguments, lambda client: _print_all(_read(client, arguments), as_json=arguments.json))
     if arguments.watch:
-        raise Failed("--follow prints what is new, and --watch the whole list again: name one of them", exit=Exit.USAGE)
+        raise Failed("use either --follow (print new entries) or --watch (refresh the list), not both", exit=Exit.USAGE)
     client = client_of(arguments)
     seen = _read(client, arguments)
     for row in seen:
@@ -91,5 +91,5 @@ def _age(text: str) -> float:
     duration = duration_s(text)
     number = float(text) if duration is None else float(duration)
     if not number > 0:
-        raise argparse.ArgumentTypeError("must be above 0")
+        raise argparse.ArgumentTypeError("must be greater than 0")
     return number

@@ -16,12 +16,12 @@ from pydrm.text.escaping import one_line
 if TYPE_CHECKING:
     from pydrm.results import LeftRow, Plan
 
-# How many of the resources that are left are printed.
-NAMED = 20
+# Maximum number of remaining resources that `drain` prints.
+LISTED_MAX = 20
 
 
 def configure_balance(parser: argparse.ArgumentParser) -> None:
-    parser.description = "Give each node its share of the resources now, and not some time after the last one joined."
+    parser.description = "Rebalance resources now, without waiting for the delay that follows a node's joining."
     add_client_options(parser)
 
 
@@ -30,13 +30,14 @@ def run_balance(arguments: argparse.Namespace) -> Exit:
     if arguments.json:
         print_json({"balanced": True})
     else:
-        print("each node gets its share now")
+        print("rebalancing started")
     return Exit.OK
 
 
 def configure_cordon(parser: argparse.ArgumentParser) -> None:
     parser.description = (
-        "Have a node get nothing new until `pydrm uncordon`, also after it was started again. Its resources stay."
+        "Stop assigning new resources to a node until `pydrm uncordon`, even across restarts. It keeps its current "
+        "resources."
     )
     parser.add_argument("node", metavar="NODE")
     add_client_options(parser)
@@ -47,7 +48,7 @@ def run_cordon(arguments: argparse.Namespace) -> Exit:
     if arguments.json:
         print_json({"cordoned": arguments.node})
     else:
-        print(f"{arguments.node} gets nothing new, until: pydrm uncordon {arguments.node}")
+        print(f"{arguments.node} is cordoned; to undo: pydrm uncordon {arguments.node}")
     return Exit.OK
 
 
@@ -61,14 +62,14 @@ def run_uncordon(arguments: argparse.Namespace) -> Exit:
     if arguments.json:
         print_json({"uncordoned": arguments.node})
     else:
-        print(f"{arguments.node} gets its share when no node has joined for a while, or by: pydrm balance")
+        print(f"{arguments.node} is uncordoned; rebalancing starts after a delay, or now with: pydrm balance")
     return Exit.OK
 
 
 def configure_drain(parser: argparse.ArgumentParser) -> None:
     parser.description = (
-        "Cordon a node, and have it hand over all that it holds, while its process goes on. Returns when that is done, "
-        "or after --timeout, with exit code 6 and the names of what is left. `pydrm uncordon` ends it."
+        "Cordon a node and move all its resources to other nodes, without stopping it. Waits until the node is empty; "
+        "after --timeout, lists the remaining resources and exits with 6. Undo with `pydrm uncordon`."
     )
     parser.add_argument("node", metavar="NODE")
     add_client_options(parser)
@@ -82,7 +83,7 @@ def run_drain(arguments: argparse.Namespace) -> Exit:
     if arguments.json:
         print_json({"drained": arguments.node, "left": left})
     elif not left:
-        print(f"{arguments.node} holds nothing, and gets nothing until: pydrm uncordon {arguments.node}")
+        print(f"{arguments.node} is drained and cordoned; to undo: pydrm uncordon {arguments.node}")
     if left:
         _print_left(arguments.node, left)
     return Exit.TIMEOUT if left else Exit.OK
@@ -90,18 +91,18 @@ def run_drain(arguments: argparse.Namespace) -> Exit:
 
 def _print_left(node: str, left: list[LeftRow]) -> None:
     goes_on = any(row["goes_on"] for row in left)
-    rest = "; the drain goes on" if goes_on else ""
+    rest = "; the drain continues" if goes_on else ""
     lines = [f"{node} still holds {len(left)} resource{'' if len(left) == 1 else 's'}{rest}:"]
-    lines += [f"  {row['id']}: {row['why']}" for row in left[:NAMED]]
-    if len(left) > NAMED:
-        lines.append(f"  and {len(left) - NAMED} more: pydrm drain {node} --json")
+    lines += [f"  {row['id']}: {row['why']}" for row in left[:LISTED_MAX]]
+    if len(left) > LISTED_MAX:
+        lines.append(f"  and {len(left) - LISTED_MAX} more: pydrm drain {node} --json")
     print("\n".join(map(one_line, lines)), file=sys.stderr)
 
 
 def configure_plan(parser: argparse.ArgumentParser) -> None:
     parser.description = (
-        "Tell what a node would hand over if it stopped now, to which nodes, and how long that takes. Changes nothing. "
-        "Exit code 0: stopping it is safe. 8: it is not."
+        "Show which resources a node would hand over if it stopped now, to which nodes, and how long that would take. "
+        "Changes nothing. Exits with 0 if the node is safe to stop, and with 8 otherwise."
     )
     parser.add_argument("--without", metavar="NODE", required=True)
     add_client_options(parser)
@@ -121,16 +122,16 @@ def _print_plan(plan: Plan) -> None:
     if count:
         to = ", ".join(f"{taken} to {name}" for name, taken in plan["to"].items())
         print(f"{node} would hand over {count} resource{'' if count == 1 else 's'}{f': {to}' if to else ''}")
-        print(f"that takes {plan['seconds']:g} s or more; if its drain_timeout is less, first: pydrm drain {node}")
+        print(f"this takes at least {plan['seconds']:g} s; if drain_timeout is shorter, first run: pydrm drain {node}")
     else:
-        print(f"{node} holds nothing")
+        print(f"{node} holds no resources")
     for problem in plan["problems"]:
         print(one_line(f"problem: {problem}"))
     print(f"stopping {node} is {'safe' if plan['is_safe'] else 'not safe'}")
 
 
 def configure_move(parser: argparse.ArgumentParser) -> None:
-    parser.description = "Have a node hold a resource. Its present holder keeps it until that node is ready to open it."
+    parser.description = "Move a resource to a node. The current holder keeps it until that node is ready to open it."
     parser.add_argument("id", metavar="ID")
     parser.add_argument("node", metavar="NODE")
     add_client_options(parser)
@@ -141,5 +142,5 @@ def run_move(arguments: argparse.Namespace) -> Exit:
     if arguments.json:
         print_json({"moved": arguments.id, "to": arguments.node})
     else:
-        print(one_line(f"{arguments.id} goes to {arguments.node}"))
+        print(one_line(f"moving {arguments.id} to {arguments.node}"))
     return Exit.OK

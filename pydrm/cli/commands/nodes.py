@@ -1,4 +1,4 @@
-"""`pydrm nodes`: lists the nodes, changes which of them vote, or forgets one."""
+"""`pydrm nodes`: list nodes, change the voters, or forget a node."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from pydrm.text.escaping import one_line
 
 
 def configure_nodes(parser: argparse.ArgumentParser) -> None:
-    parser.description = "List the nodes. With a CHANGE: change one of them, while the cluster works."
+    parser.description = "List the nodes, or change one while the cluster is running."
     parser.set_defaults(change=None)
     add_client_options(parser, listing=True)
     changes = parser.add_subparsers(dest="change", metavar="CHANGE")
     helps = {
-        "add": "give a vote to a node that follows the cluster",
-        "remove": "take a node's vote away; a running node goes on without it",
-        "replace": "give a voter that lost its data directory a new vote",
-        "forget": "drop a node without a vote that has left from the list",
+        "add": "promote a non-voting node to a voter",
+        "remove": "remove a voter; if it is running, it continues as a non-voting node",
+        "replace": "re-add a voter that lost its data directory",
+        "forget": "remove a non-voting node that has left from the list",
     }
     for change, help in helps.items():
         of_change = changes.add_parser(change, help=help)
@@ -55,7 +55,7 @@ def _show_as_json(client: Client) -> None:
 
 def print_nodes(seen: Sequence[Mapping[str, Any]]) -> None:
     columns = ["node", "state", "role", "incarnation", "held"]
-    # A node of an older version has no details.
+    # Older nodes do not send details.
     if any(row.get("detail") for row in seen):
         columns.append("detail")
     roles = {True: "voter", False: "worker"}
@@ -73,7 +73,7 @@ def _forget(arguments: argparse.Namespace) -> Exit:
 
 def _change_voters(arguments: argparse.Namespace) -> Exit:
     if arguments.change == "replace":
-        print(f"taking the old vote of {arguments.name} away, and waiting until the node is back", file=sys.stderr)
+        print(f"removing the old voter {arguments.name} and waiting for the node to rejoin", file=sys.stderr)
     voters_of = client_of(arguments).voters
     changes = {"add": voters_of.add, "remove": voters_of.remove, "replace": voters_of.replace}
     changes[arguments.change](arguments.name, timeout=arguments.timeout)
@@ -84,5 +84,5 @@ def _change_voters(arguments: argparse.Namespace) -> Exit:
         print(f"voters: {', '.join(voters)}")
         if len(voters) % 2 == 0:
             survived = (len(voters) - 1) // 2
-            print(f"{len(voters)} voters survive the loss of {survived}, as {len(voters) - 1} do: use an odd number")
+            print(f"{len(voters)} voters tolerate the loss of {survived}, same as {len(voters) - 1}: use an odd number")
     return Exit.OK

@@ -43,17 +43,19 @@ def run_add(arguments: argparse.Namespace) -> Exit:
     client = client_of(arguments)
     found = read_definitions(arguments.file)
     if not found.resources:
-        print(f"{found.name} has no resources", file=sys.stderr)
+        print(f"{found.name} contains no resources", file=sys.stderr)
     print_count(arguments, "added", send_definitions(found, client.add))
     return Exit.OK
 
 
 def configure_resources(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("pattern", metavar="PATTERN", nargs="?", help="only ids like this, such as 'btc*'")
+    parser.add_argument(
+        "pattern", metavar="PATTERN", nargs="?", help="only ids that match this pattern, such as 'btc*'"
+    )
     parser.add_argument(
         "--state", choices=STATES, action="append", help="only resources in this state; may be given several times"
     )
-    parser.add_argument("--holder", metavar="NODE", help='only resources that this node holds; "-": that no node holds')
+    parser.add_argument("--holder", metavar="NODE", help='only resources held by this node; "-" for unassigned')
     parser.add_argument("--kind", metavar="KIND", help="only resources of this kind")
     add_client_options(parser, listing=True)
 
@@ -68,11 +70,11 @@ def _show(arguments: argparse.Namespace, seen: Sequence[Mapping[str, Any]]) -> N
     show(seen)
     if not seen and arguments.pattern is not None:
         # Such as `pydrm resources list`.
-        print(f"no resource is called {arguments.pattern!r}; `pydrm resources` lists all", file=sys.stderr)
+        print(f"no resource matches {arguments.pattern!r}; `pydrm resources` lists all", file=sys.stderr)
 
 
 def print_resources(seen: Sequence[Mapping[str, Any]]) -> None:
-    # The column would be empty on every line.
+    # Omit the column if it would be empty.
     source = ("source",) if any(row.get("source") for row in seen) else ()
     columns = ("id", "kind", "state", "holder", "token", *source, "detail")
     now = time.time()
@@ -89,9 +91,9 @@ def _is_wanted(row: Mapping[str, Any], arguments: argparse.Namespace) -> bool:
 
 
 def _detail(row: Mapping[str, Any], now: float) -> str:
-    """Return the reason for a resource's state, and when its holder tries again; both may be missing."""
+    """Return the reason for a resource's state, and the time until the next attempt; either may be absent."""
     in_s = (row["next_try"] or 0.0) - now
-    wait = [f"next try in {in_s:.0f} s"] if in_s >= 1 else []
+    wait = [f"next attempt in {in_s:.0f} s"] if in_s >= 1 else []
     return "; ".join(filter(None, [row["detail"], *wait]))
 
 

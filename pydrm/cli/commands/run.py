@@ -1,4 +1,4 @@
-"""`pydrm run`: runs a node."""
+"""`pydrm run`: run a node."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ def configure_run(parser: argparse.ArgumentParser) -> None:
     parser.description = "Run a node. These options override PYDRM_* in the environment, which overrides the file."
     parser.add_argument("config", metavar="CONFIG.toml", nargs="?", help="optional if the environment has all settings")
     parser.add_argument(
-        "--app", metavar="MODULE:ATTR", help="a function that gets the ResourceManager before the node starts"
+        "--app", metavar="MODULE:ATTR", help="a function to call with the ResourceManager before the node starts"
     )
     parser.add_argument("--node", metavar="NAME", help="this node's name")
     parser.add_argument("--bind", metavar="HOST:PORT", help="the address on which the node listens for peers")
     parser.add_argument("--admin", metavar="HOST:PORT", help="the address of the admin API")
-    parser.add_argument("--data-dir", metavar="DIR", help="the directory of the node's log and identity")
+    parser.add_argument("--data-dir", metavar="DIR", help="the directory for the node's Raft log and identity")
     parser.add_argument("--log-level", choices=LOG_LEVELS, default="info")
-    parser.add_argument("--log-json", "--json", action="store_true", help="log one JSON object a line")
+    parser.add_argument("--log-json", "--json", action="store_true", help="log one JSON object per line")
 
 
 def run_run(arguments: argparse.Namespace) -> Exit:
-    from pydrm.cli.node import run as run_node  # imports the engine, which takes time
+    from pydrm.cli.node import run as run_node  # imports the engine, which is slow
 
     return run_node(arguments)

@@ -1,4 +1,4 @@
-"""`pydrm snapshot`: lists and checks the snapshots in a data directory. It changes nothing, and takes no lock."""
+"""`pydrm snapshot`: list and verify the snapshots in a data directory. Read-only; takes no lock."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from pydrm.engine.disk.restore import Readout
 from pydrm.engine.disk.snapshots import Heading, Snapshot, snapshots_in
 from pydrm.errors import ConfigurationError
 
-_TRIES = 10
+_ATTEMPTS = 10
 _DIGEST_SHOWN = 8
 
 
@@ -33,7 +33,7 @@ class _Checked:
 
     Attributes:
         heading: None if the snapshot cannot be read to its end.
-        damage: The first fault that was found, in words, or "".
+        damage: A description of the first error found, or "".
     """
 
     snapshot: Snapshot
@@ -42,11 +42,11 @@ class _Checked:
 
 
 def configure_snapshot(parser: argparse.ArgumentParser) -> None:
-    parser.description = (
-        "List and check the snapshots in a data directory. Changes nothing; a node may be running on the directory."
-    )
+    parser.description = "List and verify the snapshots in a data directory. Read-only; safe while the node is running."
     parser.add_argument("directory", metavar="DATA_DIR")
-    parser.add_argument("--records", action="store_true", help="list the resources in the newest good snapshot instead")
+    parser.add_argument(
+        "--records", action="store_true", help="list the resources in the latest valid snapshot instead"
+    )
     parser.add_argument("--json", action="store_true", help="print JSON")
     add_watch(parser)
 
@@ -59,7 +59,7 @@ def _list(arguments: argparse.Namespace) -> Exit:
     """Print the snapshots, or the resources in the newest good one; then raise Failed if any snapshot is damaged."""
     snapshots, state = _check_all(arguments.directory)
     if not snapshots:
-        raise Failed(f"there is no snapshot in {arguments.directory}", exit=Exit.INVALID)
+        raise Failed(f"no snapshot found in {arguments.directory}", exit=Exit.INVALID)
     records = _records(state) if arguments.records and state is not None else []
     if arguments.json:
         shown: dict[str, Any] = {"snapshots": [_flat(one) for one in snapshots]}
@@ -78,8 +78,8 @@ def _list(arguments: argparse.Namespace) -> Exit:
 
 
 def _check_all(directory: str) -> tuple[list[_Checked], State | None]:
-    """Read all snapshots in *directory*; return them, the oldest first, and the state in the newest good one."""
-    for _ in range(_TRIES):
+    """Read all snapshots in *directory*; return them, oldest first, and the state of the latest valid one."""
+    for _ in range(_ATTEMPTS):
         snapshots, newest = [], None
         try:
             for snapshot in snapshots_in(Path(directory), LocalDisk()):
@@ -87,7 +87,7 @@ def _check_all(directory: str) -> tuple[list[_Checked], State | None]:
                 snapshots.append(one)
                 newest = state or newest
         except FileNotFoundError as error:
-            # A running node has removed a snapshot meanwhile, so try again. Or the directory does not exist.
+            # A running node may have just deleted a snapshot, so retry. The directory may also be missing.
             gone = error
         except OSError as error:
             raise Failed(f"{directory} cannot be read: {error.strerror}", exit=Exit.INVALID) from error
@@ -97,19 +97,19 @@ def _check_all(directory: str) -> tuple[list[_Checked], State | None]:
 
 
 def _check(snapshot: Snapshot) -> tuple[_Checked, State | None]:
-    """Read and check *snapshot*; return the state in it too, if it is complete and all digests are right."""
+    """Read and check *snapshot*; also return its state if it is complete and all digests match."""
     readout = Readout(LocalDisk(), snapshot)
     try:
         for _ in readout.steps():
             pass
     except ConfigurationError as error:
-        # Without the setting data_dir, which this command does not have.
+        # Strip the "data_dir: " prefix; this command has no such setting.
         return _Checked(snapshot, None, str(error).removeprefix(f"{error.field}: ")), None
     wrong = invariants.verify(readout.state)
     if f"{readout.state.digest:032x}" != readout.heading.digest:
-        wrong.append("the digest of the state is wrong")
+        wrong.append("state digest mismatch")
     if wrong:
-        return _Checked(snapshot, readout.heading, f"{snapshot.path} contradicts itself: {'; '.join(wrong)}"), None
+        return _Checked(snapshot, readout.heading, f"{snapshot.path} is inconsistent: {'; '.join(wrong)}"), None
     return _Checked(snapshot, readout.heading, ""), readout.state
 
 
@@ -138,7 +138,7 @@ def _flat(one: _Checked) -> dict[str, Any]:
 
 
 def _print_snapshots(snapshots: list[_Checked]) -> None:
-    # Without the file's name, which has only index and term in it: the line is long enough.
+    # Omit the file name to keep lines short; it only repeats the index and the term.
     head = ("index", "term", "bytes", "state", "cluster", "voters", "protocol", "nodes", "resources", "digest")
     rows = []
     for one in snapshots:

@@ -1,4 +1,4 @@
-"""`pydrm status`: shows the cluster as one node sees it."""
+"""`pydrm status`: show the cluster status as seen by one node."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from pydrm.cli.options import add_client_options
 from pydrm.cli.output.results import print_json
 from pydrm.text.escaping import one_line
 
-# The messages that the app did not get, by the names of their counts.
+# Descriptions of the lost-message counters.
 _LOST_MESSAGES = {
     "callback_failures": "failed in a callback",
-    "dropped_messages": "dropped because the lease was over",
-    "overflowed_messages": "made room for newer ones",
+    "dropped_messages": "dropped because the lease had expired",
+    "overflowed_messages": "dropped for newer ones",
     "undecodable_messages": "were not JSON",
-    "cut_off_entries": "cut off by Redis before they were read",
+    "cut_off_entries": "trimmed by Redis before they were read",
 }
 _SHOWN_IF_0 = ("callback_failures", "dropped_messages")
 
@@ -30,15 +30,15 @@ def configure_status(parser: argparse.ArgumentParser) -> None:
 
 def run_status(arguments: argparse.Namespace) -> Exit:
     show = print_json if arguments.json else print_status
-    return listed(arguments, lambda client: show(client.status()), tells_majority=True)
+    return listed(arguments, lambda client: show(client.status()), shows_quorum=True)
 
 
 def print_status(seen: Mapping[str, Any]) -> None:
-    majority = "a majority answers" if seen["has_majority"] else "NO MAJORITY ANSWERS"
+    quorum = "has quorum" if seen["has_majority"] else "NO QUORUM"
     counts = seen["resources"]
-    print(f"cluster    {seen['cluster']}, seen by {seen['node']}: {majority}")
+    print(f"cluster    {seen['cluster']}, seen by {seen['node']}: {quorum}")
     print(f"leader     {seen['leader'] or 'none'} in term {seen['term']}, {seen['applied']} entries applied")
-    # A node of an older version does not send it.
+    # Older nodes do not send this field.
     if seen["has_majority"] and (tolerated := seen.get("tolerated_voter_failures")) is not None:
         print(f"voters     {', '.join(seen['voters'])}: the quorum survives the failure of {tolerated or 'none'}")
     print(
@@ -47,9 +47,7 @@ def print_status(seen: Mapping[str, Any]) -> None:
         f"{counts['parked']} paused or quarantined"
     )
     lease = seen["lease"]
-    print(
-        f"lease      {'valid' if lease['valid'] else 'NOT VALID: it holds nothing'}, incarnation {lease['incarnation']}"
-    )
+    print(f"lease      {'valid' if lease['valid'] else 'NOT VALID: holds nothing'}, incarnation {lease['incarnation']}")
     if messages := seen.get("messages"):
         lost = [
             f"{messages[name]} {fate}"

@@ -1,4 +1,4 @@
-"""`pydrm top`: shows nodes, budgets, failed webhooks and resources on one screen, again and again."""
+"""`pydrm top`: show a live overview of nodes, budgets, failed webhook deliveries and resources."""
 
 from __future__ import annotations
 
@@ -21,19 +21,19 @@ from pydrm.client.client import Client
 
 FAILED_MAX = 5
 RESOURCES_MIN = 5
-# The lines above the nodes, the heads of four tables, and the empty lines between them.
+# The lines above the nodes, the headers of four tables, and the blank lines between them.
 LINES_BETWEEN = 18
 
 
 def configure_top(parser: argparse.ArgumentParser) -> None:
-    parser.description = "Show the cluster every 2 seconds, until Ctrl-C. What is not open comes first."
+    parser.description = "Refresh an overview every 2 seconds until Ctrl-C. Resources that are not open come first."
     add_client_options(parser)
-    parser.add_argument("--once", action="store_true", help="show it once")
+    parser.add_argument("--once", action="store_true", help="print the overview once and exit")
 
 
 def run_top(arguments: argparse.Namespace) -> Exit:
     arguments.watch = not arguments.once
-    return listed(arguments, _print_all if arguments.json else _show, tells_majority=True)
+    return listed(arguments, _print_all if arguments.json else _show, shows_quorum=True)
 
 
 def _show(client: Client) -> None:
@@ -44,7 +44,7 @@ def _show(client: Client) -> None:
         print()
         print_budgets(budgets)
     if failed:
-        print(f"\n{len(failed)} failed deliveries, the newest:")
+        print(f"\n{len(failed)} failed deliveries; most recent:")
         print_failed(failed[-FAILED_MAX:])
     taken = LINES_BETWEEN + len(status["nodes"]) + len(budgets) + len(failed[-FAILED_MAX:])
     room = max(RESOURCES_MIN, shutil.get_terminal_size().lines - taken)

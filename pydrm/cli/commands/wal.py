@@ -23,7 +23,7 @@ from pydrm.engine.disk.replay import Replay, SegmentRead, read_journal
 from pydrm.engine.disk.segment_format import JournalDamaged, decode_header, find_batches, is_segment
 from pydrm.errors import ConfigurationError
 
-_TRIES = 10
+_ATTEMPTS = 10
 
 T = TypeVar("T")
 
@@ -31,16 +31,14 @@ _CUT, _COMMITTED = "cut", "committed"
 
 
 def configure_wal(parser: argparse.ArgumentParser) -> None:
-    parser.description = (
-        "Read the journal in a data directory. Changes nothing; a node may be running on the directory."
-    )
+    parser.description = "Read the write-ahead log in a data directory. Read-only; safe while the node is running."
     actions = parser.add_subparsers(dest="action", required=True, metavar="ACTION")
     inspect = actions.add_parser("inspect", help="list the segments")
     inspect.add_argument("directory", metavar="DATA_DIR")
     inspect.add_argument("--entries", action="store_true", help="list the entries, with the commands in each")
     inspect.add_argument("--json", action="store_true", help="print JSON")
     add_watch(inspect)
-    verify = actions.add_parser("verify", help="check the journal as a starting node does")
+    verify = actions.add_parser("verify", help="verify the log as a node does at startup")
     verify.add_argument("directory", metavar="DATA_DIR")
     verify.add_argument("--json", action="store_true", help="print JSON")
 
@@ -50,10 +48,10 @@ def run_wal(arguments: argparse.Namespace) -> Exit:
 
 
 def _inspect(arguments: argparse.Namespace) -> Exit:
-    """Print the journal up to the first damage; then raise Failed if there is any."""
-    seen = _read(arguments.directory, lambda directory: survey(directory, LocalDisk(), entries=arguments.entries))
+    """Print the log up to the first corrupt record, then raise Failed if there is one."""
+    seen = _read(arguments.directory, lambda directory: _scan(directory, LocalDisk(), entries=arguments.entries))
     if not seen.segments and seen.damage is None:
-        raise Failed(f"there is no journal in {arguments.directory}", exit=Exit.INVALID)
+        raise Failed(f"no write-ahead log found in {arguments.directory}", exit=Exit.INVALID)
     if arguments.json:
         print(json.dumps(_flat(seen, entries=arguments.entries), indent=2, ensure_ascii=False))
     elif arguments.entries:
@@ -66,13 +64,13 @@ def _inspect(arguments: argparse.Namespace) -> Exit:
 
 
 def _verify(arguments: argparse.Namespace) -> Exit:
-    """Check the journal as a starting node does, but without the snapshots; print a summary."""
+    """Verify the log as a node does at startup, ignoring snapshots, and print a summary."""
     try:
         replay, read = _read(arguments.directory, lambda directory: read_journal(directory, LocalDisk()))
     except ConfigurationError as error:
         raise Failed(_text_of(error), exit=Exit.INVALID) from error
     if not read:
-        raise Failed(f"there is no journal in {arguments.directory}", exit=Exit.INVALID)
+        raise Failed(f"no write-ahead log found in {arguments.directory}", exit=Exit.INVALID)
     if arguments.json:
         print(json.dumps(_summary_as_json(replay, read)))
     else:
@@ -80,12 +78,12 @@ def _verify(arguments: argparse.Namespace) -> Exit:
     return Exit.OK
 
 
-def _read(directory: str, look: Callable[[Path], T]) -> T:
-    for _ in range(_TRIES):
+def _read(directory: str, read: Callable[[Path], T]) -> T:
+    for _ in range(_ATTEMPTS):
         try:
-            return look(Path(directory))
+            return read(Path(directory))
         except FileNotFoundError as error:
-            # A running node has removed a segment meanwhile, so try again. Or the directory does not exist.
+            # A running node may have just deleted a segment, so retry. The directory may also be missing.
             gone = error
         except OSError as error:
             raise Failed(f"{directory} cannot be read: {error.strerror}", exit=Exit.INVALID) from error
@@ -93,7 +91,7 @@ def _read(directory: str, look: Callable[[Path], T]) -> T:
 
 
 def _text_of(error: ConfigurationError) -> str:
-    # Without the setting data_dir, which this command does not have.
+    # Strip the "data_dir: " prefix; this command has no such setting.
     return str(error).removeprefix(f"{error.field}: ")
 
 
@@ -102,7 +100,7 @@ def _summary(replay: Replay, read: list[SegmentRead]) -> list[str]:
     size = sum(segment.size for segment in read)
     parts = [f"{_count(len(read), 'segment')}, {_count(batches, 'batch', 'batches')}, {size} bytes"]
     if replay.snapshot:
-        parts.append(f"goes on from a snapshot of entry {replay.snapshot} or a later one")
+        parts.append(f"continues from a snapshot of entry {replay.snapshot} or later")
     first = replay.base[0] + 1
     parts.append(f"entries {first} to {replay.last[0]}" if replay.entries else "no entries")
     parts.append(f"term {replay.term}, {f'voted for {replay.voted_for}' if replay.voted_for else 'no vote'}")
@@ -133,7 +131,7 @@ def _count(number: int, one: str, many: str = "") -> str:
     return f"{number} {one if number == 1 else many or one + 's'}"
 
 
-def _print_segments(segments: list[SegmentSurvey]) -> None:
+def _print_segments(segments: list[SegmentInfo]) -> None:
     head = ("segment", "bytes", "batches", "entries", "terms", "cuts", "term", "vote", "commit")
     rows = [
         (
@@ -160,12 +158,12 @@ def _range(ends: tuple[int, int] | None) -> str | None:
     return str(ends[0]) if ends[0] == ends[1] else f"{ends[0]}-{ends[1]}"
 
 
-def _print_entries(entries: list[EntrySurvey]) -> None:
+def _print_entries(entries: list[EntryInfo]) -> None:
     rows = [(entry.index, entry.term, entry.bytes, entry.state or None, _commands(entry)) for entry in entries]
     print_table(("index", "term", "bytes", "state", "commands"), rows)
 
 
-def _commands(entry: EntrySurvey) -> str:
+def _commands(entry: EntryInfo) -> str:
     if entry.problem:
         return entry.problem
     counts: Counter[str] = Counter()
@@ -177,7 +175,7 @@ def _commands(entry: EntrySurvey) -> str:
     return ", ".join(texts) or "no-op"
 
 
-def _flat(seen: JournalSurvey, *, entries: bool) -> dict[str, Any]:
+def _flat(seen: LogInfo, *, entries: bool) -> dict[str, Any]:
     flat: dict[str, Any] = {"segments": [attrs.asdict(segment) for segment in seen.segments]}
     if entries:
         flat["entries"] = [attrs.asdict(entry) for entry in seen.entries]
@@ -185,17 +183,18 @@ def _flat(seen: JournalSurvey, *, entries: bool) -> dict[str, Any]:
 
 
 @attrs.define
-class SegmentSurvey:
+class SegmentInfo:
     """
+    A summary of one segment file.
+
     Attributes:
         first_batch: The number of the segment's first batch, which is also in the file's name.
         term, voted_for, commit_index: The node's term, vote and commit index at the end of the segment. The commit
-            index is None until the journal has noted one.
+            index is None until the log has recorded one.
         bytes: The size without an unfinished batch.
         torn: The size of an unfinished batch at the end.
-        entries, terms: The lowest and the highest index, and the lowest and the highest term, of the entries that were
-            added.
-        cuts: How often entries were cut off, or the log was replaced by a snapshot.
+        entries, terms: The range of indexes and the range of terms of the appended entries.
+        cuts: How often the log was truncated or replaced by a snapshot.
     """
 
     file: str
@@ -212,13 +211,15 @@ class SegmentSurvey:
 
 
 @attrs.define
-class EntrySurvey:
+class EntryInfo:
     """
+    A summary of one log entry.
+
     Attributes:
-        segment: The first batch of the segment that has the entry.
+        segment: The first batch of the segment that contains the entry.
         commands: The name and the size of each command in the entry.
         problem: Why the commands cannot be read, or "".
-        state: "committed" if the journal shows that, "cut" if the entry was cut off or replaced by a snapshot, or "".
+        state: "committed" if the log records that, "cut" if the entry was truncated or replaced by a snapshot, or "".
     """
 
     index: int
@@ -231,34 +232,36 @@ class EntrySurvey:
 
 
 @attrs.define
-class JournalSurvey:
+class LogInfo:
     """
+    The result of scanning a write-ahead log.
+
     Attributes:
-        entries: All entries that were added, in that order, including those that were cut off later.
-        damage: The error that ended the reading early; None if there was none.
+        entries: All entries in the order in which they were appended, including those truncated later.
+        damage: The error that stopped the scan, if any.
     """
 
-    segments: list[SegmentSurvey] = attrs.field(factory=list)
-    entries: list[EntrySurvey] = attrs.field(factory=list)
+    segments: list[SegmentInfo] = attrs.field(factory=list)
+    entries: list[EntryInfo] = attrs.field(factory=list)
     damage: ConfigurationError | None = None
 
 
-def survey(directory: Path, disk: Disk, *, entries: bool) -> JournalSurvey:
+def _scan(directory: Path, disk: Disk, *, entries: bool) -> LogInfo:
     """
-    Read the journal in *directory*, up to the first damage.
+    Scan the write-ahead log in *directory*, up to the first corrupt record.
 
     Args:
         entries: Whether to return the entries too.
 
     Raises:
-        FileNotFoundError: The node that runs on the directory has removed a segment meanwhile.
+        FileNotFoundError: A running node deleted a segment during the scan.
         OSError: The directory cannot be read.
     """
-    seen, replay = JournalSurvey(), Replay()
+    seen, replay = LogInfo(), Replay()
     paths = [directory / name for name in disk.names(directory) if is_segment(name)]
     try:
         for path in paths:
-            _look_at_segment(seen, replay, path, disk, last=path == paths[-1], entries=entries)
+            _scan_segment(seen, replay, path, disk, last=path == paths[-1], entries=entries)
     except ConfigurationError as error:
         seen.damage = error
     for entry in seen.entries:
@@ -267,13 +270,13 @@ def survey(directory: Path, disk: Disk, *, entries: bool) -> JournalSurvey:
     return seen
 
 
-def _look_at_segment(seen: JournalSurvey, replay: Replay, path: Path, disk: Disk, *, last: bool, entries: bool) -> None:
+def _scan_segment(seen: LogInfo, replay: Replay, path: Path, disk: Disk, *, last: bool, entries: bool) -> None:
     data = disk.read(path)
     if data is None:
         raise FileNotFoundError(str(path))
     header, end = decode_header(path, data)
     commit_index = seen.segments[-1].commit_index if seen.segments else None
-    segment = SegmentSurvey(path.name, header.first_batch, header.term, header.voted_for, commit_index, bytes=end)
+    segment = SegmentInfo(path.name, header.first_batch, header.term, header.voted_for, commit_index, bytes=end)
     at = 0
     try:
         replay.begin(header)
@@ -281,7 +284,7 @@ def _look_at_segment(seen: JournalSurvey, replay: Replay, path: Path, disk: Disk
         for found in find_batches(path, data, end, header.first_batch, last=last):
             at = found.start
             replay.apply(found.body)
-            _look_at_batch(seen, segment, found.body, entries=entries)
+            _scan_batch(seen, segment, found.body, entries=entries)
             segment.bytes = found.end
             segment.batches += 1
     except ValueError as error:
@@ -289,7 +292,7 @@ def _look_at_segment(seen: JournalSurvey, replay: Replay, path: Path, disk: Disk
     segment.torn = len(data) - segment.bytes
 
 
-def _look_at_batch(seen: JournalSurvey, segment: SegmentSurvey, body: memoryview, *, entries: bool) -> None:
+def _scan_batch(seen: LogInfo, segment: SegmentInfo, body: memoryview, *, entries: bool) -> None:
     for record in decode_records(body):
         match record:
             case Added(command, index, term):
@@ -314,15 +317,15 @@ def _widened(ends: tuple[int, int] | None, number: int) -> tuple[int, int]:
     return (number, number) if ends is None else (min(ends[0], number), max(ends[1], number))
 
 
-def _cut(entries: list[EntrySurvey], index: int) -> None:
+def _cut(entries: list[EntryInfo], index: int) -> None:
     for entry in reversed(entries):
         if entry.state != _CUT and entry.index < index:
             return
         entry.state = _CUT
 
 
-def _entry(command: bytes, index: int, term: int, segment: int) -> EntrySurvey:
-    seen = EntrySurvey(index, term, len(command), segment, [])
+def _entry(command: bytes, index: int, term: int, segment: int) -> EntryInfo:
+    seen = EntryInfo(index, term, len(command), segment, [])
     if command == b"\x01":
         return seen
     try:

@@ -1,4 +1,4 @@
-"""`pydrm webhooks`: lists failed deliveries, has them tried again, and publishes events."""
+"""`pydrm webhooks`: list and replay failed deliveries, and publish events."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ if TYPE_CHECKING:
 
 
 def configure_webhooks(parser: argparse.ArgumentParser) -> None:
-    parser.description = "Failed deliveries of webhooks, and events."
+    parser.description = "Publish events, and list or replay failed webhook deliveries (dead letters)."
     actions = parser.add_subparsers(dest="action", required=True, metavar="ACTION")
-    publish = actions.add_parser("publish", help="publish an event, which goes to the webhooks of its topic")
-    publish.add_argument("topic", metavar="TOPIC", help="words with dots between them")
+    publish = actions.add_parser("publish", help="publish an event to the webhooks subscribed to its topic")
+    publish.add_argument("topic", metavar="TOPIC", help="dot-separated words")
     publish.add_argument("payload", metavar="JSON", help="- reads stdin")
     publish.add_argument("--id", metavar="ID", help="the event's id; publishing the same id again does nothing")
-    failed = actions.add_parser("failed", help="list the deliveries that are not tried any more, the newest last")
-    failed.add_argument("resource", metavar="WEBHOOK", nargs="?", help="only those of this webhook")
-    replay = actions.add_parser("replay", help="try failed deliveries again; the receiver may get an event twice")
-    replay.add_argument("resource", metavar="WEBHOOK", nargs="?", help="only those of this webhook")
+    failed = actions.add_parser("failed", help="list deliveries that are no longer retried, oldest first")
+    failed.add_argument("resource", metavar="WEBHOOK", nargs="?", help="only deliveries of this webhook")
+    replay = actions.add_parser("replay", help="retry failed deliveries; the receiver may get an event twice")
+    replay.add_argument("resource", metavar="WEBHOOK", nargs="?", help="only deliveries of this webhook")
     replay.add_argument("--event", metavar="ID", action="append", help="only this event; may be given several times")
     replay.add_argument("--all", action="store_true", help="required without WEBHOOK and --event")
     for action in (failed, replay, publish):
@@ -65,12 +65,12 @@ def print_failed(deliveries: Sequence[FailedDelivery]) -> None:
 
 def _replay(arguments: argparse.Namespace, client: Client) -> Exit:
     if not (arguments.resource or arguments.event or arguments.all):
-        raise Failed("name a webhook or an event, or give --all", exit=Exit.USAGE)
+        raise Failed("specify a webhook, --event or --all", exit=Exit.USAGE)
     count = client.webhooks.replay(arguments.resource, event_ids=arguments.event)
     if not count and (arguments.resource or arguments.event):
-        raise Failed("no such delivery has failed; `pydrm webhooks failed` lists those that have", exit=Exit.CONFLICT)
+        raise Failed("no matching failed delivery; list them with `pydrm webhooks failed`", exit=Exit.CONFLICT)
     deliveries = "delivery" if count == 1 else "deliveries"
-    print(json.dumps({"replayed": count}) if arguments.json else f"{count} {deliveries} will be tried again")
+    print(json.dumps({"replayed": count}) if arguments.json else f"{count} {deliveries} will be retried")
     return Exit.OK
 
 
@@ -85,5 +85,5 @@ def _publish(arguments: argparse.Namespace, client: Client) -> Exit:
         print(json.dumps(attrs.asdict(published)))
     else:
         again = ", already published" if published.duplicate else ""
-        print(f"{published.event_id}: for {published.matched} webhooks{again}")
+        print(f"{published.event_id}: matched {published.matched} webhooks{again}")
     return Exit.OK

@@ -1,1 +1,1 @@
-"""What commands print: results, tables, progress and logs."""
+"""Command output: results, tables, progress bars and logs."""

@@ -1,4 +1,4 @@
-"""`set_up_logging`: makes `pydrm run` log to stderr, one record a line, with the fields in `extra`."""
+"""Logging for `pydrm run`: one record per line on stderr, including the fields in `extra`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from pydrm.system.log import quoted
 from pydrm.text.escaping import one_line
 
-# The attributes of every record. All others came in `extra`.
+# The standard attributes of a log record. Any others came from `extra`.
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 
 
@@ -28,11 +28,11 @@ class Lines(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         text = record.getMessage()
-        # Those that name something stand in the text of pydrm's own records. `event_name` is for programs.
+        # pydrm's own messages already contain their identifying fields. `event_name` is only for machine consumption.
         fields = [f" {name}={quoted(value)}" for name, value in _extra(record).items() if name != "event_name"]
         more = "".join(field for field in fields if field not in text)
         line = f"{_when(record)} {record.levelname:<7} {record.name}: {one_line(text)}{more}"
-        # Indented, so that no line of an error's text looks like a record.
+        # Indented, so that no line of a traceback can be mistaken for a log record.
         traces = [one_line(part) for text in _traces(self, record) for part in text.splitlines()]
         return line + "".join(f"\n    {part}" for part in traces)
 

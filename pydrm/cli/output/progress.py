@@ -1,4 +1,4 @@
-"""`Progress`: a bar on stderr, if that is a terminal."""
+"""A progress bar on stderr, shown only on a terminal."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ WIDTH = 30
 
 class Progress:
     """
-    A context manager, which removes the bar at its end.
+    A progress bar. Use it as a context manager; the bar is erased on exit.
 
     Args:
-        total: The number at which all is done.
+        total: The count that represents 100%.
     """
 
     def __init__(self, total: int) -> None:
@@ -23,7 +23,7 @@ class Progress:
         self._is_shown = False
 
     def show(self, doing: str, done: int) -> None:
-        """Show that *doing*, such as "adding", has come to the number *done*."""
+        """Update the bar to the count *done*, labelled with *doing* (such as "adding")."""
         if self._is_terminal:
             filled = WIDTH * done // self._total
             bar = "#" * filled + "." * (WIDTH - filled)

@@ -1,4 +1,4 @@
-"""Prints the answer of a node, as JSON or in words."""
+"""Prints a node's response as JSON or as text."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def print_done(arguments: argparse.Namespace, verb: str, done: Sequence[str]) ->
     Print how many resources were *verb*, such as "removed".
 
     Raises:
-        Failed: Some of the ids in *arguments* were not there. The command took effect for the others.
+        Failed: Some of the ids in *arguments* do not exist. The command took effect for the others.
     """
     if missing := sorted(set(arguments.ids).difference(done)):
         those = f"there is no resource {missing[0]!r}" + (f" and {len(missing) - 1} more" if missing[1:] else "")

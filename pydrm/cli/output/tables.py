@@ -1,4 +1,4 @@
-"""`print_table`: prints rows in columns; with rich, if that is installed and stdout is a terminal."""
+"""Prints tables, using rich if it is installed and stdout is a terminal."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from collections.abc import Sequence
 
 from pydrm.text.escaping import one_line
 
-# The least width of a last column whose cells go on in further lines.
+# Minimum width of the last column when its cells wrap.
 LAST_WIDTH = 20
 COLUMN_GAP = 2
 
 
 def print_table(head: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
     """
-    Print to stdout; None shows as "-".
+    Print a table to stdout. None is shown as "-".
 
-    Nothing is cut. If the last column is too long for the terminal, it goes on in further lines; if there is no room
-    for that, the lines are as long as they need.
+    Cells are never truncated. The last column wraps if it is too wide for the terminal; if there is no room to wrap it,
+    lines exceed the terminal width.
     """
     texts = [["-" if cell is None else one_line(str(cell)) for cell in row] for row in rows]
     if not (sys.stdout.isatty() and _print_rich(head, texts)):
@@ -45,7 +45,7 @@ def _print_rich(head: Sequence[str], rows: Sequence[Sequence[str]]) -> bool:
     table = Table(box=None, header_style="bold", pad_edge=False)
     for name, width in zip(head[:-1], widths[:-1], strict=True):
         table.add_column(name, min_width=width)
-    # "fold" goes on in the next line where others would end in "...".
+    # "fold" wraps long words instead of truncating them with "...".
     table.add_column(head[-1], overflow="fold")
     for row in rows:
         table.add_row(*row)
