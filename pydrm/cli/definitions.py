@@ -62,7 +62,7 @@ def read_definitions(source: str) -> Definitions:
     except OSError as error:
         raise Failed(f"{name} cannot be read: {error.strerror}", exit=Exit.INVALID) from error
     except UnicodeDecodeError as error:
-        raise Failed(f"{name} must be encoded as UTF-8: {error}", exit=Exit.INVALID) from error
+        raise Failed(f"{name} is not UTF-8, so save it as UTF-8: {error}", exit=Exit.INVALID) from error
     resources, lines = dict[str, Resource](), dict[str, int]()
     for line, flat in _values(text.replace("\r\n", "\n").replace("\r", "\n"), name):
         try:

@@ -33,8 +33,8 @@ def refused(capsys: pytest.CaptureFixture[str], line: str) -> str:
         ("publish orders.created {}", "did you mean `pydrm webhooks publish`?"),
         ("set budgets x --connections 5", "did you mean `pydrm budgets set`?"),
         ("resources add feeds.json", "did you mean `pydrm add`?"),
-        ("nodes list", "`pydrm nodes` alone lists them"),
-        ("nodes delete b", "there is add, remove, replace, forget"),
+        ("nodes list", "`pydrm nodes` without a subcommand shows the list"),
+        ("nodes delete b", "valid commands: add, remove, replace, forget"),
         ("certs shwo ca.pem", "did you mean `pydrm certs show`?"),
         ("frobnicate", "`pydrm --help` lists all"),
     ],
@@ -66,7 +66,7 @@ def test_an_unset_variable_of_the_shell_is_no_path(command: list[str], capsys: p
         main([*command, ""])
 
     assert ended.value.code == Exit.USAGE
-    assert "is empty; is a variable of your shell not set?" in capsys.readouterr().err
+    assert "is empty; is a shell variable unset?" in capsys.readouterr().err
 
 
 READERS = [
@@ -106,8 +106,8 @@ def test_nothing_to_add_or_to_list_is_said(tmp_path: Path, capsys: pytest.Captur
         assert main(["resources", "list", "--admin", url]) == Exit.OK
 
     said = capsys.readouterr().err
-    assert f"{empty} has no resources" in said
-    assert "no resource is called 'list'; `pydrm resources` lists all" in said
+    assert f"{empty} contains no resources" in said
+    assert "no resource matches 'list'; `pydrm resources` lists all" in said
 
 
 @pytest.mark.parametrize("command", ["status", "resources", "docs cli", "--help"])

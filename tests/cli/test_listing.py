@@ -57,7 +57,7 @@ def test_a_listing_without_a_majority_says_so_on_stderr(listing: list[str], caps
 
     output = capsys.readouterr()
     json.loads(output.out)
-    assert output.err == "no majority answers a: this is what it knew last\n"
+    assert output.err == "no quorum: showing the last state known to node a\n"
 
 
 @pytest.mark.parametrize("listing", [["status"], *LISTINGS])
@@ -119,7 +119,7 @@ def test_an_empty_data_directory_is_watched_until_it_has_something(
 
     assert main([*listing, "--watch", str(tmp_path)]) == 130
 
-    assert "there is no" in capsys.readouterr().err
+    assert " found in " in capsys.readouterr().err
 
 
 def test_a_change_is_not_repeated() -> None:

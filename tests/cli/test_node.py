@@ -177,8 +177,8 @@ def test_a_second_signal_exits_at_once(node: Node) -> None:
     ("app", "problem"),
     [
         ("myapp", "--app: must be MODULE:ATTR"),
-        ("nowhere:set_up", "--app: there is no module 'nowhere'"),
-        ("myapp:nothing", "--app: the module 'myapp' has no 'nothing'"),
+        ("nowhere:set_up", "--app: no module named 'nowhere'"),
+        ("myapp:nothing", "--app: module 'myapp' has no attribute 'nothing'"),
         ("myapp:set_up_later", "--app: 'myapp:set_up_later' must be a plain function"),
     ],
 )

@@ -21,7 +21,7 @@ LISTED_MAX = 20
 
 
 def configure_balance(parser: argparse.ArgumentParser) -> None:
-    parser.description = "Rebalance resources now, without waiting for the delay that follows a node's joining."
+    parser.description = "Rebalance resources now, without the usual delay after a node joins."
     add_client_options(parser)
 
 

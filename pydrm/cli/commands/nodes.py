@@ -26,7 +26,7 @@ def configure_nodes(parser: argparse.ArgumentParser) -> None:
         "add": "promote a non-voting node to a voter",
         "remove": "remove a voter; if it is running, it continues as a non-voting node",
         "replace": "re-add a voter that lost its data directory",
-        "forget": "remove a non-voting node that has left from the list",
+        "forget": "stop listing a non-voting node that has left",
     }
     for change, help in helps.items():
         of_change = changes.add_parser(change, help=help)

@@ -27,7 +27,7 @@ Back up the directory, then run: pydrm recover --force-new-cluster {directory}""
 def configure_recover(parser: argparse.ArgumentParser) -> None:
     parser.description = "Create a new cluster from one node's data. The data directory must not be in use."
     parser.add_argument(
-        "directory", metavar="DATA_DIR", help="data directory of the surviving voter with the most log entries"
+        "directory", metavar="DATA_DIR", help="data directory of the surviving voter with the longest log"
     )
     parser.add_argument(
         "--force-new-cluster", action="store_true", help="confirm the recovery; otherwise only a warning is printed"

@@ -59,7 +59,7 @@ def cluster() -> FakeManager:
 def test_a_good_configuration_is_described(config: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["check", config]) == Exit.OK
     assert capsys.readouterr().out == (
-        f"{config} is good for node a of cluster orders: 2 resources, 1 source, 1 budget\n"
+        f"{config} is valid for node a of cluster orders: 2 resources, 1 source, 1 budget\n"
     )
 
 
@@ -69,7 +69,7 @@ def test_a_good_configuration_is_described(config: str, capsys: pytest.CaptureFi
         ('cluster = "orders"', 'clutser = "orders"', "did you mean 'cluster'?"),
         ("ws://127.0.0.1:9000/new", "http://127.0.0.1:9000/", "scheme isn't ws or wss"),
         ("connections = 7", "connections = 0", "must be a whole number from 1"),
-        ('kind = "websocket"', 'kind = "mqtt"', "name the app that registers it: --app MODULE:ATTR"),
+        ('kind = "websocket"', 'kind = "mqtt"', "pass the app that registers it: --app MODULE:ATTR"),
         ('node = "a"', 'node = "a"\ntls_cert = "a.pem"\ntls_key = "a.key"\ntls_ca = "ca.pem"', "a.pem"),
     ],
 )
@@ -115,7 +115,7 @@ def test_apply_changes_what_differs_and_removes_nothing(config: str, capsys: pyt
     assert manager.kept.keys() == {"r1", "r2", "r3", "customers", "pydrm.apply"}
     assert manager.kept["r1"]["url"] == "ws://127.0.0.1:9000/new"
     assert manager.budgets.limits == {"api.example.com": {"connections": 7}}
-    assert capsys.readouterr().out == "the cluster has all of this already\n"
+    assert capsys.readouterr().out == "the cluster is already up to date\n"
 
 
 def test_prune_removes_what_an_earlier_apply_has_added_and_nothing_else(
@@ -135,7 +135,7 @@ def test_prune_removes_what_an_earlier_apply_has_added_and_nothing_else(
         )
         capsys.readouterr()
         assert main(["apply", config, "--admin", url]) == Exit.OK
-        assert capsys.readouterr().out == "the cluster has all of this already\n"
+        assert capsys.readouterr().out == "the cluster is already up to date\n"
         assert main(["apply", config, "--prune", "--dry-run", "--admin", url]) == Exit.OK
         dry = capsys.readouterr()
         assert manager.kept.keys() == {"r1", "r2", "customers", "app", "pydrm.apply"}
@@ -146,7 +146,7 @@ def test_prune_removes_what_an_earlier_apply_has_added_and_nothing_else(
         "budget   api.example.com: removed",
         "budget   old: removed",
     ]
-    assert "not in the file and stay, because `apply` has not added them: 2\n" in dry.err
+    assert "not in the file, kept because `apply` did not add them: 2\n" in dry.err
     assert capsys.readouterr().out == dry.out
     assert manager.kept.keys() == {"r1", "r2", "app", "pydrm.apply"}
     assert manager.budgets.limits == {"raised": {"connections": 4}}
@@ -159,5 +159,5 @@ def test_a_configuration_is_not_applied_to_another_cluster(config: str, capsys: 
     with served(manager) as url:
         assert main(["apply", config, "--admin", url]) == Exit.CONFLICT
 
-    assert "is for the cluster 'staging', and the node is one of 'orders'" in capsys.readouterr().err
+    assert "is for cluster 'staging', but the node belongs to 'orders'" in capsys.readouterr().err
     assert manager.timeouts == []

@@ -51,7 +51,7 @@ def test_setting_a_budget_prints_the_limits_that_are_gone(capsys: pytest.Capture
         printed = capsys.readouterr().out
         assert main(["budgets", "set", "g", "--connections", "6", "--json", "--admin", url]) == Exit.OK
 
-    assert printed == "set the budget of g; not limited any more: requests_per_second (was 2.5)\n"
+    assert printed == "set the budget of g; limits removed: requests_per_second (was 2.5)\n"
     assert json.loads(capsys.readouterr().out) == {"set": "g", "not_limited_any_more": []}
 
 
@@ -103,9 +103,7 @@ def test_a_third_party_that_is_held_back_may_be_connected_to_again(capsys: pytes
         assert "for 30 s: refused with 429" in capsys.readouterr().out
 
         assert main(["budgets", "resume", "api.example.com", "--admin", url]) == Exit.OK
-        assert capsys.readouterr().out.startswith(
-            "api.example.com is not held back any more; resources that it has refused"
-        )
+        assert capsys.readouterr().out.startswith("api.example.com is no longer held back; resources that it rejected")
 
         assert main(["budgets", "resume", "api.example.com", "--admin", url]) == Exit.CONFLICT
         assert "'api.example.com' is not held back" in capsys.readouterr().err

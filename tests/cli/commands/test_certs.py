@@ -137,7 +137,7 @@ def test_nothing_is_overwritten_without_force(directory: Path, capsys: pytest.Ca
     codes = [certs("init", "--dir", directory, "--cluster", "x"), certs("node", "a", "--dir", directory)]
 
     assert codes == [Exit.CONFLICT, Exit.CONFLICT]
-    assert "--force replaces it" in capsys.readouterr().err
+    assert "use --force to overwrite it" in capsys.readouterr().err
     assert {file: file.read_bytes() for file in directory.iterdir()} == before
     assert certs("node", "a", "--dir", directory, "--force") == Exit.OK
     assert (directory / "a.pem").read_bytes() != before[directory / "a.pem"]
@@ -183,8 +183,8 @@ def test_a_missing_or_wrong_ca_is_named(directory: Path, capsys: pytest.CaptureF
 
     assert [missing, foreign, no_ca, nonsense] == [Exit.INVALID] * 4
     assert f"{directory / 'ca.pem'}: No such file" in errors[0]
-    assert "the key does not belong to the certificate" in errors[1]
-    assert "it is not the CA of a pydrm cluster" in errors[2]
+    assert "the key does not match the certificate" in errors[1]
+    assert "not the CA of a pydrm cluster" in errors[2]
     assert str(directory / "ca.pem") in errors[3]
 
 

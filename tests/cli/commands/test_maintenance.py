@@ -24,7 +24,7 @@ def test_a_node_is_cordoned_until_it_is_uncordoned(capsys: pytest.CaptureFixture
     with served(manager) as url:
         assert main(["cordon", "b", "--admin", url, "--timeout", "3"]) == Exit.OK
         assert manager.cordons == {"b": "cordoned"}
-        assert "b gets nothing new, until: pydrm uncordon b" in capsys.readouterr().out
+        assert "b is cordoned; to undo: pydrm uncordon b" in capsys.readouterr().out
         assert main(["uncordon", "b", "--admin", url, "--json"]) == Exit.OK
 
     assert manager.cordons == {}
@@ -40,7 +40,7 @@ def test_a_drain_waits_until_the_node_holds_nothing(capsys: pytest.CaptureFixtur
         assert main(["drain", "b", "--admin", url]) == Exit.OK
 
     assert manager.cordons == {"b": "drained"}
-    assert "b holds nothing" in capsys.readouterr().out
+    assert "b is drained and cordoned" in capsys.readouterr().out
 
 
 def test_a_drain_names_what_is_left(capsys: pytest.CaptureFixture[str]):
@@ -85,4 +85,4 @@ def test_a_resource_is_moved_to_a_named_node(capsys: pytest.CaptureFixture[str])
         assert main(["move", "r1", "b", "--admin", url]) == Exit.OK
 
     assert manager.moved == [("r1", "b")]
-    assert capsys.readouterr().out == "r1 goes to b\n"
+    assert capsys.readouterr().out == "moving r1 to b\n"

@@ -93,7 +93,7 @@ def test_a_connection_is_replaced_for_a_reason(capsys: pytest.CaptureFixture[str
 
     shown = capsys.readouterr()
     assert manager.reconnected == [("r1", "a new key"), ("r1", "")]
-    assert shown.out.splitlines()[0] == "r1 gets another connection"
+    assert shown.out.splitlines()[0] == "r1 is reconnecting"
     assert json.loads("\n".join(shown.out.splitlines()[1:])) == {"reconnected": "r1"}
 
 
@@ -137,7 +137,7 @@ def test_status_shows_in_capitals_that_there_is_no_majority(capsys: pytest.Captu
     with served(minority()) as url:
         assert main(["status", "--admin", url]) == Exit.OK
 
-    assert "NO MAJORITY ANSWERS" in capsys.readouterr().out
+    assert "NO QUORUM" in capsys.readouterr().out
 
 
 def test_status_counts_the_messages_that_the_app_did_not_get(capsys: pytest.CaptureFixture[str]) -> None:
@@ -147,8 +147,8 @@ def test_status_counts_the_messages_that_the_app_did_not_get(capsys: pytest.Capt
 
     [line] = [line for line in capsys.readouterr().out.splitlines() if line.startswith("messages")]
     assert line == (
-        "messages   3 failed in a callback, 1 dropped because the lease was over, "
-        "7 cut off by Redis before they were read, since a started"
+        "messages   3 failed in a callback, 1 dropped because the lease had expired, "
+        "7 trimmed by Redis before they were read, since a started"
     )
 
 
@@ -304,12 +304,15 @@ def test_a_node_that_hangs_is_a_timeout(monkeypatch: pytest.MonkeyPatch, capsys:
         ('{"id": "r1", "kind": "k"}\n\n{"id": "r2"}\n', "resources.json, line 3: resource 'r2', field 'kind'"),
         ('[{"id": "r1", "kind": "k", "weight": -1}]', "resources.json, line 1: resource 'r1', field 'weight'"),
         ('"r1"', "resources.json, line 1: resource"),
-        ('{\n "id": "r1",\n "kind": "k",\n}', "line 4 is not valid JSON: the comma before } is one too many"),
-        ('[{"id": "r1", "kind": "k"}\n{"id": "r2", "kind": "k"}]', "line 2 is not valid JSON: a comma is missing"),
-        ('[{"id": "r1", "kind": "k"}', "line 1 is not valid JSON: the array has no end"),
+        ('{\n "id": "r1",\n "kind": "k",\n}', "line 4 is not valid JSON: trailing comma before }"),
+        ('[{"id": "r1", "kind": "k"}\n{"id": "r2", "kind": "k"}]', "line 2 is not valid JSON: missing comma"),
+        ('[{"id": "r1", "kind": "k"}', "line 1 is not valid JSON: unterminated array"),
         ("[" * 100_000, "line 1 is not valid JSON"),
         ('{"id": "r1", "kind": "k",\n"a": ' + "9" * 5000 + "}", "line 1 is not valid JSON: Exceeds the limit"),
-        ('{"id": "r1", "kind": "k"}\n\n{"id": "r1", "kind": "k"}', "line 3: resource 'r1' is in line 1 already"),
+        (
+            '{"id": "r1", "kind": "k"}\n\n{"id": "r1", "kind": "k"}',
+            "line 3: resource 'r1' is already defined on line 1",
+        ),
     ],
 )
 def test_invalid_resources_are_refused_before_a_node_is_asked(
@@ -353,11 +356,11 @@ def test_voters_are_changed_and_the_new_ones_are_printed(capsys: pytest.CaptureF
 
     with served(manager) as url:
         assert main(["nodes", "add", "d", "--admin", url]) == Exit.OK
-        assert "voters: a, b, c, d\n4 voters survive the loss of 1, as 3 do" in capsys.readouterr().out
+        assert "voters: a, b, c, d\n4 voters tolerate the loss of 1, same as 3" in capsys.readouterr().out
         assert main(["nodes", "remove", "a", "--admin", url, "--json"]) == Exit.OK
         assert json.loads(capsys.readouterr().out) == {"voters": ["b", "c", "d"]}
         assert main(["nodes", "replace", "b", "--admin", url]) == Exit.OK
-        assert "taking the old vote of b away" in capsys.readouterr().err
+        assert "removing the old voter b" in capsys.readouterr().err
 
 
 def test_a_node_that_left_is_forgotten(capsys: pytest.CaptureFixture[str]) -> None:
@@ -411,7 +414,7 @@ def test_send_prints_the_node_that_sent_the_data(
         assert main(["send", "r1", *arguments, "--admin", url]) == Exit.OK
 
     assert manager.sent == [("r1", sent)]
-    assert capsys.readouterr().out == "sent by b under token 7\n"
+    assert capsys.readouterr().out == "sent by b with fencing token 7\n"
 
 
 def test_the_exit_code_of_send_tells_whether_repeating_is_safe() -> None:

@@ -33,7 +33,7 @@ def test_without_the_flag_it_only_prints_what_would_happen(directory: Path, caps
     shown = capsys.readouterr()
     assert shown.out == ""
     assert shown.err.splitlines()[0] == (
-        f"pydrm recover: this makes a new cluster from the data in {directory}, and cannot be undone."
+        f"pydrm recover: this creates a new cluster from the data in {directory}, and cannot be undone."
     )
     assert f"pydrm recover --force-new-cluster {directory}" in shown.err
 
@@ -47,9 +47,9 @@ def test_with_the_flag_it_prints_what_it_did_and_the_next_steps(
     assert identity["cluster_id"] != LOST_ID
     assert capsys.readouterr().out.splitlines() == [
         "read        the beginning of the log, and 5 entries after it (1 not known to be committed)",
-        "wrote       a snapshot as of entry 7, with 3 resources; the next token is 4294967306",
+        "wrote       a snapshot as of entry 7, with 3 resources; the next fencing token is 4294967306",
         f"cluster     {identity['cluster_id']}; before: {LOST_ID}",
-        "voters      a; no voters any more: b, c",
+        "voters      a; no longer voters: b, c",
         "",
         "Next:",
         "  1. Empty the data directories of all other nodes, including workers: b, c.",

@@ -31,4 +31,4 @@ def test_an_unknown_setting_is_refused_with_the_known_ones(capsys: pytest.Captur
     with served(FakeManager()) as url:
         assert main(["settings", "set", "lease_tll", "5", "--admin", url]) == Exit.USAGE
 
-    assert "there is no setting 'lease_tll'; there is lease_ttl" in capsys.readouterr().err
+    assert "unknown setting 'lease_tll'; valid settings: lease_ttl" in capsys.readouterr().err

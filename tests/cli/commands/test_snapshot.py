@@ -129,11 +129,11 @@ def test_a_snapshot_with_a_wrong_digest_is_not_good(
         problem = f"the digest of {Section.RECORDS.value} does not follow from its records"
     else:
         bad = write(directory, house.state, 10, digest="0" * 32)
-        problem = "the digest of the state is wrong"
+        problem = "state digest mismatch"
 
     assert main(["snapshot", str(directory)]) == Exit.INVALID
 
-    assert capsys.readouterr().err == f"pydrm snapshot: {bad} contradicts itself: {problem}\n"
+    assert capsys.readouterr().err == f"pydrm snapshot: {bad} is inconsistent: {problem}\n"
 
 
 def test_a_directory_without_snapshots_is_an_error(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -141,6 +141,6 @@ def test_a_directory_without_snapshots_is_an_error(tmp_path: Path, capsys: pytes
     assert main(["snapshot", str(tmp_path / "nothing")]) == Exit.INVALID
 
     assert capsys.readouterr().err.splitlines() == [
-        f"pydrm snapshot: there is no snapshot in {tmp_path}",
+        f"pydrm snapshot: no snapshot found in {tmp_path}",
         f"pydrm snapshot: {tmp_path / 'nothing'} cannot be read: No such file or directory",
     ]

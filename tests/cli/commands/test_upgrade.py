@@ -17,10 +17,10 @@ def test_upgrade_tells_what_is_waited_for_until_it_is_finished(capsys: pytest.Ca
 
     assert codes == [Exit.OK] * 3
     assert capsys.readouterr().out.splitlines() == [
-        "protocol 1 is in force",
-        "protocol 2 waits: b speaks protocol 1",
-        "protocol 2 is in force",
-        "protocol 2 is in force",
+        "protocol 1 is active",
+        "protocol 2 is pending: b speaks protocol 1",
+        "protocol 2 is active",
+        "protocol 2 is active",
     ]
 
 

@@ -149,7 +149,7 @@ def test_entries_that_a_snapshot_replaced_are_shown_as_cut(tmp_path: Path, capsy
         (51, ""),
     ]
     assert shown["segments"][0]["commit_index"] == 50
-    assert "; goes on from a snapshot of entry 50 or a later one; entries 51 to 51; term 2, " in capsys.readouterr().out
+    assert "; continues from a snapshot of entry 50 or later; entries 51 to 51; term 2, " in capsys.readouterr().out
 
 
 def test_verify_prints_one_line_for_a_good_journal(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -214,7 +214,7 @@ def test_a_directory_without_a_journal_is_an_error(
 
     assert codes == [Exit.INVALID] * 3
     assert capsys.readouterr().err.splitlines() == [
-        f"pydrm wal: there is no journal in {tmp_path}",
+        f"pydrm wal: no write-ahead log found in {tmp_path}",
         f"pydrm wal: {tmp_path / 'nowhere'} cannot be read: No such file or directory",
         f"pydrm wal: {tmp_path / 'file'} cannot be read: Not a directory",
     ]

@@ -29,7 +29,7 @@ def test_replaying_without_failed_deliveries_is_a_conflict(capsys: pytest.Captur
     with served(manager) as url:
         assert main(["webhooks", "replay", "nosuch", "--admin", url]) == Exit.CONFLICT
 
-    assert "no such delivery has failed" in capsys.readouterr().err
+    assert "no matching failed delivery" in capsys.readouterr().err
 
 
 def test_failed_deliveries_are_replayed_by_webhook_by_event_or_all(capsys: pytest.CaptureFixture[str]) -> None:
@@ -41,8 +41,8 @@ def test_failed_deliveries_are_replayed_by_webhook_by_event_or_all(capsys: pytes
         assert main(["webhooks", "replay", "--admin", url]) == Exit.USAGE
 
     assert manager.webhooks.replayed == [("hook", ["evt_7"]), (None, None)]
-    assert out == '1 delivery will be tried again\n{"replayed": 2}\n'
-    assert "give --all" in capsys.readouterr().err
+    assert out == '1 delivery will be retried\n{"replayed": 2}\n'
+    assert "--event or --all" in capsys.readouterr().err
 
 
 def test_an_event_is_published(capsys: pytest.CaptureFixture[str]) -> None:
@@ -54,4 +54,4 @@ def test_an_event_is_published(capsys: pytest.CaptureFixture[str]) -> None:
 
     assert manager.published == [("orders", {"id": 1}), ("orders", 1)]
     lines = capsys.readouterr().out.splitlines()
-    assert lines == ["evt_5: for 2 webhooks", "evt_1: for 2 webhooks, already published"]
+    assert lines == ["evt_5: matched 2 webhooks", "evt_1: matched 2 webhooks, already published"]
