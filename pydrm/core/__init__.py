@@ -1,5 +1,5 @@
 """
-The replicated state machine. PURE: no I/O, clock, chance, logging or asyncio; import-linter checks that.
+The replicated state machine. It is pure: no I/O, clock, randomness, logging or asyncio; import-linter checks that.
 
-Start reading at `machine`, then `decide.handoff` and `decide.placement`.
+Start reading at `machine` and `command_table`, then `decide.handoff` and `decide.placement`.
 """

@@ -1,8 +1,8 @@
 """
-Encodes and decodes the content of the log: commands, definitions and checkpoints, as msgpack; and small JSON files.
+Serialization: commands, definitions and checkpoints as msgpack, and small JSON files.
 
-Bytes that cannot be decoded as the type they should have are refused with `CodecError`. Nothing is ever unpickled.
-Commands are written as maps by field name, so that a field with a default can be added without a new command number.
+Bytes that do not decode to the expected type raise `CodecError`. Nothing is ever unpickled. Commands are encoded as
+maps keyed by field name, so a field with a default can be added without a new command number.
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ from pydrm.errors import DrmError, InvalidResource
 T = TypeVar("T")
 
 
-# The exceptions of msgspec for bytes that it cannot decode. It does not wrap the last two: bad strings, deep nesting.
+# Raised by msgspec for undecodable bytes. The last two, for invalid strings and deep nesting, are not wrapped.
 UNREADABLE = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 
 
 class CodecError(DrmError):
-    """Bytes that cannot be decoded: they are damaged, hostile, or of a newer version."""
+    """Raised when data cannot be decoded because it is corrupt, malicious, or from a newer version."""
 
 
 class UnknownCommand(CodecError):
-    """A command of a newer version of pydrm. An entry of the log must not be skipped, so this node has to stop."""
+    """Raised for a command from a newer version. Log entries cannot be skipped, so this node must stop."""
 
 
 # --- the log's entries -----------------------------------------------------------------------------------------------
@@ -72,8 +72,8 @@ def encode_command(command: Command) -> bytes:
     Encode a command for `request_of`: its number, which is below 128, then its fields.
 
     Raises:
-        CodecError: A field has a wrong type, such as a number where a name belongs. Making a command does not check
-            that, and once such a command is in the log, no replica can read it.
+        CodecError: A field has the wrong type. Constructors do not check types, and no replica could decode such a
+            command from the log.
     """
     number = COMMANDS[type(command)].number
     try:
@@ -85,28 +85,26 @@ def encode_command(command: Command) -> bytes:
 
 
 def encoded_bytes(part: object) -> int:
-    """How many bytes *part* takes in an encoded command."""
+    """Return the size of *part* in an encoded command, in bytes."""
     return len(_encoder.encode(part))
 
 
 def request_of(command: bytes, id: RequestId) -> bytes:
-    """Make the same bytes as `encode_request`, from those of `encode_command`: a long command is not encoded twice."""
+    """Return the same bytes as `encode_request` from the output of `encode_command`, without encoding it again."""
     return _encoder.encode((command[0], id, msgspec.Raw(memoryview(command)[1:])))
 
 
 def encode_entry(requests: Iterable[bytes]) -> bytes:
-    """Make an entry of the log from encoded requests. They are applied in this order."""
+    """Combine encoded requests into a log entry. They are applied in this order."""
     return _encoder.encode([msgspec.Raw(request) for request in requests])
 
 
 def decode_entry(data: bytes) -> list[Request]:
     """
-    Decode an entry of the log.
-
-    An entry that raises must not be skipped.
+    Decode a log entry. The caller must not skip an entry that fails to decode.
 
     Raises:
-        UnknownCommand: The entry has a command of a newer version.
+        UnknownCommand: The entry contains a command from a newer version.
         CodecError: The entry cannot be decoded.
     """
     try:
@@ -120,32 +118,32 @@ def decode_entry(data: bytes) -> list[Request]:
 
 
 def is_renewal(request: bytes) -> bool:
-    """Whether an encoded request is a Renew."""
+    """Return whether an encoded request is a `Renew`."""
     return request[:2] == _RENEWAL
 
 
 def is_confirmation(request: bytes) -> bool:
-    """Whether an encoded request is a ConfirmLog, which is made together with a Renew."""
+    """Return whether an encoded request is a `ConfirmLog`, which is sent along with a `Renew`."""
     return request[:2] == _CONFIRMATION
 
 
 def is_participants(request: bytes) -> bool:
-    """Whether an encoded request has no id. The node itself makes those, and its lease may depend on them."""
+    """Return whether an encoded request has no id. Such requests are internal, and the lease may depend on them."""
     return request[2:3] == b"\xc0"
 
 
 def is_voters_change(request: bytes) -> bool:
-    """Whether an encoded request changes the voters. Such a request must be alone in its entry."""
+    """Return whether an encoded request changes the voters. Such a request must be alone in its entry."""
     return request[:2] in _VOTERS_CHANGES
 
 
 def changes_voters(entry: bytes) -> bool:
-    """Whether *entry* changes the voters."""
+    """Return whether *entry* changes the voters."""
     return entry[:1] == b"\x91" and entry[1:3] in _VOTERS_CHANGES
 
 
 def voter_to_change(entry: bytes) -> tuple[str, bool]:
-    """The name of the voter that such an entry adds or removes, and whether it removes it."""
+    """Return the name of the voter that *entry* adds or removes, and whether it is a removal."""
     ((number, _, raw),) = _entry_decoder.decode(entry)
     return _voter_decoder.decode(raw).name, bytes((0x93, number)) == _VOTERS_CHANGES[1]
 
@@ -155,7 +153,7 @@ def split_entry(entry: bytes) -> list[bytes]:
     Split an entry into its encoded requests.
 
     Raises:
-        ValueError: `decode_entry` cannot decode it. In the log it would stop every replica.
+        ValueError: `decode_entry` cannot decode it. Appending it to the log would stop every replica.
     """
     try:
         decode_entry(entry)
@@ -167,21 +165,21 @@ def split_entry(entry: bytes) -> list[bytes]:
 def _decode_command(number: int, raw: msgspec.Raw) -> Command:
     decoder = _command_decoders.get(number)
     if decoder is None:
-        raise UnknownCommand(f"command {number} is of a newer version of pydrm")
+        raise UnknownCommand(f"command {number} is from a newer version of pydrm")
     command: Command = decoder.decode(raw)
     return command
 
 
 # --- resources -------------------------------------------------------------------------------------------------------
 
-# Sorted, so that equal definitions have equal bytes, in whatever order the app wrote their fields.
+# Sorted, so that equal definitions have equal bytes, regardless of the order of their fields.
 _canonical = msgspec.msgpack.Encoder(order="sorted")
 _fields_decoder: msgspec.msgpack.Decoder[dict[str, Any]] = msgspec.msgpack.Decoder(dict[str, Any])
 
 
 def definition_of(resource: Resource, *, topics: tuple[str, ...] = (), group: str = "") -> Definition:
     """
-    Make the definition that the cluster keeps of *resource*.
+    Convert *resource* to the definition that the cluster stores.
 
     Raises:
         InvalidResource: The free fields have more than `FIELDS_BYTES_MAX` bytes together.
@@ -195,7 +193,7 @@ def definition_of(resource: Resource, *, topics: tuple[str, ...] = (), group: st
 
 
 def resource_of(definition: Definition) -> Resource:
-    """Make the resource again from its definition."""
+    """Convert a definition back to a resource."""
     fields = _fields_decoder.decode(definition.fields)
     return Resource.as_kept(definition.id, definition.kind, definition.weight, definition.overlap, fields)
 
@@ -222,7 +220,7 @@ def decode_checkpoint(data: bytes) -> Any:
 
 
 def encode_json(value: object) -> bytes:
-    """Encode *value* as indented JSON, for files that people read."""
+    """Encode *value* as indented, human-readable JSON."""
     return msgspec.json.format(msgspec.json.encode(value), indent=2) + b"\n"
 
 

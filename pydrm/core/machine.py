@@ -1,18 +1,18 @@
 """
-The replicated state machine: each node calls `apply(state, request)` for each request, in the order of the log.
+The replicated state machine. Each node calls `apply(state, request)` for each request, in Raft log order.
 
-    Rule 1.  Deciding and writing are two steps. `decide_*` reads the state and returns changes or a refusal;
-             `evolve` writes changes and cannot fail. So a command is applied whole or not at all.
-    Rule 2.  `apply` never raises. Every command gets an answer, whatever it contains. A bug in deciding becomes a
-             refusal that changes nothing, on every node alike.
-    Rule 3.  No clock, no chance, no I/O. A command carries every fact that it needs. If such a fact may be out of
-             date, the command names the state that its proposer saw, and is refused if that has changed.
-    Rule 4.  A request id takes effect once. Only incarnations whose lease has not ended have requests.
-    Rule 5.  After each command the stages run: those of placement, and one that clears the ledger. Each works on the
-             state that the one before left. If one stops at its limit, `Place` goes on with the rest.
-    Rule 6.  At last the history is written, from everything that the request has changed.
+    Rule 1.  Deciding and writing are separate steps. `decide_*` reads the state and returns changes or a rejection;
+             `evolve` writes changes and cannot fail. So commands are atomic.
+    Rule 2.  `apply` never raises. Every command gets a response, whatever it contains. A bug in a decider becomes a
+             rejection that changes nothing, identically on every node.
+    Rule 3.  No clock, randomness or I/O. A command carries every fact that it needs. If such a fact may be stale, the
+             command identifies the state that its proposer saw, and is rejected if that has changed.
+    Rule 4.  A request id takes effect once. Only incarnations with a live lease can make requests.
+    Rule 5.  After each command the stages run: the placement stages, then ledger cleanup. Each sees the changes of the
+             previous one. If a stage stops at its limit, `Place` continues the work.
+    Rule 6.  The history is written last, from all changes of the request.
 
-All data and decisions that must be equal on every node are in `pydrm.core`. The code that acts on them is above it.
+`pydrm.core` contains all data and decisions that must be identical on every node. Higher layers act on them.
 """
 
 from __future__ import annotations
@@ -56,11 +56,11 @@ from pydrm.core.state.state import State, evolve
 
 class Outcome(msgspec.Struct, frozen=True):
     """
-    The result of a request, with the changes of the stages that ran after it.
+    The result of a request, including the changes of the stages that ran after it.
 
     Attributes:
         changes: Every change that was written, in order.
-        bug: The exception that deciding or a stage raised, if any. It is not replicated, so the caller has to log it.
+        bug: The exception that the decider or a stage raised, if any. It is not replicated, so the caller must log it.
     """
 
     answer: Answer
@@ -83,7 +83,7 @@ def apply(state: State, request: Request) -> Outcome:
         for stage in stages:
             try:
                 placed = stage(state, limit)
-            except Exception as error:  # noqa: BLE001 (rule 2: a bug of ours must not stop every node alike)
+            except Exception as error:  # noqa: BLE001 (rule 2: a bug must not crash all nodes at once)
                 bug = bug or error
                 continue
             changes += placed
@@ -95,16 +95,16 @@ def apply(state: State, request: Request) -> Outcome:
     if state.history.has_news:
         state.history.write(
             state.wall_ms,
-            _whose_doing(request),
+            _responsible_node(request),
             state.parked_for,
-            lease=_unrenewed(state, request),
+            lease=_expired_ttl(state, request),
             errors=_errors(request),
         )
     return Outcome(decision.answer, tuple(changes), bug)
 
 
 def decide(state: State, command: Command) -> Decision:
-    """Decide about *command* without writing *state*. Never raises."""
+    """Run the decider of *command* without modifying *state*. Never raises."""
     row = COMMANDS.get(type(command))
     if row is None:
         return refused(Reason.INVALID, f"unknown command {type(command).__name__}")
@@ -113,13 +113,13 @@ def decide(state: State, command: Command) -> Decision:
         return Decision(early)
     try:
         return row.decider(state, command)
-    except Exception as error:  # noqa: BLE001 (rule 2: the border where a bug of ours becomes a refusal)
-        # Always the same text: that of the exception differs between versions of Python, and answers are replicated.
+    except Exception as error:  # noqa: BLE001 (rule 2: a bug becomes a rejection here)
+        # A fixed message: responses are replicated, and exception messages differ between Python versions.
         return Decision(Refused(Reason.BUG, "a bug in pydrm; please report it"), bug=error)
 
 
-def _whose_doing(request: Request) -> str:
-    """The node that joined, stopped, died or was cordoned, or that the app asked; "" if no node did."""
+def _responsible_node(request: Request) -> str:
+    """Return the node that joined, stopped, died, was cordoned or received the API call; "" if there is none."""
     match request.command:
         case Join(node=node) | Drain(node=node) | Resign(node=node) | Expire(node=node):
             return node
@@ -131,32 +131,32 @@ def _whose_doing(request: Request) -> str:
             return ""
 
 
-def _unrenewed(state: State, request: Request) -> str:
-    """How long the lease was that *request* has ended, as in "10 s"; "" if it has ended none."""
+def _expired_ttl(state: State, request: Request) -> str:
+    """Return the TTL of the lease that *request* expired, such as "10 s"; "" if it expired none."""
     node = state.nodes.get(request.command.node) if isinstance(request.command, Expire) else None
     return f"{node.ttl_ms / 1000:g} s" if node is not None else ""
 
 
 def _errors(request: Request) -> dict[str, str]:
-    """What the node that gives resources up tells of its failures, by resource."""
+    """Return the error summaries in a `GiveUp`, by resource."""
     failures = request.command.failures if isinstance(request.command, GiveUp) else ()
     return {failure.resource: failure.reason.partition("\n")[2][:REASON_CHARACTERS_MAX] for failure in failures}
 
 
 def _stages_after(state: State, command: Command) -> Sequence[Callable[[State, int], Sequence[Change]]]:
-    """The stages that *command* may leave something to do. Renewals are most of the log of an idle cluster."""
+    """Return the stages to run after *command*. Renewals, most of an idle cluster's log, skip placement."""
     if _moves(command) is not Moves.NONE:
         return _STAGES
-    # A renewal tells the time.
+    # A renewal advances the cluster's clock, which can clear suspects.
     return (forget_cleared,) if state.evenness.suspects and type(command) is Renew else ()
 
 
 def _step(command: Command, changes: int) -> int:
     """
-    About how many assignments each stage may decide after *command*; `Place` goes on with the rest.
+    Return roughly how many assignments each stage may change after *command*; `Place` handles the rest.
 
-    An entry of the log may hold hundreds of requests, and a node can do other work only between entries. So after a
-    command about a few resources, the stages do little more than that command needs, even if much is left to do.
+    A log entry may contain hundreds of requests, and a node can do other work only between entries. So after a command
+    that affects few resources, the stages do little more than that command needs, even if there is a backlog.
     """
     most = placement.STEP_ASSIGNMENTS_MAX
     return most if _moves(command) is Moves.MANY else min(most, max(changes, most // 20))

@@ -266,7 +266,7 @@ def test_one_that_is_proposed_all_the_same_stops_the_old_node_and_it_says_so(mon
     cluster.run(3.0)
 
     assert refused.reason == "unsupported"
-    stopped_as_outdated(cluster, "c", "command 100 is of a newer version of pydrm; start a newer pydrm here")
+    stopped_as_outdated(cluster, "c", "command 100 is from a newer version of pydrm; start a newer pydrm here")
     assert len(cluster.third_party.held()) == 9
     assert cluster.verify() == []
 

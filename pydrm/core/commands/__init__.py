@@ -1,8 +1,8 @@
 """
-The commands that nodes propose, as the log carries them.
+The commands that nodes propose, as they are stored in the Raft log.
 
-Commands are imperatives and plain values. The fields are a format: the log has them by name.
+Commands are plain values with imperative names. The log stores their fields by name, so fields cannot be renamed.
 
-There are many commands, and most live only as long as a request is under way. So Python's collector does not track them
-(`gc=False`). That is sound because a command can hold no cycle: it is frozen, and made of objects that existed before.
+Commands are numerous and short-lived, so the garbage collector does not track them (`gc=False`). This is safe because a
+command cannot be part of a cycle: it is frozen, and refers only to objects that existed before it.
 """

@@ -1,4 +1,4 @@
-"""The commands about budgets; `decide.budgets` decides about them."""
+"""Budget commands; see `decide.budgets`."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from pydrm.core.commands.request import Command
 
 class SetBudget(Command, frozen=True, omit_defaults=True):
     """
-    Limit all nodes together towards the third party of a group, in place of older limits. 0 is no limit.
+    Set the cluster-wide limits of a group, replacing earlier ones. 0 means unlimited.
 
     Attributes:
-        if_absent: Leave a group that has any limit as it is.
-        connections_per_node: How many connections each node may have; since protocol 2.
+        if_absent: Do nothing if the group already has a limit.
+        connections_per_node: The connection limit of each node; since protocol 2.
     """
 
     group: str
@@ -27,11 +27,11 @@ class SetBudget(Command, frozen=True, omit_defaults=True):
 
 class Take(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """
-    Names a handle that is about to connect, and the group whose budget it uses.
+    Identifies a handle that is about to connect, and the group whose budget it uses.
 
     Attributes:
-        opened: The handle has been open since before there was a limit. It is granted a permit even over the limit,
-            and does not count as a session.
+        opened: The handle was open before the limit was set. It gets a permit even above the limit, and does not count
+            as a session.
     """
 
     resource: str
@@ -43,10 +43,10 @@ class Take(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 class TakePermits(Command, frozen=True):
     """
-    Begin a session for each of these handles, and take one of the group's connections for it.
+    Count a new session and take a connection permit for each of these handles.
 
-    The handle keeps the permit until it is returned or the token is over. `Done.missing` names the resources that were
-    not granted one, because none is left or their token is over.
+    A handle keeps its permit until it returns it or its fencing token is revoked. `Done.missing` lists the resources
+    that got no permit, because none is left or their token is stale.
     """
 
     node: str
@@ -56,11 +56,10 @@ class TakePermits(Command, frozen=True):
 
 class Return(msgspec.Struct, frozen=True, gc=False):
     """
-    Names a handle that has no connection any more.
+    Identifies a handle that has disconnected.
 
     Attributes:
-        permitted: `Holder.permitted` as the node saw it. If the handle was granted another permit since, this one is
-            ignored.
+        permitted: `Holder.permitted` as the node saw it. The return is ignored if the handle got a newer permit.
     """
 
     resource: str
@@ -70,7 +69,7 @@ class Return(msgspec.Struct, frozen=True, gc=False):
 
 
 class ReturnPermits(Command, frozen=True):
-    """Return the permits of these handles. They have no connection for now, though their tokens still hold."""
+    """Return the permits of handles that are disconnected, although their fencing tokens are still valid."""
 
     node: str
     incarnation: int
@@ -78,7 +77,7 @@ class ReturnPermits(Command, frozen=True):
 
 
 class HoldBack(Command, frozen=True):
-    """Stop all connects and requests of the group for some time, because its third party has asked for that."""
+    """Start a cooldown: suspend all connects and requests of a group that the third party has rate limited."""
 
     node: str
     incarnation: int
@@ -88,14 +87,14 @@ class HoldBack(Command, frozen=True):
 
 
 class EndHoldback(Command, frozen=True):
-    """End holdback *number*, whose time is over."""
+    """End cooldown *number*, which has elapsed."""
 
     group: str
     number: int
 
 
 class EndHour(Command, frozen=True):
-    """End *hour*, in which the group's sessions are counted, because an hour has passed since it began."""
+    """Advance the group's hourly session count, because *hour* has elapsed."""
 
     group: str
     hour: int

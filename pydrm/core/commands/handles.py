@@ -1,7 +1,4 @@
-"""
-The commands in which a node reports on its handles; `decide.handles`, `decide.checkpoints` and
-`decide.parking` decide about them.
-"""
+"""Commands with which a node reports on its handles; see `decide.handles` and `decide.parking`."""
 
 from __future__ import annotations
 
@@ -13,12 +10,12 @@ from pydrm.core.state.records.assignments import Condition
 
 class HandleRef(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """
-    Names one handle, by its assignment and the token that it was opened under.
+    Identifies a handle by its assignment and the fencing token that it was opened with.
 
     Attributes:
-        checkpoint: In a Release: the last checkpoint that the handler made, if it is not saved yet.
-        parting: In a Release: whether the handler made that checkpoint when it was asked to end. Then it is complete,
-            and the node's watermark is not needed beside it.
+        checkpoint: In a `Release`: the handler's last checkpoint, if it is not saved yet.
+        parting: In a `Release`: whether the handler made that checkpoint while shutting down. It is then final, and the
+            node's watermark is not needed.
     """
 
     resource: str
@@ -29,7 +26,7 @@ class HandleRef(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 
 class Release(Command, frozen=True):
-    """Report that the node has none of these handles any more, and will never open one under their tokens."""
+    """Report that the node has closed these handles, and will never reopen them with the same fencing tokens."""
 
     node: str
     incarnation: int
@@ -42,7 +39,7 @@ class HandleReport(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
     Attributes:
         next_try_ms: As in `Holder`.
-        proven: Whether it has been open for so long that earlier failures on other nodes can be forgotten.
+        proven: Whether it has been open long enough to forget earlier failures on other nodes.
     """
 
     resource: str
@@ -64,12 +61,12 @@ class Report(Command, frozen=True):
 
 class Failure(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """
-    Names a handle that could not be opened.
+    Identifies a handle that failed to open.
 
     Attributes:
-        reason: The last error in words. Once histories are kept, a second line tells of all failures in a row.
-        failing_s: For how long it has been failing, if that is why it is given up; since protocol 3. Then it is not
-            quarantined: if no other node is left to try, it stays. 0: it has failed too many times.
+        reason: The last error message. If history is enabled, a second line summarizes the consecutive failures.
+        failing_s: How long it has been failing, if that is the reason for giving up; since protocol 3. The resource is
+            then not quarantined, and stays if no other node is left to try. 0 means that it failed too many times.
     """
 
     resource: str
@@ -81,7 +78,7 @@ class Failure(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 class GiveUp(Command, frozen=True):
     """
-    Ask that another node tries these resources, because the holder cannot open them.
+    Request that another node try these resources, because the holder cannot open them.
 
     A resource that every node has given up is quarantined.
 
@@ -105,7 +102,7 @@ class Save(msgspec.Struct, frozen=True, gc=False):
 
 
 class SaveCheckpoints(Command, frozen=True):
-    """Save the checkpoints of some handlers. `Done.missing` names the tokens that are over."""
+    """Save the checkpoints of some handlers. `Done.missing` lists the stale fencing tokens."""
 
     node: str
     incarnation: int

@@ -1,4 +1,4 @@
-"""The commands about events and their deliveries; `decide.ledger` decides about them."""
+"""Commands for events and their deliveries; see `decide.ledger`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pydrm.core.commands.request import Command
 
 
 class Publisher(msgspec.Struct, frozen=True, gc=False):
-    """Names the handler that publishes, by the resource that it holds and its token."""
+    """Identifies the publishing handler by its resource and fencing token."""
 
     resource: str
     slot: int
@@ -19,12 +19,11 @@ class Publisher(msgspec.Struct, frozen=True, gc=False):
 
 class Publish(Command, frozen=True, omit_defaults=True):
     """
-    Have an event delivered to every subscription that matches its topic now.
+    Publish an event to every subscription that currently matches its topic.
 
     Attributes:
-        known: Whether the app chose the id. Such an id may be published again, so it is remembered; one that was made
-            for this call is not.
-        by: The handler that publishes; the command is refused if its token is over. None: no handler does.
+        known: Whether the app chose the id. Such ids are remembered for deduplication; generated ids are not.
+        by: The publishing handler, if any. The command is rejected if its fencing token is stale.
     """
 
     id: str
@@ -37,11 +36,11 @@ class Publish(Command, frozen=True, omit_defaults=True):
 
 class Claim(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """
-    The holder of a subscription is about to try one delivery.
+    Announces a delivery attempt by the holder of a subscription.
 
     Attributes:
-        attempt: One more than the newest attempt: compare and set.
-        once: If this claim is never settled, the delivery must not be tried again.
+        attempt: The latest attempt number plus one (compare-and-set).
+        once: Do not retry the delivery if this claim is never settled.
     """
 
     resource: str
@@ -61,7 +60,7 @@ class ClaimDeliveries(Command, frozen=True):
 
 
 class Verdict(enum.Enum):
-    """How an attempt ended."""
+    """The outcome of a delivery attempt."""
 
     DELIVERED = "delivered"
     AGAIN = "again"
@@ -70,12 +69,13 @@ class Verdict(enum.Enum):
 
 class Settlement(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """
-    How one claimed attempt ended.
+    The result of a claimed attempt.
 
     Attributes:
-        delay_ms: AGAIN: how long to wait before the next attempt.
-        reason: The error, in words.
-        early: AGAIN: the attempt was made before it was due, and uses up no step of the schedule; since protocol 3.
+        delay_ms: For AGAIN: the delay before the next attempt.
+        reason: The error message.
+        early: For AGAIN: the attempt was made before it was due, so the retry schedule does not advance; since protocol
+            3.
     """
 
     resource: str
@@ -89,7 +89,7 @@ class Settlement(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 
 class SettleDeliveries(Command, frozen=True):
-    """End claims of the node. Settlements of claims that it does not have, or no longer has, are ignored."""
+    """Settle the node's claims. Settlements of claims that it does not currently own are ignored."""
 
     node: str
     incarnation: int
@@ -97,12 +97,12 @@ class SettleDeliveries(Command, frozen=True):
 
 
 class ReplayDeliveries(Command, frozen=True):
-    """Try these dead deliveries again, each a (resource, event number)."""
+    """Retry these dead letters, each given as (resource, event number)."""
 
     deliveries: tuple[tuple[str, int], ...]
 
 
 class ForgetPublished(Command, frozen=True):
-    """Forget the ids of events up to number *through*, which are older than the window."""
+    """Forget the ids of events up to number *through*, which have left the deduplication window."""
 
     through: int

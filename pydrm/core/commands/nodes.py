@@ -1,4 +1,4 @@
-"""The commands about nodes and their leases; `decide.nodes` decides about them."""
+"""Commands for nodes and their leases; see `decide.nodes`."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from pydrm.core.state.records.nodes import Role
 
 class Join(Command, frozen=True):
     """
-    Begin a new incarnation of *node*, in place of incarnation *replaces* (0: there was none).
+    Start a new incarnation of *node*, replacing incarnation *replaces* (0 if there was none).
 
-    While the lease of the old one runs, only a process on the same locked data directory may take its place.
+    While the old lease is live, only a process on the same locked data directory may replace it.
 
     Attributes:
-        protocol: `PROTOCOL` of the process that joins.
+        protocol: `PROTOCOL` of the joining process.
     """
 
     node: str
@@ -30,11 +30,11 @@ class Join(Command, frozen=True):
 
 class Renew(Command, frozen=True, omit_defaults=True):
     """
-    Extend a lease. Never retried: each try has a count of its own.
+    Extend a lease. A renewal is never retried: each attempt has a new count.
 
     Attributes:
-        wall_ms: The time of the node's clock, in milliseconds since the epoch; since protocol 2. The lease does not
-            depend on it.
+        wall_ms: The node's wall clock, in milliseconds since the epoch; since protocol 2. The lease does not depend on
+            it.
     """
 
     node: str
@@ -45,7 +45,7 @@ class Renew(Command, frozen=True, omit_defaults=True):
 
 
 class Expire(Command, frozen=True):
-    """End a lease whose newest renewal is still *count*: compare and set, so the order of the log decides."""
+    """Expire a lease if its latest renewal is still *count*. This is a compare-and-set, so log order decides."""
 
     node: str
     incarnation: int
@@ -53,34 +53,34 @@ class Expire(Command, frozen=True):
 
 
 class Drain(Command, frozen=True):
-    """Have the node hand over all its resources, and place none on it. It proposes this itself, in order to stop."""
+    """Move all resources off the node and assign it no more. A node proposes this when it shuts down."""
 
     node: str
     incarnation: int
 
 
 class Resign(Command, frozen=True):
-    """End the lease of the node that proposes this. It does so once it has nothing open any more."""
+    """End the lease of the proposing node, after it has closed all its handles."""
 
     node: str
     incarnation: int
 
 
 class Even(Command, frozen=True):
-    """Give each node its share of the resources; refused if an incarnation newer than *through* has joined."""
+    """Start rebalancing. Rejected if an incarnation newer than *through* has joined."""
 
     through: int
 
 
 class Trust(Command, frozen=True):
-    """Pass *node* over no longer; refused if it has lost its lease again since the loss *number*."""
+    """Stop avoiding *node* in placement. Rejected if it has lost its lease again since loss *number*."""
 
     node: str
     number: int
 
 
 class ForgetNode(Command, frozen=True):
-    """Drop the record of a node that left, whose newest incarnation is still *incarnation*."""
+    """Delete the record of a node that is down, if its latest incarnation is still *incarnation*."""
 
     node: str
     incarnation: int
@@ -88,7 +88,7 @@ class ForgetNode(Command, frozen=True):
 
 class Describe(Command, frozen=True, omit_defaults=True):
     """
-    Tell the kinds, callbacks, labels and capacity of a node; `core.state.records.traits` describes the fields.
+    Report the kinds, callbacks, labels and capacity of a node; see `Traits` for the fields.
 
     Attributes:
         capacity: In thousandths.
@@ -105,11 +105,11 @@ class Describe(Command, frozen=True, omit_defaults=True):
 
 class Assess(Command, frozen=True, omit_defaults=True):
     """
-    Report whether the node that proposes this is impaired; see `decide.impairments`.
+    Report whether the proposing node is impaired; see `decide.placement.impairments`.
 
     Attributes:
         resource, reason, failures: As in `Impairment`. Without a reason the node is healthy.
-        trial: A resource to move to the node, so that it can show that it has recovered; "": none.
+        trial: A resource to move to the node, to test whether it has recovered; "" for none.
     """
 
     node: str
@@ -122,10 +122,10 @@ class Assess(Command, frozen=True, omit_defaults=True):
 
 class Cordon(Command, frozen=True):
     """
-    Give *node* nothing new until `Uncordon`, whatever its process.
+    Assign no new resources to *node* until `Uncordon`, even if it restarts.
 
     Attributes:
-        drains: Have it hand over its resources, too. False ends a drain that is under way.
+        drains: Also move its resources away. False cancels a drain in progress.
     """
 
     node: str
@@ -133,6 +133,6 @@ class Cordon(Command, frozen=True):
 
 
 class Uncordon(Command, frozen=True):
-    """End the cordon of *node*."""
+    """Remove the cordon of *node*."""
 
     node: str

@@ -1,10 +1,10 @@
 """
-`Request`: a command as the log carries it; and `Command`, the base class of all commands.
+The base class of all commands, and the request that wraps a command in the Raft log.
 
-A command that comes with a `RequestId` takes effect once, however often it is delivered. Form, Join, Renew, Expire,
-Place, EndQuarantine, EndHoldback, EndHour, ForgetNode, Even, Trust and the commands about voters, protocol and recovery
-need no id: each names the state that its proposer saw, and is refused if that has changed. Neither does a HoldBack of
-the leader, which repeats an earlier one.
+A command with a `RequestId` takes effect once, however often it is delivered. Form, Join, Renew, Expire, Place,
+EndQuarantine, EndHoldback, EndHour, ForgetNode, Even, Trust and the voter, protocol and recovery commands need no id:
+each identifies the state that its proposer saw, and is rejected if that has changed. The leader's HoldBack needs none
+either, because it repeats an earlier one.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ class Command(msgspec.Struct, frozen=True, gc=False):
 
 class RequestId(msgspec.Struct, frozen=True, gc=False):
     """
-    Makes a command take effect once.
+    Identifies a request, for deduplication.
 
     Attributes:
-        floor: The lowest sequence that the client still waits for. Answers to lower ones can be forgotten.
+        floor: The lowest sequence number that the client is still waiting for. Earlier responses can be discarded.
     """
 
     node: str
@@ -31,7 +31,7 @@ class RequestId(msgspec.Struct, frozen=True, gc=False):
 
 
 class Request(msgspec.Struct, frozen=True, gc=False):
-    """A command as the log carries it."""
+    """A command and its optional id, as stored in the Raft log."""
 
     command: Command
     id: RequestId | None = None

@@ -1,4 +1,4 @@
-"""The commands about resources; `decide.resources`, `decide.parking` and `decide.placement` decide about them."""
+"""Resource commands; see `decide.resources`, `decide.parking` and `decide.placement`."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from pydrm.core.state.records.definitions import Definition
 
 class AddResources(Command, frozen=True):
     """
-    Put resources under management, all or none.
+    Add or update resources atomically.
 
     Attributes:
-        if_absent: Leave a resource that exists as it is, rather than replace its definition.
-        source: The handle of the source that lists them. None if the app adds them; the app overrules every source.
+        if_absent: Leave existing resources unchanged.
+        source: The handle of the source that lists them, or None for the app, which overrides every source.
     """
 
     definitions: tuple[Definition, ...]
@@ -23,10 +23,10 @@ class AddResources(Command, frozen=True):
 
 class RemoveResources(Command, frozen=True):
     """
-    Take resources out of management.
+    Remove resources.
 
     Attributes:
-        source: The handle of the source that removes them, which can remove only its own. None if the app does.
+        source: The handle of the source that removes them, or None for the app. A source can remove only its own.
     """
 
     ids: tuple[str, ...]
@@ -34,7 +34,7 @@ class RemoveResources(Command, frozen=True):
 
 
 class PauseResources(Command, frozen=True):
-    """Leave these resources without a holder until they are resumed."""
+    """Leave these resources unassigned until they are resumed."""
 
     ids: tuple[str, ...]
     reason: str = ""
@@ -47,14 +47,14 @@ class ResumeResources(Command, frozen=True):
 
 
 class EndQuarantine(Command, frozen=True):
-    """End quarantine *number*, whose time is over. A later quarantine of the resource has another number."""
+    """End quarantine *number*, which has elapsed. Each quarantine of a resource has a new number."""
 
     resource: str
     number: int
 
 
 class ForceRelease(Command, frozen=True):
-    """Take an assignment from its holder without waiting for it; an exception to "one holder"."""
+    """Revoke an assignment without waiting for its holder. This waives the single-holder guarantee."""
 
     resource: str
     slot: int
@@ -63,11 +63,11 @@ class ForceRelease(Command, frozen=True):
 
 
 class Move(Command, frozen=True):
-    """Have another node take a resource over: *node*. Its holder closes it when that one is ready to open it."""
+    """Move a resource to *node*. The current holder closes it when *node* is ready to open it."""
 
     resource: str
     node: str
 
 
 class Place(Command, frozen=True):
-    """Go on with placing and moving where an earlier command reached its limit."""
+    """Continue placing and moving resources after an earlier command reached its limit."""

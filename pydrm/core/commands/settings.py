@@ -1,4 +1,4 @@
-"""The commands about the settings of the whole cluster; `decide.settings` and `decide.recovery` decide about them."""
+"""Commands for cluster-wide settings; see `decide.settings` and `decide.recovery`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pydrm.core.state.records.settings import Voter
 
 
 class Form(Command, frozen=True):
-    """Form the cluster, once in its life: bind the voters to their replica ids and fix the settings."""
+    """Bootstrap the cluster: bind the voters to their replica ids and store the initial settings."""
 
     cluster_id: str
     voters: tuple[Voter, ...]
@@ -16,10 +16,10 @@ class Form(Command, frozen=True):
 
 class AddVoter(Command, frozen=True):
     """
-    Give a vote to one more node.
+    Add a voter.
 
     Attributes:
-        revision: The revision of the voters that the proposer saw: compare and set.
+        revision: The revision of the voter list that the proposer saw (compare-and-set).
     """
 
     name: str
@@ -29,7 +29,7 @@ class AddVoter(Command, frozen=True):
 
 
 class RemoveVoter(Command, frozen=True):
-    """Take the vote from one node, which is named with its replica id. *revision* as in `AddVoter`."""
+    """Remove the voter with this name and replica id. See `AddVoter` for *revision*."""
 
     name: str
     replica_id: str
@@ -38,12 +38,12 @@ class RemoveVoter(Command, frozen=True):
 
 class ConfirmLog(Command, frozen=True):
     """
-    Record that a voter has every entry up to *index* on its disk, and that they are committed.
+    Record that a voter has all entries up to *index* on disk, and that they are committed.
 
-    Each voter proposes this for itself. So all nodes can tell when it is started from an old copy of its data later.
+    Each voter proposes this for itself, so that all nodes can detect a later restart from a stale copy of its data.
 
     Attributes:
-        process: Names the process of the voter.
+        process: Identifies the voter's process.
     """
 
     name: str
@@ -53,7 +53,7 @@ class ConfirmLog(Command, frozen=True):
 
 
 class RaiseProtocol(Command, frozen=True):
-    """Allow everything that came with protocols up to *to*, for ever; refused while a node could not apply it."""
+    """Permanently enable all protocols up to *to*. Rejected while any node does not support it."""
 
     to: int
 
@@ -63,13 +63,13 @@ class ChangeSettings(Command, frozen=True):
     Change settings of the running cluster.
 
     Attributes:
-        lease_ttl_ms: 0: leave it as it is.
+        lease_ttl_ms: 0 leaves it unchanged.
     """
 
     lease_ttl_ms: int = 0
 
 
 class EndRecovery(Command, frozen=True):
-    """Assign resources again. Proposed when every lease that the lost log may have granted is over."""
+    """Resume assigning resources. Proposed once every lease that the lost log may have granted has expired."""
 
     cluster_id: str

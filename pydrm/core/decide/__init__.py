@@ -1,3 +1,1 @@
-"""
-Decisions: what each command changes, or why it is refused; and which node gets which resource.
-"""
+"""The deciders, which turn a command into changes or a rejection, and resource placement."""

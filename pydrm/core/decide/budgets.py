@@ -1,20 +1,20 @@
 """
-Decisions about budgets, which limit all nodes together towards the third party of a group of resources.
+Decisions about budgets: cluster-wide limits on a group of resources that use the same third party.
 
-    Rule 1.  Open connections and sessions per day are granted in the order of the log: `TakePermits` names the
-             resources for which none is left. Rates are not decided here: see `agent.budgets.shares`.
-    Rule 2.  A permit is a part of a `Holder`. So it ends with that, however it ends: the node releases the resource,
-             its lease expires, or the resource is taken by force and its handle is known to be gone.
-    Rule 3.  A limit that is set or lowered closes no connection. Each connection that is open by then is granted a
-             permit, even over the limit. No other one is until there is room.
-    Rule 4.  A day is the last 24 full hours and the present one. `EndHour` is proposed when an hour has passed, never
-             sooner. So within any 24 hours no more sessions than the limit are begun.
-    Rule 5.  Of several holdbacks the last to end counts. Which one that is depends on when each was applied. So a
-             holdback is dropped only if another one certainly lasts longer.
-    Rule 6.  A resource whose next holder may have to wait before it connects stays open meanwhile (`takes_turns`).
-             The next holder is chosen first, as with overlap, and reports that it is ready.
-    Rule 7.  Third parties that count by address want a limit for each node. Placement prefers nodes with room. A
-             resource for which a node has none leaves it, if another one has.
+    Rule 1.  Connections and sessions per day are granted in log order. The response to `TakePermits` lists the
+             resources for which none is left. Rates are handled in `agent.budgets`.
+    Rule 2.  A permit is part of a `Holder` and ends with it: when the node releases the resource, when its lease
+             expires, or when a force-released handle is known to be closed.
+    Rule 3.  Setting or lowering a limit closes no connection. Every open connection gets a permit, even above the
+             limit. New connections get none until there is room.
+    Rule 4.  A day is the last 24 full hours plus the current one. `EndHour` is never proposed before an hour has
+             passed. So no 24-hour window has more sessions than the limit.
+    Rule 5.  If several cooldowns (holdbacks) overlap, the last to end applies. Which one that is depends on when each
+             was applied, so a cooldown is dropped only if another is certain to outlast it.
+    Rule 6.  If the next holder may have to wait before it connects, the resource stays open in the meantime
+             (`may_wait_to_connect`). The next holder is chosen first, as with overlap, and reports when it is ready.
+    Rule 7.  Third parties that limit by IP address need a per-node limit. Placement prefers nodes with room. A resource
+             moves off a full node if another node has room.
 """
 
 from __future__ import annotations
@@ -41,18 +41,18 @@ GROUP_CHARACTERS_MAX = 256
 HOLDBACK_MS_MAX = 24 * 3600 * 1000
 SESSION_HOURS = 25
 
-# A second one arrives only from requests that were under way when the first was applied.
+# Additional cooldowns come only from requests that were in flight when the first was applied.
 _HOLDBACKS_MAX = 8
 
 
-def takes_turns(state: State, group: str) -> bool:
-    """Whether the third party of *group* is held back now, or limits connects or sessions (rule 6)."""
+def may_wait_to_connect(state: State, group: str) -> bool:
+    """Return whether *group* is in a cooldown, or has a limit on connects or sessions (rule 6)."""
     if not in_force(state.settings, 2):
         return False
     budget = state.budgets.get(group) if group else None
     if budget is not None and (budget.connects_per_s or budget.sessions_per_day):
         return True
-    # That of a resource without a group is not known here.
+    # The third party of a resource without a group is unknown here, so any cooldown counts.
     return group in state.held_back if group else bool(state.held_back)
 
 
@@ -93,7 +93,7 @@ def decide_take(state: State, command: TakePermits) -> Decision:
             missing.append(take.resource)
             if held is not None and held[1] is held[0].holder and grants.is_full(take.group, node.name):
                 candidates = candidates or Candidates(state)
-                _go_elsewhere(draft, candidates, held[0], node.name)
+                _move_off_full_node(draft, candidates, held[0], node.name)
         elif grants.limits_connections(take.group):
             # Each grant is counted, so that a return of an earlier one is recognized and ignored.
             assignment, holder = held
@@ -102,17 +102,17 @@ def decide_take(state: State, command: TakePermits) -> Decision:
     return Decision(Done(missing=tuple(missing)), (*draft.changes, *grants.changes()))
 
 
-def _go_elsewhere(draft: Draft, candidates: Candidates, assignment: Assignment, full: str) -> None:
-    """Have *assignment* leave a node that may have no more connections, if another one may (rule 7)."""
+def _move_off_full_node(draft: Draft, candidates: Candidates, assignment: Assignment, full: str) -> None:
+    """Move *assignment* off a node that is at its connection limit, if another node has room (rule 7)."""
     barred = (*candidates.barred_or_tried(assignment), full)
     roomy = [name for name in candidates.nodes if name not in barred and candidates.room(assignment.group, name) > 0]
     if roomy and assignment.phase is Phase.HELD:
         candidates.take_room(assignment.group, roomy[0])
-        draft.happen(assignment.key, Trigger.MOVED, Cause.FULL)
+        draft.apply_trigger(assignment.key, Trigger.MOVED, Cause.FULL)
 
 
 def decide_return(state: State, command: ReturnPermits) -> Decision:
-    """Returns of permits that are over already are ignored."""
+    """Return permits to their budgets. Permits that have already ended are ignored."""
     node = current(state, command.node, command.incarnation)
     if isinstance(node, Refused):
         return Decision(node)
@@ -160,7 +160,7 @@ def decide_end_hour(state: State, command: EndHour) -> Decision:
 
 
 class _Grants:
-    """The permits and sessions that one command takes from the budgets, and the rest that is left."""
+    """Tracks the permits and sessions that one command takes from the budgets."""
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -173,7 +173,7 @@ class _Grants:
         return budget is not None and budget.connections > 0
 
     def grant(self, holder: Holder, take: Take) -> bool:
-        """Whether *holder* may connect. If so, its session and its connection are counted."""
+        """Return whether *holder* may connect. If so, count its session and its connection."""
         budget = self._budget(take.group)
         if budget is None:
             return True
@@ -192,7 +192,7 @@ class _Grants:
         return True
 
     def is_full(self, group: str, node: str) -> bool:
-        """Whether *node* has as many connections of *group* as each node may have."""
+        """Return whether *node* has reached the per-node connection limit of *group*."""
         limit = self._state.per_node.get(group)
         granted = self._state.index.permits_at.get((group, node), 0) + self._permits_at[group, node]
         return limit is not None and granted >= limit

@@ -1,4 +1,4 @@
-"""`Decision`: the result of deciding about a command."""
+"""The result of a decider."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from pydrm.core.state.state import State
 
 class Decision(msgspec.Struct, frozen=True):
     """
-    The answer to a command, and the changes to write, in order.
+    The response to a command, and the changes to write, in order.
 
     Attributes:
-        bug: The exception that deciding raised, if it did.
+        bug: The exception that the decider raised, if any.
     """
 
     answer: Answer
@@ -28,7 +28,7 @@ def refused(reason: Reason, detail: str = "") -> Decision:
 
 
 def current(state: State, name: str, incarnation: int) -> Node | Refused:
-    """The node, if this is its newest incarnation and its lease has not ended; otherwise the refusal of its command."""
+    """Return the node if *incarnation* is its latest and has a live lease; otherwise return a rejection."""
     node = state.nodes.get(name)
     if node is None or node.incarnation != incarnation:
         return Refused(Reason.SUPERSEDED, f"{name} is at incarnation {node.incarnation if node else 0}")

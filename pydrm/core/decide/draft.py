@@ -1,10 +1,10 @@
-"""`Draft`: collects the changes of one decision."""
+"""Collects the changes of a decision before they are written."""
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
-from pydrm.core.decide.handoff import HookOverrides, Trigger, after
+from pydrm.core.decide.handoff import Context, Trigger, after
 from pydrm.core.state.changes import (
     AssignmentChanged,
     AssignmentDropped,
@@ -27,12 +27,12 @@ from pydrm.core.state.state import State
 
 class Draft:
     """
-    The changes of one decision.
+    The pending changes of one decision.
 
-    Reads show the state with these changes applied; the state itself stays as it is.
+    Reads see the state with these changes applied. The state itself is not modified.
 
     Attributes:
-        changes: In the order in which they are to be written.
+        changes: The changes, in write order.
     """
 
     def __init__(self, state: State) -> None:
@@ -45,7 +45,7 @@ class Draft:
         self._ended: dict[str, None] = {}
 
     def number(self) -> int:
-        """Returns a new token, ticket or revision."""
+        """Allocate a new fencing token, ticket or revision."""
         self._next_number += 1
         return self._next_number - 1
 
@@ -53,7 +53,7 @@ class Draft:
         return self._assignments[key] if key in self._assignments else self._state.assignments.get(key)
 
     def held_by(self, by: Incarnation, key: AssignmentKey, token: int) -> tuple[Assignment, Holder] | None:
-        """The assignment and its holder under *token*, if that is incarnation *by*."""
+        """Return the assignment and the holder with *token*, if that holder is incarnation *by*."""
         assignment = self.assignment(key)
         holder = assignment.holder_under(token) if assignment is not None else None
         if assignment is None or holder is None or not _is(holder, by):
@@ -64,7 +64,7 @@ class Draft:
         return self._records[resource] if resource in self._records else self._state.records.get(resource)
 
     def needs(self, resource: str) -> Requirements:
-        """The needs of *resource*, which is defined: a node must have all of them to hold it."""
+        """Return the requirements that a node must meet to hold *resource*, which must be defined."""
         record = self.record(resource)
         assert record is not None
         return requirements_of(record.definition)
@@ -89,8 +89,10 @@ class Draft:
         self._assignments[assignment.key] = assignment
         self.changes.append(AssignmentChanged(assignment, cause))
 
-    def happen(self, key: AssignmentKey, trigger: Trigger, cause: Cause, *, target: Holder | None = None) -> bool:
-        """Change an assignment as the handoff table says for *trigger*; returns whether that changed it."""
+    def apply_trigger(
+        self, key: AssignmentKey, trigger: Trigger, cause: Cause, *, target: Holder | None = None
+    ) -> bool:
+        """Apply *trigger* to an assignment using the handoff table, and return whether it changed."""
         old = self.assignment(key)
         record = self.record(key[0])
         assert old is not None and record is not None
@@ -101,7 +103,7 @@ class Draft:
         elif trigger is Trigger.TARGET_DIES:
             self.keep_watermark(key, old.target)
         definition = record.following or record.definition
-        given = HookOverrides(
+        context = Context(
             weight=definition.weight,
             revision=record.revision,
             ticket=self._next_number,
@@ -111,7 +113,7 @@ class Draft:
             target=target,
             group=definition.group,
         )
-        new = after(old, trigger, given)
+        new = after(old, trigger, context)
         if new is old:
             return False
         if new is None:
@@ -120,7 +122,7 @@ class Draft:
             self.changes.append(AssignmentDropped(*key))
             self.changes.append(Undefined(key[0]))
             return True
-        if new.ticket == given.ticket:
+        if new.ticket == context.ticket:
             self.number()
         if old.phase is Phase.REMOVING and new.phase is Phase.WAITING and record.following is not None:
             self.define(Record(record.following, revision=self.number()))
@@ -156,13 +158,13 @@ class Draft:
             self._next_number += -(-len(deliveries) // CLEANUP_EVENTS_MAX)
 
     def forget_failures(self, key: AssignmentKey, cause: Cause) -> None:
-        """Forget which nodes gave it up, so that all may try it again."""
+        """Forget which nodes gave up on the resource, so that all of them may try it again."""
         assignment = self.assignment(key)
         if assignment is not None and assignment.failed:
             self.change(replace(assignment, failed=()), cause)
 
     def drop_exclusion(self, key: AssignmentKey, token: int, cause: Cause) -> None:
-        """Allow a node to hold it again: its handle, which was taken from it by force, is gone."""
+        """Allow a node to hold the resource again, now that its force-released handle is closed."""
         old = self.assignment(key)
         assert old is not None
         kept = tuple(holder for holder in old.excluded if holder.token != token)
@@ -170,13 +172,13 @@ class Draft:
             self.change(replace(old, excluded=kept), cause)
 
     def incarnation_died(self, key: AssignmentKey, incarnation: Incarnation, cause: Cause) -> None:
-        """Take one assignment from a dead incarnation, whether that is its holder, its target or excluded."""
+        """Remove a dead incarnation from an assignment, whether it is the holder, the target or excluded."""
         assignment = self.assignment(key)
         if assignment is not None and assignment.target is not None and _is(assignment.target, incarnation):
-            self.happen(key, Trigger.TARGET_DIES, cause)
+            self.apply_trigger(key, Trigger.TARGET_DIES, cause)
             assignment = self.assignment(key)
         if assignment is not None and assignment.holder is not None and _is(assignment.holder, incarnation):
-            self.happen(key, Trigger.HOLDER_DIES, cause)
+            self.apply_trigger(key, Trigger.HOLDER_DIES, cause)
             assignment = self.assignment(key)
         if assignment is not None:
             kept = tuple(holder for holder in assignment.excluded if not _is(holder, incarnation))

@@ -1,7 +1,7 @@
 """
-Decisions about the releases and conditions that nodes report of their handles.
+Decisions about the releases, conditions and checkpoints that nodes report for their handles.
 
-Reports that are out of date are ignored, because a node repeats each report until the state shows it.
+Stale reports are ignored, because a node repeats each report until the state reflects it.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ def _release_one(draft: Draft, by: Incarnation, handle: HandleRef) -> None:
     if not handle.parting:
         draft.keep_watermark(key, holder)
     if holder is assignment.holder:
-        draft.happen(key, Trigger.RELEASED, Cause.RELEASED)
+        draft.apply_trigger(key, Trigger.RELEASED, Cause.RELEASED)
     elif holder is assignment.target:
-        draft.happen(key, Trigger.TARGET_RELEASED, Cause.RELEASED)
+        draft.apply_trigger(key, Trigger.TARGET_RELEASED, Cause.RELEASED)
     else:
         draft.drop_exclusion(key, handle.token, Cause.RELEASED)
 
@@ -76,7 +76,7 @@ def _report_one(draft: Draft, by: Incarnation, report: HandleReport) -> None:
     elif holder is assignment.target:
         draft.change(replace(assignment, target=reported), Cause.REPORTED)
         if report.condition in (Condition.OPEN, Condition.READY):
-            draft.happen(key, Trigger.OPENED, Cause.OPENED)
+            draft.apply_trigger(key, Trigger.OPENED, Cause.OPENED)
 
 
 def decide_place(state: State, command: Place) -> Decision:
@@ -106,7 +106,7 @@ def decide_save(state: State, command: SaveCheckpoints) -> Decision:
 
 
 def save_one(draft: Draft, by: Incarnation, key: AssignmentKey, token: int, value: bytes) -> bool:
-    """Save one checkpoint; returns False if incarnation *by* may not save it."""
+    """Save one checkpoint. Return False if incarnation *by* may not save it."""
     held = draft.held_by(by, key, token)
     if held is None or len(value) > CHECKPOINT_BYTES_MAX:
         return False

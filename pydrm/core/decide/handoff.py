@@ -1,18 +1,17 @@
 """
 The handoff table: how each trigger changes an assignment in each phase.
 
-    Rule 1.  A resource leaves a node in three ways only: the node reports that its handle is gone (RELEASED),
-             the incarnation of the node is dead (HOLDER_DIES), or the app releases it by force (FORCED).
+    Rule 1.  A resource leaves a node in only three ways: the node reports that its handle is closed (RELEASED),
+             the node's incarnation dies (HOLDER_DIES), or the app force-releases it (FORCED).
     Rule 2.  A release is never cancelled: no cell leads from RELEASING or REMOVING back to HELD under the
              same token.
-    Rule 3.  The next holder is not chosen here but by placement, once the assignment is WAITING. So it is chosen
-             when the old holder has released the resource, among the nodes that are alive by then.
+    Rule 3.  Placement chooses the next holder once the assignment is WAITING. So the choice is made
+             after the old holder has released the resource, among the nodes that are alive at that time.
     Rule 4.  A handle is opened for one revision of a definition. If the definition has changed by the time a target
              becomes the holder, it has to release the resource too.
 
-Each cell is a pure function of the assignment and of `HookOverrides`. It returns the new assignment, or None if the
-assignment
-and its record are gone. In `IGNORED` cells the trigger changes nothing.
+Each cell is a pure function of the assignment and a `Context`. It returns the new assignment, or None if the assignment
+and its record are deleted. In `IGNORED` cells the trigger changes nothing.
 
     trigger        HELD         OPENING        RELEASING          REMOVING           WAITING    PARKED
     RELEASED       WAITING      HELD by target WAITING or target  gone or target     -          -
@@ -28,16 +27,16 @@ and its record are gone. In `IGNORED` cells the trigger changes nothing.
     PARKED         RELEASING    RELEASING      -                  -                  PARKED     -
     RESUMED        -            -              -                  -                  -          WAITING
 
-    * OPENING if there is a node that is to open it first (overlap), or to be ready to: see `takes_turns`. OPENED means
+    * OPENING if a target must first open the resource (overlap) or become ready to (see `may_wait_to_connect`). OPENED means
       that the target has done so.
 
     While the record is parked, WAITING in this table means PARKED, and a target that becomes the holder has to release
     the resource too.
 
-    "Gone" waits for the nodes that the resource was taken from by force: it stays REMOVING until the last of them has
-    no handle any more, unless the removal itself is forced.
+    "Gone" waits for force-released holders: the assignment stays REMOVING until the last of them has closed its
+    handle, unless the removal itself is forced.
 
-    RELEASED in phase HELD comes from a node that was asked to release the resource earlier, as a target, under the same
+    RELEASED in phase HELD comes from a node that was told to release the resource earlier, as a target, under the same
     token. It will not open the resource again.
 """
 
@@ -69,17 +68,17 @@ class Trigger(enum.Enum):
     RESUMED = "resumed"
 
 
-class HookOverrides(msgspec.Struct, frozen=True, gc=False):
+class Context(msgspec.Struct, frozen=True, gc=False):
     """
-    The values that a cell may need besides the assignment.
+    The inputs of a cell, other than the assignment.
 
     Attributes:
-        weight, revision, group: Of the resource's present definition.
-        ticket: A new ticket, in case that the assignment has to wait.
+        weight, revision, group: From the resource's current definition.
+        ticket: A new ticket, used if the assignment has to wait.
         following: Whether the resource was added again while it is still being removed.
-        parked: Whether the resource is to have no holder.
-        target: The node that is to open it, or to be ready to, before the holder closes it, under a new token. None:
-            the next holder is chosen when the holder has closed it.
+        parked: Whether the resource must stay unassigned.
+        target: The node that opens the resource, or prepares to, with a new token before the holder closes it. If None,
+            the next holder is chosen after the close.
     """
 
     weight: int
@@ -91,119 +90,115 @@ class HookOverrides(msgspec.Struct, frozen=True, gc=False):
     group: str = ""
 
 
-Cell = Callable[[Assignment, HookOverrides], Assignment | None]
+Cell = Callable[[Assignment, Context], Assignment | None]
 
 
-def after(assignment: Assignment, trigger: Trigger, given: HookOverrides) -> Assignment | None:
-    """The new assignment, or None if it is gone; the same object if *trigger* changes nothing."""
-    return TABLE[assignment.phase, trigger](assignment, given)
+def after(assignment: Assignment, trigger: Trigger, context: Context) -> Assignment | None:
+    """Return the new assignment, None if it is deleted, or the same object if *trigger* changes nothing."""
+    return TABLE[assignment.phase, trigger](assignment, context)
 
 
-def _ignored(assignment: Assignment, given: HookOverrides) -> Assignment:
+def _ignored(assignment: Assignment, context: Context) -> Assignment:
     return assignment
 
 
-def _wait(assignment: Assignment, given: HookOverrides) -> Assignment:
+def _wait(assignment: Assignment, context: Context) -> Assignment:
     return replace(
         assignment,
-        phase=Phase.PARKED if given.parked else Phase.WAITING,
-        weight=given.weight,
-        group=given.group,
+        phase=Phase.PARKED if context.parked else Phase.WAITING,
+        weight=context.weight,
+        group=context.group,
         holder=None,
         target=None,
-        ticket=0 if given.parked else given.ticket,
-        previous=assignment.holder.node if assignment.holder and not given.parked else "",
+        ticket=0 if context.parked else context.ticket,
+        previous=assignment.holder.node if assignment.holder and not context.parked else "",
     )
 
 
-def _start_moving(assignment: Assignment, given: HookOverrides) -> Assignment:
-    if given.target is not None:
-        # The weight counts for the target. So that of a new definition counts from here on, and so does its group.
+def _start_moving(assignment: Assignment, context: Context) -> Assignment:
+    if context.target is not None:
+        # The load now counts towards the target, so the weight and group of a new definition apply from here on.
         return replace(
             assignment,
             phase=Phase.OPENING,
-            weight=given.weight,
-            group=given.group,
-            target=given.target,
+            weight=context.weight,
+            group=context.group,
+            target=context.target,
             previous="",
         )
     return replace(assignment, phase=Phase.RELEASING)
 
 
-def _release(assignment: Assignment, given: HookOverrides) -> Assignment:
+def _release(assignment: Assignment, context: Context) -> Assignment:
     return replace(assignment, phase=Phase.RELEASING)
 
 
-def _give_up(assignment: Assignment, given: HookOverrides) -> Assignment:
+def _give_up(assignment: Assignment, context: Context) -> Assignment:
     assert assignment.holder is not None
     mine = (assignment.holder.node, assignment.holder.incarnation)
     others = tuple([incarnation for incarnation in assignment.failed if incarnation != mine])
     return replace(assignment, phase=Phase.RELEASING, failed=(*others, mine))
 
 
-def _remove(assignment: Assignment, given: HookOverrides) -> Assignment:
+def _remove(assignment: Assignment, context: Context) -> Assignment:
     return replace(assignment, phase=Phase.REMOVING)
 
 
-def _gone(assignment: Assignment, given: HookOverrides) -> Assignment | None:
-    """
-    End the assignment.
-
-    If a node that it was taken from by force may still have a handle, wait for that node first.
-    """
+def _gone(assignment: Assignment, context: Context) -> Assignment | None:
+    """Delete the assignment, or first wait for a force-released holder that may still have a handle."""
     if not assignment.excluded:
         return None
     holder, *excluded = assignment.excluded
     return replace(assignment, phase=Phase.REMOVING, holder=holder, target=None, excluded=tuple(excluded))
 
 
-def _keep_holder(assignment: Assignment, given: HookOverrides) -> Assignment:
+def _keep_holder(assignment: Assignment, context: Context) -> Assignment:
     """Drop the target. The holder keeps the resource, unless its handle is for an old revision (rule 4)."""
     assert assignment.holder is not None
-    return replace(assignment, phase=_held_or_releasing(assignment.holder, given), target=None, previous="")
+    return replace(assignment, phase=_held_or_releasing(assignment.holder, context), target=None, previous="")
 
 
-def _without_target(assignment: Assignment, given: HookOverrides) -> Assignment:
+def _without_target(assignment: Assignment, context: Context) -> Assignment:
     return replace(assignment, target=None, previous="")
 
 
-def _next_holder(assignment: Assignment, given: HookOverrides) -> Assignment:
-    """Make the target the holder, because the old one has no handle any more. Without a target, wait for placement."""
+def _next_holder(assignment: Assignment, context: Context) -> Assignment:
+    """Promote the target, now that the old holder's handle is closed. Without a target, wait for placement."""
     target = assignment.target
     if target is None:
-        return _wait(assignment, given)
-    return replace(assignment, phase=_held_or_releasing(target, given), holder=target, target=None)
+        return _wait(assignment, context)
+    return replace(assignment, phase=_held_or_releasing(target, context), holder=target, target=None)
 
 
-def _held_or_releasing(holder: Holder, given: HookOverrides) -> Phase:
-    return Phase.HELD if holder.revision == given.revision and not given.parked else Phase.RELEASING
+def _held_or_releasing(holder: Holder, context: Context) -> Phase:
+    return Phase.HELD if holder.revision == context.revision and not context.parked else Phase.RELEASING
 
 
-def _next_to_remove(assignment: Assignment, given: HookOverrides) -> Assignment | None:
-    """Go on with a removal, because the holder has no handle any more: wait for the target, or end it."""
+def _next_to_remove(assignment: Assignment, context: Context) -> Assignment | None:
+    """Continue a removal after the holder's handle is closed: wait for the target, or finish."""
     if assignment.target is not None:
         return replace(assignment, holder=assignment.target, target=None)
-    return _wait(assignment, given) if given.following else _gone(assignment, given)
+    return _wait(assignment, context) if context.following else _gone(assignment, context)
 
 
-def _gone_by_force(assignment: Assignment, given: HookOverrides) -> Assignment | None:
-    """As `_next_to_remove`, for a release by force: excluded nodes are not waited for."""
-    return _next_to_remove(assignment, given) if assignment.target or given.following else None
+def _gone_by_force(assignment: Assignment, context: Context) -> Assignment | None:
+    """Continue a removal after a forced release, without waiting for excluded nodes."""
+    return _next_to_remove(assignment, context) if assignment.target or context.following else None
 
 
 def _forced(cell: Cell) -> Cell:
-    """Returns *cell* for a release by force: the holder is excluded until its handle is known to be gone."""
+    """Wrap *cell* for a forced release, which excludes the holder until its handle is known to be closed."""
 
-    def forced(assignment: Assignment, given: HookOverrides) -> Assignment | None:
+    def forced(assignment: Assignment, context: Context) -> Assignment | None:
         assert assignment.holder is not None
         excluded = (*assignment.excluded, assignment.holder)
-        return cell(replace(assignment, excluded=excluded), given)
+        return cell(replace(assignment, excluded=excluded), context)
 
     return forced
 
 
-def _update_waiting(assignment: Assignment, given: HookOverrides) -> Assignment:
-    return replace(assignment, weight=given.weight, group=given.group)
+def _update_waiting(assignment: Assignment, context: Context) -> Assignment:
+    return replace(assignment, weight=context.weight, group=context.group)
 
 
 IGNORED: Cell = _ignored

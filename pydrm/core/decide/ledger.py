@@ -1,16 +1,16 @@
 """
 Decisions about events and deliveries.
 
-    Rule 1.  The subscriptions that get an event are found once, when it is published.
-    Rule 2.  A delivery is claimed before it is tried. The claim names the holder's token and the number of the attempt.
-             So if two nodes claim the same attempt, one of them is granted it.
-    Rule 3.  Only the node that claimed an attempt knows how it ended. So its settlement counts even if it has released
-             the subscription since, unless another claim was granted meanwhile.
-    Rule 4.  If a claim was never settled, because its holder is gone or has restarted, the next claim is another
-             attempt. If either of the two claims has `once` set, the delivery is dead instead.
-    Rule 5.  Everything has a bound. The oldest dead deliveries are dropped to make room. Due and claimed ones never
-             are; if they fill the ledger, publishing is refused. The deliveries of one subscription have a bound too;
-             further ones are dead from the start.
+    Rule 1.  An event is matched against the subscriptions once, when it is published.
+    Rule 2.  A delivery is claimed before each attempt. The claim has the holder's fencing token and the attempt number.
+             So if two nodes claim the same attempt, only one succeeds.
+    Rule 3.  Only the node that claimed an attempt knows its outcome. So its settlement is accepted even after it has
+             released the subscription, unless another claim was granted in the meantime.
+    Rule 4.  If a claim is never settled, because its holder died or restarted, the next claim is a new attempt. If
+             either claim has `once` set, the delivery becomes a dead letter instead.
+    Rule 5.  Storage is bounded. The oldest dead letters are dropped to make room. Due and claimed deliveries are never
+             dropped; if they fill the ledger, publishing is rejected. The backlog of each subscription is bounded too,
+             and excess deliveries become dead letters immediately.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ from pydrm.core.state.records.events import Delivery, DeliveryKey, DeliveryState
 from pydrm.core.state.state import State
 
 _DROPPED_MAX = 3000
-# Deliveries keep these texts, so they are in the digest and must not change: see `protocol`, rule 4.
+# Deliveries store these strings, so they are in the digest and must not change: see `protocol`, rule 4.
 UNKNOWN = "unknown: whoever tried it did not say what became of it"
 BEHIND = f"the subscription had {events.BACKLOG_MAX} others to deliver already"
 
@@ -67,7 +67,7 @@ def decide_publish(state: State, command: Publish) -> Decision:
     old = ledger.published.get(command.id)
     if old is not None:
         return Decision(Done(created=old.matched, unchanged=1))
-    # Subscriptions that are being removed count too: to leave them out, up to a million would have to be looked at.
+    # Subscriptions that are being removed count too: excluding them could mean scanning up to a million.
     matched = ledger.topics.match(command.topic, events.FANOUT_MAX)
     if matched is None:
         detail = f"more subscriptions want {command.topic} than one event may be for: {events.FANOUT_MAX}"
@@ -150,7 +150,7 @@ def decide_settle(state: State, command: SettleDeliveries) -> Decision:
 
 
 def _may_settle(delivery: Delivery, command: SettleDeliveries, settlement: Settlement) -> bool:
-    """Whether the settlement is of the newest claim (rule 3)."""
+    """Return whether the settlement belongs to the latest claim (rule 3)."""
     claimed = (delivery.state, delivery.node, delivery.incarnation, delivery.token, delivery.attempt)
     return claimed == (
         DeliveryState.CLAIMED,
@@ -225,7 +225,7 @@ def _holds(state: State, by: Publisher) -> bool:
 
 
 def _gets_events(state: State, name: str) -> bool:
-    """Whether the subscription gets new events: not while it is being removed, unless it was added again."""
+    """Return whether the subscription gets new events. One that is being removed does not, unless it was re-added."""
     record = state.records[name]
     return record.following is not None or state.assignments[name, 0].phase is not Phase.REMOVING
 
@@ -236,9 +236,9 @@ def _is(holder: Holder | None, node: str, incarnation: int, token: int) -> bool:
 
 class LedgerDraft:
     """
-    The changes of one decision.
+    The pending changes of one decision about events and deliveries, kept within the ledger's limits.
 
-    Reads show the ledger with these changes applied; the state itself stays as it is.
+    Reads see the ledger with these changes applied. The state itself is not modified.
     """
 
     def __init__(self, state: State) -> None:
@@ -265,11 +265,7 @@ class LedgerDraft:
         self.changes.append(DeliveryDropped(*key))
 
     def kill(self, delivery: Delivery, reason: str) -> None:
-        """
-        Make the delivery dead, so that it is not tried any more.
-
-        If there are too many dead ones, drop the oldest.
-        """
+        """Turn the delivery into a dead letter. If there are too many dead letters, drop the oldest."""
         self.change(
             Delivery(
                 delivery.resource,
@@ -286,11 +282,7 @@ class LedgerDraft:
             self._drop_oldest_dead()
 
     def make_room(self, payload_bytes: int, deliveries: int) -> str:
-        """
-        Drop dead deliveries until one more event fits.
-
-        If it does not fit, returns the bound that is reached, in words.
-        """
+        """Drop dead letters until one more event fits. Return "", or an error message if it still does not fit."""
         ledger = self._ledger
         size, events_count, count = ledger.payload_bytes, len(ledger.events), len(ledger.by_subscription)
         released: dict[int, int] = {}

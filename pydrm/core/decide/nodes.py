@@ -38,7 +38,7 @@ def decide_join(state: State, command: Join) -> Decision:
     settings = state.settings
     if settings is None:
         return refused(Reason.NOT_FORMED)
-    unfit = _unfit(settings, command)
+    unfit = _join_rejection(settings, command)
     if unfit is not None:
         return Decision(unfit)
     old = state.nodes.get(command.node)
@@ -74,9 +74,9 @@ def decide_join(state: State, command: Join) -> Decision:
     return Decision(Done(number=joined.incarnation), (*changes, *surplus(state, command.node)))
 
 
-def _unfit(settings: Settings, command: Join) -> Refused | None:
-    """The refusal of a process whose configuration does not fit the cluster; None if it fits."""
-    # A node that is configured as a voter may join before it has a vote, and holds resources meanwhile.
+def _join_rejection(settings: Settings, command: Join) -> Refused | None:
+    """Return the rejection of a process whose configuration does not match the cluster, or None."""
+    # A node that is configured as a voter may join, and hold resources, before it is added to the voters.
     if command.role is Role.WORKER and settings.voter(command.node) is not None:
         return Refused(Reason.INVALID, f"{command.node} is a voter of {settings.cluster_id} and cannot be a worker")
     if not is_name(command.node):
@@ -133,7 +133,7 @@ def decide_resign(state: State, command: Resign) -> Decision:
 
 
 def end_lease(node: Node) -> tuple[Change, ...]:
-    """The changes that end the node's lease and its session."""
+    """Return the changes that end the node's lease and its client session."""
     return (
         LeaseEnded(replace(node, state=NodeState.LEFT)),
         SessionEnded(node.name, node.incarnation),
@@ -166,7 +166,7 @@ def decide_describe(state: State, command: Describe) -> Decision:
 
 
 def traits_of(command: Describe) -> Traits:
-    """Return the traits in *command*, as the state keeps them."""
+    """Convert *command* to the traits that the state stores."""
     kinds, callbacks, hooks = [tuple(sorted({*names})) for names in (command.kinds, command.callbacks, command.hooks)]
     labels = tuple(sorted(command.labels.items()))
     return Traits(command.node, command.incarnation, kinds, callbacks, hooks, labels, command.capacity)
@@ -239,7 +239,7 @@ def surplus(state: State, joining: str) -> tuple[Change, ...]:
 
 
 def _with_handles(state: State) -> set[str]:
-    """The names of the nodes that may have a handle for a resource, also one that was taken from them by force."""
+    """Return the names of the nodes that may still have a handle, including force-released ones."""
     return {name for name, _ in state.index.handles}
 
 

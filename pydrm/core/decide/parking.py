@@ -1,15 +1,16 @@
 """
-Decisions to leave a resource without a holder for now, by a pause or a quarantine, and to end that.
+Decisions about parking, which leaves a resource unassigned during a pause or a quarantine.
 
-    Rule 1.  The assignment of a parked resource becomes PARKED by a normal release: it is not taken from a holder that
-             still has a handle.
-    Rule 2.  A pause lasts until the app ends it. A quarantine also ends when its time is over, or by a new definition.
-    Rule 3.  If a node gives up a resource, each other node that may hold it tries it, and then it is quarantined. The
-             nodes that gave it up are remembered until it was open for good. So after a quarantine one node tries it,
-             and if that one fails too, the resource is quarantined at once.
-    Rule 4.  A resource that is given up because of how long it has been failing is never quarantined for that. It stays
-             with the last node, and makes another round when it has been failing there for `ROUND_S`.
-    Rule 5.  An impaired node neither keeps nor quarantines a failing resource that a healthy node may hold.
+    Rule 1.  A parked resource reaches phase PARKED through a normal release. It is never taken from a holder that still
+             has a handle.
+    Rule 2.  A pause lasts until the app resumes the resource. A quarantine also ends when it times out or the
+             definition changes.
+    Rule 3.  If a node gives up on a resource, every other eligible node tries it, and then it is quarantined. The
+             failed nodes are remembered until the resource has stayed open. So after a quarantine only one node tries
+             it, and another failure quarantines it again at once.
+    Rule 4.  Giving up because of the duration of a failure never causes a quarantine. The resource stays on the last
+             node, and starts another round after failing there for `ROUND_S`.
+    Rule 5.  An impaired node neither keeps nor quarantines a failing resource that a healthy node can hold.
 """
 
 from __future__ import annotations
@@ -72,7 +73,7 @@ def decide_end_quarantine(state: State, command: EndQuarantine) -> Decision:
 
 
 def decide_give_up(state: State, command: GiveUp) -> Decision:
-    """Failures are ignored if the node no longer holds the resource, or is releasing it already."""
+    """Move or quarantine failing resources. Ignore those that the node no longer holds or is already releasing."""
     node = current(state, command.node, command.incarnation)
     if isinstance(node, Refused):
         return Decision(node)
@@ -93,7 +94,7 @@ def decide_give_up(state: State, command: GiveUp) -> Decision:
             assignment = replace(assignment, failed=living)
             draft.change(assignment, Cause.GIVEN_UP)
         if _may_be_tried_elsewhere(state, assignment, node.name):
-            draft.happen(key, Trigger.GIVEN_UP, Cause.GIVEN_UP)
+            draft.apply_trigger(key, Trigger.GIVEN_UP, Cause.GIVEN_UP)
             must_assess = must_assess or mine not in living
         elif not (is_new and failure.failing_s):
             duration_ms = max(command.quarantine_ms, 0)
@@ -105,7 +106,7 @@ def decide_give_up(state: State, command: GiveUp) -> Decision:
 
 
 def _may_be_tried_elsewhere(state: State, assignment: Assignment, holder: str) -> bool:
-    """Whether another node than *holder* may hold it and has not given it up; for an impaired holder see rule 5."""
+    """Return whether an eligible node other than *holder* has yet to try the resource. See also rule 5."""
     candidates = Candidates(state)
     tried = (*candidates.barred_or_tried(assignment), holder)
     if any(name not in tried for name in candidates.nodes):
@@ -122,11 +123,11 @@ def _park(
     assert record is not None
     parked = Parked(cause, reason[:REASON_CHARACTERS_MAX], draft.number(), duration_ms)
     draft.define(replace(record, parked=parked))
-    draft.happen((name, 0), trigger, Cause.PARKED)
+    draft.apply_trigger((name, 0), trigger, Cause.PARKED)
 
 
 def _unpark(draft: Draft, name: str) -> None:
     record = draft.record(name)
     assert record is not None
     draft.define(replace(record, parked=None))
-    draft.happen((name, 0), Trigger.RESUMED, Cause.RESUMED)
+    draft.apply_trigger((name, 0), Trigger.RESUMED, Cause.RESUMED)

@@ -1,16 +1,16 @@
 """
-Recovery: a new cluster from the state of one replica, after a majority was lost for good.
+Disaster recovery: a new cluster is created from the state of one replica after quorum is permanently lost.
 
-`engine.disk.recovery` carries it out. The replica may lack entries that were acknowledged, or have some that were not.
-So its log does not go on. Its state becomes that of another cluster, under these rules:
+`engine.disk.recovery` performs it. The replica may lack acknowledged entries, or have unacknowledged ones, so its log
+is not continued. Its state becomes the state of a new cluster, under these rules:
 
-    Rule 1.  The new cluster has an id of its own, so nodes of the old one are refused. It has one voter.
-    Rule 2.  Its numbers begin far above those of the old one. So no token or incarnation that the lost part of the log
-             gave out is given out again.
-    Rule 3.  No resource gets a holder or is moved until the longest lease is over that may run (`longest_lease_s`). The
-             lost part of the log may have given a resource to a node that this state does not show. The holders that
-             the state shows keep their resources until their leases end, as always.
-    Rule 4.  The lost part of the log may have made lease_ttl longer, too. Only an operator knows that.
+    Rule 1.  The new cluster has a new id, so nodes of the old one are rejected. It has one voter.
+    Rule 2.  Its counters start far above the old ones, so no fencing token or incarnation from the lost part of the log
+             is reused.
+    Rule 3.  No resource is assigned or moved until the longest possible lease has expired (`longest_lease_s`), because
+             the lost entries may have assigned it to a node that this state does not show. Known holders keep their
+             resources until their leases end, as usual.
+    Rule 4.  The lost entries may also have increased lease_ttl. Only an operator can know that.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.changes import RecoveryBegun, RecoveryEnded
 from pydrm.core.state.state import State
 
-# More numbers than a lost part of the log can have given out. The counters have room for as many recoveries again.
+# More numbers than a lost part of the log can have allocated. The counters have room for 2**32 such skips.
 SKIPPED_NUMBERS = 2**32
 
 
@@ -31,13 +31,12 @@ def decide_begin_recovery(
     state: State, *, node: str, replica_id: str, cluster_id: str, longest_lease_ms: int = 0
 ) -> Decision:
     """
-    Make a new cluster of the state of this replica.
+    Create a new cluster from the state of this replica.
 
-    This is no command of the log, because no other node takes part.
+    This is not a logged command, because no other node is involved.
 
     Args:
-        longest_lease_ms: How long a lease may run that the lost part of the log granted; 0: as long as this state
-            shows.
+        longest_lease_ms: The longest lease that the lost entries may have granted; 0 to use the value in this state.
     """
     settings = state.settings
     if settings is None:
@@ -63,7 +62,7 @@ def decide_begin_recovery(
 
 
 def longest_lease_s(state: State) -> float:
-    """Return how long a lease may run that was granted before the recovery."""
+    """Return the maximum duration of a lease that was granted before the recovery."""
     return max(state.lease_ttls_s()[1], state.lost_lease_ms / 1000)
 
 

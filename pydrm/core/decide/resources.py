@@ -1,13 +1,14 @@
 """
-Decisions about resources: adding, removing, and releasing by force.
+Decisions about resources: adding, removing, force-releasing and moving them.
 
-    Rule 1.  The app overrules every source. It owns each resource that it adds, and removes any resource.
-    Rule 2.  A source writes under the token that its holder has, and only its own and new resources. The answer names
-             the others. So a holder that was frozen, while the source went to another node, changes nothing.
-    Rule 3.  A definition that differs only in weight, overlap or owner takes effect in place, under the same revision:
-             no handle depends on these, so none is closed for them. A handler keeps the weight that it was opened with.
+    Rule 1.  The app overrides every source. It owns each resource that it adds, and can remove any resource.
+    Rule 2.  A source writes with its holder's fencing token, and can change only new resources and its own. The
+             response lists the others. So a holder that was frozen while the source moved to another node cannot change
+             anything.
+    Rule 3.  A change of only weight, overlap or owner is applied in place, under the same revision. No handle depends
+             on these, so none is closed. A handler keeps the weight that it was opened with.
     Rule 4.  A resource that a node added from its configuration (`if_absent`) has no owner, but the source `APPLIED`
-             may take it over or remove it. That ends when the app adds it. It came with protocol 3.
+             may adopt or remove it, until the app adds it explicitly. Since protocol 3.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from msgspec.structs import replace
 
 from pydrm.core.commands.handles import HandleRef
 from pydrm.core.commands.resources import AddResources, ForceRelease, Move, RemoveResources
-from pydrm.core.decide.budgets import takes_turns
+from pydrm.core.decide.budgets import may_wait_to_connect
 from pydrm.core.decide.decision import Decision, refused
 from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.handoff import Trigger
@@ -64,7 +65,7 @@ def decide_add(state: State, command: AddResources) -> Decision:
 
 
 def _owner(state: State, source: HandleRef | None) -> str | Refused:
-    """The owner of the resources in a command: "" for the app, or the source, if *source* is its present handle."""
+    """Return the owner of a command's resources: "" for the app, or the source if *source* is its current handle."""
     if source is None:
         return ""
     record = state.records.get(source.resource)
@@ -78,7 +79,7 @@ def _owner(state: State, source: HandleRef | None) -> str | Refused:
 
 
 def _is_foreign(state: State, id: str, owner: str) -> bool:
-    """Whether the app or another source owns it. A resource that is being removed for good has no owner any more."""
+    """Return whether the app or another source owns the resource. One that is being deleted has no owner."""
     record = state.records.get(id)
     if record is None or _may_write(owner, record):
         return False
@@ -86,7 +87,7 @@ def _is_foreign(state: State, id: str, owner: str) -> bool:
 
 
 def _may_write(source: str, record: Record) -> bool:
-    """Whether *source* may replace or remove the resource (rules 2 and 4)."""
+    """Return whether *source* may replace or remove the resource (rules 2 and 4)."""
     return record.owner == source or (source == APPLIED and (record.following or record.definition).configured)
 
 
@@ -116,18 +117,18 @@ def _add_one(state: State, draft: Draft, newcomers: list[Assignment], definition
     draft.define(Record(definition, revision, parked=record.parked if paused else None))
     target = None
     holder = assignment.holder
-    prepares = definition.overlap or takes_turns(state, definition.group)
+    prepares = definition.overlap or may_wait_to_connect(state, definition.group)
     if prepares and assignment.phase is Phase.HELD and holder is not None:
         node = state.nodes[holder.node]
         if node.incarnation == holder.incarnation and accepts(node):
             target = Holder(holder.node, holder.incarnation, draft.number(), revision)
     draft.forget_failures(key, Cause.UPDATED)
-    draft.happen(key, Trigger.UPDATED, Cause.UPDATED, target=target)
+    draft.apply_trigger(key, Trigger.UPDATED, Cause.UPDATED, target=target)
     return "updated"
 
 
 def _needs_no_handle(old: Definition, new: Definition) -> bool:
-    """Whether the definitions differ only in fields that no handle depends on (rule 3)."""
+    """Return whether the definitions differ only in fields that no handle depends on (rule 3)."""
     return replace(old, weight=new.weight, overlap=new.overlap, source=new.source, configured=new.configured) == new
 
 
@@ -150,7 +151,7 @@ def decide_remove(state: State, command: RemoveResources) -> Decision:
         removed += 1
         if record.following is not None:
             draft.define(replace(record, following=None))
-        draft.happen((name, 0), Trigger.REMOVED, Cause.REMOVED)
+        draft.apply_trigger((name, 0), Trigger.REMOVED, Cause.REMOVED)
     return Decision(Done(removed=removed, missing=tuple(missing), foreign=tuple(foreign)), tuple(draft.changes))
 
 
@@ -163,7 +164,7 @@ def decide_force(state: State, command: ForceRelease) -> Decision:
     if holder is None or holder.token != command.token:
         return refused(Reason.STALE, f"{command.resource} is not held under token {command.token}")
     draft = Draft(state)
-    draft.happen(key, Trigger.FORCED, Cause.FORCED)
+    draft.apply_trigger(key, Trigger.FORCED, Cause.FORCED)
     number = max(state.audit, default=0) + 1
     reason = command.reason[:REASON_CHARACTERS_MAX]
     entry = AuditEntry(number, command.resource, command.slot, holder.node, holder.token, reason)
@@ -207,7 +208,7 @@ def decide_move(state: State, command: Move) -> Decision:
     draft = Draft(state)
     if not stays:
         target = Holder(command.node, candidates.nodes[command.node].incarnation, draft.number(), record.revision)
-        draft.happen(key, Trigger.MOVED, Cause.MOVED, target=target)
+        draft.apply_trigger(key, Trigger.MOVED, Cause.MOVED, target=target)
         assignment = draft.assignment(key)
         assert assignment is not None
     draft.change(replace(assignment, previous=holder.node), Cause.MOVED)

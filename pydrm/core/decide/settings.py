@@ -1,8 +1,8 @@
 """
-Decisions about the settings of the whole cluster: forming it, its voters, the protocol in force, and lease_ttl.
+Decisions about cluster-wide settings: bootstrap, voters, the active protocol, and lease_ttl.
 
-Voters are changed one by one, by compare and set on their revision. The engine makes sure that a change is safe, so
-that each majority before it shares a node with each majority after it. The state only records the voters.
+Voters are changed one at a time, by compare-and-set on their revision. The engine ensures that every quorum before a
+change overlaps every quorum after it. The state only records the voters.
 """
 
 from __future__ import annotations
@@ -22,14 +22,13 @@ from pydrm.core.state.state import State
 LEASE_TTL_MIN_MS = 500
 LEASE_TTL_MAX_MS = 600_000
 
-# ASCII only: which other characters a class such as \w matches differs between versions of Python, and then decisions
-# would differ.
+# ASCII only: Unicode classes such as \w differ between Python versions, so replicas could reach different decisions.
 _NAME = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _ADDRESS = re.compile(r"[!-~]{1,255}:[0-9]{1,5}")
 
 
 def is_name(name: str) -> bool:
-    """Whether *name* can be the name of a node or the id of a replica."""
+    """Return whether *name* is a valid node name or replica id."""
     return _NAME.fullmatch(name) is not None
 
 

@@ -1,19 +1,19 @@
 """
-The timeline: when each number of the state's counter was given out, so that long timers survive restarts.
+Records when the numbers of the state's counter were allocated, so that long timers survive restarts.
 
-A quarantine, a holdback, a budget hour, an event id and a webhook retry each have such a number. `State.marks` holds
-pairs (number, wall time in milliseconds): all lower numbers were given out by that time. An age that is derived from
-them may be too low, and is never too high while the clocks of most nodes are right.
+Each quarantine, cooldown, budget hour, event id and webhook retry has such a number. `State.marks` holds pairs of
+(number, wall time in milliseconds): all lower numbers were allocated by that time. An age derived from them may be too
+low, but is never too high as long as most clocks are correct.
 
-    Rule 1.  A renewal adds a mark if numbers were given out since the last one. It has the upper median of the nodes'
-             clocks, and an age is read with the lower median. So one wrong clock cannot end a timer early.
-    Rule 2.  After an outage the state has outdated clock readings. So a mark is added only by a node whose own clock
-             agrees with the median.
-    Rule 3.  If the median jumps forward while the nodes run, all marks move with it. If it jumps back, the marks that
-             lie in the future are dropped.
-    Rule 4.  Marks are thinned out as they get older, to a few hundred. That makes an age up to 5 % too low.
+    Rule 1.  A renewal adds a mark if numbers were allocated since the last one. Marks use the upper median of the
+             nodes' clocks, and ages use the lower median, so one wrong clock cannot end a timer early.
+    Rule 2.  After an outage the clock readings in the state are stale. So only a node whose own clock agrees with the
+             median adds a mark.
+    Rule 3.  If the median jumps forward while the nodes are running, all marks move with it. If it jumps back, marks in
+             the future are dropped.
+    Rule 4.  Older marks are thinned out, leaving a few hundred. This makes an age up to 5 % too low.
 
-Leases never depend on this. It came with protocol 3.
+Leases never depend on the timeline. Since protocol 3.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _PRECISION = 20
 
 
 class Ages:
-    """How long ago numbers were given out, by the latest clock readings in *state*."""
+    """Computes how long ago numbers were allocated, using the latest clock readings in *state*."""
 
     def __init__(self, state: State) -> None:
         clocks = _of_majority(state, state.clocks)
@@ -39,13 +39,13 @@ class Ages:
         self._numbers = [number for number, _ in self.marks]
 
     def age_s(self, number: int) -> float:
-        """Return a lower bound of the seconds since *number* was given out; 0 if that is unknown."""
+        """Return a lower bound on the seconds since *number* was allocated, or 0 if that is unknown."""
         at = bisect_right(self._numbers, number)
         return max(self._now_ms - self.marks[at][1], 0) / 1000 if number and at < len(self.marks) else 0.0
 
 
 def after_renewal(state: State, renewal: Renew) -> tuple[Change, ...]:
-    """The change of the marks, if any, when *renewal* reports the time. *state* is as it was before."""
+    """Return the change to the marks, if any, when *renewal* is applied to *state*."""
     clocks = _of_majority(state, {**state.clocks, renewal.node: renewal.wall_ms})
     if not clocks or not in_force(state.settings, 3):
         return ()
@@ -63,7 +63,7 @@ def after_renewal(state: State, renewal: Renew) -> tuple[Change, ...]:
 
 
 def _of_majority(state: State, clocks: Mapping[str, int]) -> list[int]:
-    """The readings in *clocks*, sorted; none if they are fewer than a quorum, so that one clock cannot decide."""
+    """Return the sorted readings in *clocks*, or none if they are fewer than a quorum."""
     enough = state.settings is not None and 2 * len(clocks) > len(state.settings.voters)
     return sorted(clocks.values()) if enough else []
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from pydrm.core.commands.budgets import EndHour, HoldBack, Return, ReturnPermits, SetBudget, Take, TakePermits
 from pydrm.core.commands.nodes import Cordon
-from pydrm.core.decide.budgets import HOLDBACK_MS_MAX, takes_turns
+from pydrm.core.decide.budgets import HOLDBACK_MS_MAX, may_wait_to_connect
 from pydrm.core.decide.placement import placement
 from pydrm.core.invariants import check
 from pydrm.core.state.answers import Done, Reason, Refused
@@ -329,13 +329,13 @@ def test_a_resource_stays_open_while_its_third_party_is_held_back(held_back: str
     built = house()
     ends = [built.hold_back(held_back, duration_ms) for duration_ms in (60_000, 1_000)]
 
-    assert takes_turns(built.state, group) is waits
+    assert may_wait_to_connect(built.state, group) is waits
 
     for end in ends:
         assert isinstance(end, Done)
-        assert takes_turns(through_bytes(built.state), group) is waits
+        assert may_wait_to_connect(through_bytes(built.state), group) is waits
         built.end_holdback(held_back, end.number)
-    assert not takes_turns(built.state, group)
+    assert not may_wait_to_connect(built.state, group)
 
 
 def test_a_holdback_is_bounded() -> None:

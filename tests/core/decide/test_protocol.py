@@ -95,7 +95,7 @@ class Replica:
     def read(self, entry: Entry) -> Outcome:
         number, written = entry
         if number not in self.version.numbers:
-            raise Stopped(f"command {number} is of a newer version of pydrm")
+            raise Stopped(f"command {number} is from a newer version of pydrm")
         command = msgspec.msgpack.decode(written, type=self.version.numbers[number])
         with self.version.installed():
             outcome = apply(self.state, Request(command))

@@ -1,7 +1,7 @@
 """
-`Candidates`: which nodes may hold a resource.
+Determines which nodes are eligible to hold a resource.
 
-Placement, moves and quarantine all ask here. So a new rule, such as labels, zones or capacity, has one place.
+Placement, moves and quarantine all use this module, so a new constraint needs to be added in only one place.
 """
 
 from __future__ import annotations
@@ -24,28 +24,28 @@ from pydrm.core.state.state import State
 
 
 def accepts(node: Node) -> bool:
-    """Whether *node* may be given resources: it has a lease and does not drain."""
+    """Return whether *node* can be assigned resources: it has a lease and is not shutting down."""
     return node.state is NodeState.ALIVE
 
 
 class Candidates:
     """
-    The nodes that may be given resources, as of one state.
+    The nodes that can be assigned resources in a given state.
 
-    Nearly every resource may go to each of them. So the answers name the few nodes that are barred, and cost nothing
-    where there are none.
+    Almost every resource can go to any node. So the methods return the few nodes that are ineligible, which is free
+    when there are none.
 
     Attributes:
-        nodes: By name, in the order of names.
-        passed_over: Nodes that get nothing that another one can hold: see `evenness`.
-        suspects: The resources that may end their holders, by id: see `isolation`.
-        cordoned, drained: The cordoned ones among them, and of these the drained ones: see `cordons`.
-        capacities: By name; None if all have the usual one.
-        differ: Whether some may be able to hold what others cannot.
-        spreads: Whether resources can be apart.
+        nodes: The nodes by name, sorted.
+        passed_over: The nodes that are used only as a last resort: see `rebalance_delay`.
+        suspects: The resources that may crash their holders, by id: see `isolation`.
+        cordoned, drained: The cordoned nodes, and the subset that is being drained.
+        capacities: The capacities by node name, or None if all have the default.
+        differ: Whether some nodes may be eligible for resources that others are not.
+        spreads: Whether anti-affinity (`apart`) is enabled.
 
     Args:
-        needs: Returns the needs of a resource, if a new definition is not in *state* yet.
+        needs: Returns the requirements of a resource, for definitions that are not in *state* yet.
     """
 
     def __init__(self, state: State, needs: Callable[[str], Requirements] | None = None) -> None:
@@ -53,7 +53,7 @@ class Candidates:
         self.suspects = {one.resource: one for one in suspected(state)} if state.evenness.suspects else {}
         self._isolated = isolated(state) if self.suspects else ()
         self.nodes = {name: node for name, node in sorted(state.nodes.items()) if accepts(node)}
-        # A copy, because other threads ask as well, and a cordon may end meanwhile.
+        # A copy, because this also runs on other threads, and a cordon may be removed concurrently.
         cordons = dict(state.cordons)
         self.cordoned = tuple([name for name in sorted(cordons) if name in self.nodes]) if cordons else ()
         self.drained = tuple([name for name in self.cordoned if cordons[name].drains]) if cordons else ()
@@ -75,9 +75,9 @@ class Candidates:
 
     def choose(self, loads: Loads, assignment: Assignment, previous: str) -> str | None:
         """
-        The node to hold it: the one with the least load, and of equals *previous*; None if all are barred.
+        Return the least loaded eligible node, preferring *previous* on a tie; None if there is none.
 
-        A node that is passed over is better than one that gave it up, and that one is better than none.
+        An avoided node is preferred to one that has given up on the resource, which is preferred to none.
         """
         if self._may_go_anywhere(assignment):
             return loads.least(previous)
@@ -89,14 +89,14 @@ class Candidates:
         tried = self.barred_or_tried(assignment)
         unwanted = [self._or_passed_over(assignment.group, tried), tried, barred]
         if assignment.failed and in_force(self._state.settings, 3):
-            # All have given it up. A node that fails at everything has the least load, and must not get each retry.
+            # Every node has given up. One that always fails has the least load, and must not get every retry.
             healthy = (*barred, *impaired(self._state))
             unwanted[2:2] = [(*healthy, assignment.failed[-1][0]), healthy]
         chosen = (self._least(loads, assignment, previous, names) for names in unwanted)
         return next((name for name in chosen if name is not None), None)
 
     def _may_go_anywhere(self, assignment: Assignment) -> bool:
-        """Whether the loads alone decide about it."""
+        """Return whether load is the only criterion for placing *assignment*."""
         if not self._are_equal or assignment.excluded or assignment.failed or assignment.group in self._state.per_node:
             return False
         if not self.spreads and not self._state.traits:
@@ -106,9 +106,9 @@ class Candidates:
 
     def _isolate(self, loads: Loads, assignment: Assignment, previous: str, barred: Sequence[str]) -> str | None:
         """
-        Choose a node for a suspected resource. From now on that one is passed over for others.
+        Choose a node for a suspected resource, and avoid that node for other resources from now on.
 
-        Two of them go to different nodes, so that the next death clears one.
+        Two suspects go to different nodes, so that the next crash clears one of them.
         """
         unwanted = self._or_passed_over(assignment.group, barred)
         suspect = self.suspects[assignment.resource]
@@ -122,7 +122,7 @@ class Candidates:
         return name
 
     def next_after_drain(self, loads: Loads, assignment: Assignment) -> str | None:
-        """The node to take it over from one that drains; `choose` decides anew if the holder releases it first."""
+        """Return the node that takes over from a draining one. `choose` decides again if the holder releases first."""
         if self._may_go_anywhere(assignment):
             return loads.least("")
         barred = self.barred_or_cordoned(assignment)
@@ -130,14 +130,18 @@ class Candidates:
         return self._least(loads, assignment, "", steady) or self._least(loads, assignment, "", barred)
 
     def _or_passed_over(self, group: str, barred: Sequence[str]) -> Sequence[str]:
-        """*barred* and the nodes that are passed over, unless only these have room for one more resource of *group*."""
+        """Return *barred* plus the avoided nodes, unless only those have room for another resource of *group*."""
         names = (*barred, *self.passed_over)
         # A node without room could not open it, and would have to release it for one of these.
-        return barred if self.passed_over and not self._roomy(group, names) and self._roomy(group, barred) else names
+        return (
+            barred
+            if self.passed_over and not self._with_room(group, names) and self._with_room(group, barred)
+            else names
+        )
 
     def _least(self, loads: Loads, assignment: Assignment, previous: str, excluded: Sequence[str]) -> str | None:
-        """The least loaded node without *excluded*, among those with room and with the fewest companions of it."""
-        if assignment.group in self._state.per_node and (roomy := self._roomy(assignment.group, excluded)):
+        """Return the least loaded node not in *excluded*, among those with room and the fewest anti-affinity peers."""
+        if assignment.group in self._state.per_node and (roomy := self._with_room(assignment.group, excluded)):
             excluded = (*excluded, *[name for name in self.nodes if name not in roomy])
         apart = self._needs(assignment.resource).apart if self.spreads else ""
         if apart:
@@ -152,16 +156,16 @@ class Candidates:
             self.take_room(assignment.group, name)
         return name
 
-    def _roomy(self, group: str, excluded: Sequence[str]) -> list[str]:
-        """The nodes without *excluded* that could connect one more resource of *group*."""
+    def _with_room(self, group: str, excluded: Sequence[str]) -> list[str]:
+        """Return the nodes not in *excluded* that have room for another connection of *group*."""
         return [name for name in self.nodes if name not in excluded and self.room(group, name) > 0]
 
     def take_room(self, group: str, name: str) -> None:
-        """Count one more resource of *group* at the node, which the state does not show yet."""
+        """Reserve a connection of *group* on the node, for a placement that is not in the state yet."""
         self._taken[group, name] += 1
 
     def room(self, group: str, name: str) -> int:
-        """How many more resources of *group* the node could connect; it may be below 0."""
+        """Return how many more resources of *group* the node can connect. The result may be negative."""
         limit = self._state.per_node.get(group)
         if limit is None:
             return CONNECTIONS_MAX
@@ -174,16 +178,16 @@ class Candidates:
 
     @cached_property
     def _taken(self) -> Counter[tuple[str, str]]:
-        """How many resources were placed by this object and are not in the state yet, by (group, node)."""
+        """The number of placements by this object that are not in the state yet, by (group, node)."""
         return Counter()
 
     @cached_property
     def _companions(self) -> dict[str, Counter[str]]:
-        """For names in `apart`, how many resources each place has, with the moves that the state does not show yet."""
+        """The size of each anti-affinity group per zone or node, including moves that are not in the state yet."""
         return {}
 
     def companions(self, apart: str, name: str) -> int:
-        """How many resources that are to be *apart* the node has, or its zone if the nodes have that label."""
+        """Return the number of resources of anti-affinity group *apart* on the node, or in its zone if it has one."""
         return self._companions_by_place(apart)[self.places[name]]
 
     def _companions_by_place(self, apart: str) -> Counter[str]:
@@ -193,14 +197,14 @@ class Candidates:
         return counts
 
     def note_move(self, apart: str, giver: str | None, receiver: str) -> None:
-        """Count a resource at its next node already: more may be placed before the state shows it."""
+        """Count a resource on its next node now, because more may be placed before the state is updated."""
         counts = self._companions_by_place(apart)
         counts[self.places[receiver]] += 1
         if giver is not None:
             counts[self.places[giver]] -= 1
 
     def may_go(self, needs: Requirements, giver: str, receiver: str) -> bool:
-        """Whether *receiver* has all of *needs*, and fewer resources to keep this one apart from than *giver*."""
+        """Return whether *receiver* meets *needs* and has fewer anti-affinity peers of the resource than *giver*."""
         if receiver in self.unfit(needs):
             return False
         if not needs.apart or not self.spreads or self.places[giver] == self.places[receiver]:
@@ -208,7 +212,7 @@ class Candidates:
         return self.companions(needs.apart, receiver) < self.companions(needs.apart, giver)
 
     def steady(self) -> Candidates:
-        """These candidates without the nodes that take no part in evening out."""
+        """Return these candidates without the nodes that are excluded from rebalancing."""
         apart = unsteady(self._state)
         if not apart:
             return self
@@ -218,9 +222,9 @@ class Candidates:
 
     def barred(self, assignment: Assignment) -> tuple[str, ...]:
         """
-        The nodes that must not hold it.
+        Return the nodes that must not hold the resource.
 
-        They lack some of its needs; or it was taken from them by force, and they may still have a handle.
+        They either do not meet its requirements, or may still have a handle after a forced release.
         """
         unfit = self.unfit(self._needs(assignment.resource)) if self._state.traits else ()
         if not assignment.excluded:
@@ -229,7 +233,7 @@ class Candidates:
         return (*unfit, *[name for name, incarnation in excluded if self._is_current(name, incarnation)])
 
     def unfit(self, needs: Requirements) -> tuple[str, ...]:
-        """The nodes that lack some of *needs*, as far as it is known: see `traits`."""
+        """Return the nodes that do not meet *needs*, according to their reported traits."""
         if not self._state.traits:
             return ()
         lacking = self._state.traits.lacking(needs)
@@ -237,50 +241,52 @@ class Candidates:
         return (*lacking, *unknown) if unknown else lacking
 
     def fit_nowhere(self, needs: Requirements) -> bool:
-        """Whether each node that may be given resources lacks some of *needs*."""
+        """Return whether no candidate meets *needs*."""
         unfit = self.unfit(needs)
         return bool(unfit) and all(name in unfit for name in self.nodes)
 
     def placeable(self) -> Collection[Requirements]:
-        """The needs of the resources that wait, without those that `fit_nowhere`; in no order."""
+        """Return the requirements of the waiting resources that some candidate meets, in no particular order."""
         basis = (self._state.traits.revision, self._silent, *self.nodes)
         index = self._state.index
         return index.placeable.passing(index.waiting, lambda needs: not self.fit_nowhere(needs), basis)
 
     def is_left_to_cordoned(self, needs: Requirements) -> bool:
-        """Whether each node that has all of *needs* is cordoned."""
+        """Return whether every node that meets *needs* is cordoned."""
         unfit = self.unfit(needs)
         return all(name in unfit or name in self.cordoned for name in self.nodes)
 
     @cached_property
     def full_groups(self) -> frozenset[str]:
-        """The groups for which each node has no room, or is cordoned."""
+        """The groups for which every uncordoned node is at its connection limit."""
         others = [name for name in self.nodes if name not in self.cordoned]
         groups = list(self._state.per_node)
         return frozenset(group for group in groups if all(self.room(group, name) <= 0 for name in others))
 
     def is_left_for_room(self, name: str) -> bool:
-        """Whether all that the node *name* has is of `full_groups`. It looks at no single resource."""
+        """Return whether all resources of the node belong to `full_groups`, without inspecting each one."""
         groups = self._state.index.groups
         full = sum(groups.get(group, {}).get(name, 0) for group in self.full_groups)
         return 0 < full == self._state.held_count(name, self.nodes[name].incarnation) and not self._state.index.dead
 
     def lacks(self, name: str, needs: Requirements) -> str:
-        """Say in words which of *needs* the node *name* lacks, such as "no label region"; "" if none."""
+        """Describe the requirement that the node does not meet, such as "no label region"; "" if it meets all."""
         if lacks := self._state.traits.lacks(name, needs):
             return lacks
         return "yet to say which labels it has" if name in self.unfit(needs) else ""
 
     def relative(self, name: str, load: int) -> int:
-        """*load* in proportion to the capacity of the node *name*; to compare with others only."""
+        """Return *load* relative to the node's capacity. The result is meaningful only in comparisons."""
         return load if self.capacities is None else load * 10**9 // self.capacities[name]
 
     def place_of(self, name: str, load: int) -> tuple[int, int]:
-        """(load, capacity) of the node *name*, for `loads.difference`."""
+        """Return the node's (load, capacity), for `loads.difference`."""
         return load, 1 if self.capacities is None else self.capacities[name]
 
     def barred_or_cordoned(self, assignment: Assignment) -> tuple[str, ...]:
-        """The nodes that must not hold it, and the cordoned ones if that leaves a node, or else the drained ones."""
+        """
+        Return `barred` plus the cordoned nodes if that leaves a candidate, or else plus the drained ones if that does.
+        """
         barred = self.barred(assignment)
         for cordoned in (self.cordoned, self.drained) if self.cordoned else ():
             names = (*barred, *cordoned)
@@ -289,12 +295,16 @@ class Candidates:
         return barred
 
     def barred_or_tried(self, assignment: Assignment) -> tuple[str, ...]:
-        """The nodes of `barred_or_cordoned`, and those that gave it up since it was last open for good."""
+        """Return `barred_or_cordoned` plus the nodes that have given up on the resource since it last stayed open."""
         tried = [name for name, incarnation in assignment.failed if self._is_current(name, incarnation)]
         return (*self.barred_or_cordoned(assignment), *tried)
 
     def why_not(self, assignment: Assignment, name: str) -> str:
-        """Why an operator cannot have the node *name* hold it, in words; "" if it can."""
+        """
+        Return the reason why an operator cannot move the resource to node *name*, or "" if that is possible.
+
+        The message is part of replicated rejections, so changing it needs a new protocol.
+        """
         if name not in self.nodes:
             return "it does not run, or stops"
         if name in self.cordoned:

@@ -1,15 +1,15 @@
 """
-Impaired nodes: nodes that reach their peers, but cannot open resources that work on other nodes.
+Impaired nodes, which can reach their peers but cannot open resources that work on other nodes.
 
-Such a node gives its resources up and then looks idle, so placement by load alone would keep giving it more.
+Such a node gives up its resources and then looks idle, so placement by load alone would keep assigning it more.
 
-    Rule 1.  A node that gives a resource up takes no part in rebalancing until it has assessed the failure.
-    Rule 2.  Only the node itself can tell whether it still fails while other nodes succeed. So it reports the result,
-             in `Assess`; `agent.reports.self_check` has the criteria.
-    Rule 3.  An impaired node keeps what works there. It gets only resources that no other node can hold or open.
-    Rule 4.  It may ask for one resource as a trial. It is impaired until it reports otherwise, also after a restart.
+    Rule 1.  A node that gives up on a resource is excluded from rebalancing until it has assessed the failure.
+    Rule 2.  Only the node itself can determine whether it still fails while other nodes succeed, so it reports the
+             result in `Assess`. `agent.reports.self_check` has the criteria.
+    Rule 3.  An impaired node keeps its working resources. It gets only resources that no other node can hold or open.
+    Rule 4.  It may request one resource as a trial. It stays impaired until it reports otherwise, even after a restart.
 
-All of this counts from protocol 3 on.
+Since protocol 3.
 """
 
 from __future__ import annotations
@@ -44,5 +44,5 @@ def decide_assess(state: State, command: Assess) -> Decision:
         if why_not := Candidates(state).why_not(assignment, node.name):
             return refused(Reason.INVALID, f"{node.name} cannot hold {command.trial}: {why_not}")
         target = Holder(node.name, node.incarnation, draft.number(), state.records[command.trial].revision)
-        draft.happen(assignment.key, Trigger.MOVED, Cause.TRIAL, target=target)
+        draft.apply_trigger(assignment.key, Trigger.MOVED, Cause.TRIAL, target=target)
     return Decision(Done(), tuple(draft.changes))

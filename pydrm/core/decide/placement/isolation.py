@@ -1,20 +1,20 @@
 """
-Isolation: a resource that may end the processes of its holders takes as little with it as can be.
+Isolates resources that may crash their holders, to limit the damage.
 
-A handler may take all the memory, or crash the interpreter. Then it takes down one node after the other, and each time
-what else that node held has no holder until its lease is over.
+A handler may exhaust memory or crash the interpreter. It then takes down one node after another, and each time the
+other resources of that node are unavailable until its lease expires.
 
-    Rule 1.  When a node ends without handing over, the few resources are noted that it had just been given.
-    Rule 2.  A noted resource whose next holder ends right after it was given it, too, is suspected. It goes to the node
-             with the least load, and that one gets nothing else that another node can hold. If more than three have
-             been at the same nodes, the newest of them is suspected.
-    Rule 3.  The node may be at fault instead. So the resource goes to another node once the first one is passed over.
-    Rule 4.  If nodes ended three times, and not always the same one, the resource is feared. It may go to a node that
-             is passed over. But it waits while the end of its holder would cost the voters their majority: for 15 s at
-             most, then for twice as long each time, up to ten minutes.
-    Rule 5.  All of this is forgotten when a holder has lived for long enough.
+    Rule 1.  When a node crashes, the few resources that were just assigned to it are recorded.
+    Rule 2.  A recorded resource is suspected if its next holder also crashes right after the assignment. It goes to the
+             least loaded node, which then gets no other resource that another node can hold. If more than three
+             resources were on the same nodes, only the newest is suspected.
+    Rule 3.  The node may be at fault instead. So the resource goes to another node once the first one is avoided.
+    Rule 4.  After three crashes on at least two nodes, the suspicion is confirmed. The resource may then go to an
+             avoided node. But it stays unassigned while a crash of its holder would lose quorum: for up to 15 s,
+             doubling each time up to ten minutes.
+    Rule 5.  The suspicion is cleared when a holder survives long enough.
 
-A healthy resource is suspected now and then, and loses nothing by it. If it is feared, it may lose these 15 s.
+A healthy resource is occasionally suspected, which does it no harm. A false confirmation can delay it by those 15 s.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from pydrm.core.state.records.nodes import Node
 from pydrm.core.state.records.rebalancing import Suspect
 from pydrm.core.state.state import State
 
-# A node that lived for longer than this after it was given a resource did not end of that one.
+# A resource is not blamed for a crash that happens later than this after its assignment.
 _RIGHT_AFTER_MS = 5000
 
 _TIMES_MIN = 2
@@ -40,10 +40,10 @@ _GIVEN = (Happened.ADDED, Happened.ASSIGNED)
 
 
 def suspects_after(state: State, node: Node) -> tuple[Suspect, ...]:
-    """Return the suspects when *node* has ended without handing over. *state* is as it was before (rule 1)."""
+    """Return the suspects after *node* has crashed, given the *state* before the crash (rule 1)."""
     now_ms = state.wall_ms
-    suspects = {one.resource: one for one in still_noted(state)}
-    for resource in {*suspects, *_newly_given(state, node)}:
+    suspects = {one.resource: one for one in active_suspects(state)}
+    for resource in {*suspects, *_newly_assigned(state, node)}:
         if _holder_of(state, resource) != (node.name, node.incarnation) or not _may_have_opened(state, resource):
             continue
         before = suspects.get(resource, Suspect(resource, 0, 0, ()))
@@ -51,40 +51,42 @@ def suspects_after(state: State, node: Node) -> tuple[Suspect, ...]:
     return tuple(sorted(suspects.values(), key=lambda one: one.resource))
 
 
-def still_noted(state: State) -> tuple[Suspect, ...]:
-    """Return the suspects that wait, or whose holder has not lived for long (rule 5)."""
-    return tuple([one for one in state.evenness.suspects if _is_in_doubt(state, one.resource)])
+def active_suspects(state: State) -> tuple[Suspect, ...]:
+    """Return the suspects that are unassigned, or whose holder has not survived long enough yet (rule 5)."""
+    return tuple([one for one in state.evenness.suspects if _is_on_probation(state, one.resource)])
 
 
 def suspected(state: State) -> tuple[Suspect, ...]:
-    """Return the resources that are suspected now (rule 2). Call it on any thread."""
-    noted = [one for one in state.evenness.suspects if one.times >= _TIMES_MIN and _is_in_doubt(state, one.resource)]
-    # Those that were elsewhere at the last ends are cleared. Two that end their nodes do it in turns.
+    """Return the resources that are currently suspected (rule 2). Thread-safe."""
+    noted = [
+        one for one in state.evenness.suspects if one.times >= _TIMES_MIN and _is_on_probation(state, one.resource)
+    ]
+    # Clear those that were elsewhere during the last crashes, but allow for two culprits that alternate.
     most = max([one.times for one in noted], default=0)
     found = tuple([one for one in noted if 3 * one.times >= 2 * most])
     if len(found) <= _SUSPECTED_MAX:
         return found
-    # They have only been at the same nodes. It began with what was added or changed last.
+    # They merely shared the same nodes. Blame the one that was added or changed last.
     return (max(found, key=lambda one: _revision(state, one.resource)),)
 
 
 def isolated(state: State) -> tuple[str, ...]:
-    """Return the nodes that hold a suspected resource, by name. Call it on any thread."""
+    """Return the sorted names of the nodes that hold a suspected resource. Thread-safe."""
     holders = [_holder_of(state, one.resource) for one in suspected(state)]
     return tuple(sorted({holder[0] for holder in holders if holder is not None}))
 
 
 def is_feared(suspect: Suspect) -> bool:
-    """Whether the resource is at fault rather than its holders (rule 4)."""
+    """Return whether the resource is at fault rather than its holders (rule 4)."""
     return suspect.times >= _FEARED_TIMES_MIN and len(suspect.nodes) > 1
 
 
 def kept_from(state: State, suspect: Suspect) -> tuple[str, ...]:
     """
-    Return the nodes that a feared resource waits for rather than ending them. Call it on any thread.
+    Return the nodes that must not be assigned a confirmed suspect for now. Thread-safe.
 
-    These are the living voters, if the end of one more would leave no majority. With one or two voters that is always
-    so, and it does not wait.
+    These are the live voters, if one more crash would lose quorum. With one or two voters that is always the case, so
+    no node is protected.
     """
     if state.settings is None or not is_feared(suspect):
         return ()
@@ -97,12 +99,12 @@ def kept_from(state: State, suspect: Suspect) -> tuple[str, ...]:
     return tuple(living) if len(voters) > majority >= len(living) else ()
 
 
-def _newly_given(state: State, node: Node) -> set[str]:
-    """Return the resources that *node* was given right before it ended; none if they were many."""
+def _newly_assigned(state: State, node: Node) -> set[str]:
+    """Return the resources that were assigned to *node* just before it crashed; none if there were many."""
     newest = state.history.next_number - 1
     found: set[str] = set()
     for number in range(newest, max(newest - _ROWS_READ_MAX, 0), -1):
-        row = state.history.rows.get(number)  # None: a resource keeps only its newest ones
+        row = state.history.rows.get(number)  # None: a resource keeps only its latest rows
         if row is None or row.node != node.name or row.happened not in _GIVEN:
             continue
         if _is_recent(state, node.name, row.at_ms):
@@ -113,24 +115,24 @@ def _newly_given(state: State, node: Node) -> set[str]:
 
 
 def _may_have_opened(state: State, resource: str) -> bool:
-    """Whether its holder has had *resource* for a moment. After a power cut, nodes are given some that are down."""
-    given_ms = _given_ms(state, resource)
+    """Return whether the holder had time to open *resource*. After a power failure, dead nodes get assignments."""
+    given_ms = _assigned_at_ms(state, resource)
     return given_ms is not None and abs(state.wall_ms - given_ms) >= _OPENED_MS
 
 
-def _is_in_doubt(state: State, resource: str) -> bool:
-    """Whether *resource* waits for a holder, or its holder has not lived with it for long."""
+def _is_on_probation(state: State, resource: str) -> bool:
+    """Return whether *resource* is unassigned, or was assigned only recently."""
     assignment = state.assignments.get((resource, 0))
     if assignment is None or assignment.phase in (Phase.PARKED, Phase.REMOVING):
         return False
-    given_ms = _given_ms(state, resource)
+    given_ms = _assigned_at_ms(state, resource)
     if given_ms is None or assignment.holder is None:
         return True
     return _is_recent(state, assignment.holder.node, given_ms)
 
 
-def _given_ms(state: State, resource: str) -> int | None:
-    """Return when *resource* was given to its holder; None if it has none, or if this request has given it."""
+def _assigned_at_ms(state: State, resource: str) -> int | None:
+    """Return when *resource* was assigned; None if it is unassigned or was assigned by the current request."""
     assignment = state.assignments.get((resource, 0))
     holder = assignment.holder if assignment is not None else None
     if holder is None:
@@ -141,10 +143,10 @@ def _given_ms(state: State, resource: str) -> int | None:
 
 def _is_recent(state: State, node: str, given_ms: int) -> bool:
     """
-    Whether *node* may have ended of what it was given at *given_ms*.
+    Return whether an assignment at *given_ms* may have caused *node* to crash.
 
-    The cluster learns of its end when the lease is over; without a majority later than that. Then the time counts that
-    the node told last. Both differences are taken as they are, because clocks may be set back.
+    The cluster detects a crash when the lease expires, or later if there is no quorum. In that case the node's last
+    clock reading is used. Both differences are absolute, because clocks may be set back.
     """
     ttl_ms = state.settings.lease_ttl_ms if state.settings is not None else 0
     if abs(state.wall_ms - given_ms) < _RIGHT_AFTER_MS + ttl_ms:

@@ -1,8 +1,8 @@
 """
-`Loads`: finds the least loaded node, again and again, while assignments are placed one after the other.
+Tracks the least loaded node while assignments are placed one after another.
 
-A node of twice the capacity is to have twice the load. So a node is the least loaded for a weight w if load + w/2,
-divided by its capacity, is least. Moving anything between nodes then cannot help, by the same measure: see `gain`.
+A node with twice the capacity should have twice the load. So the least loaded node for weight w minimizes (load + w/2)
+/ capacity. By the same measure, no later move can improve on that choice: see `difference`.
 """
 
 from __future__ import annotations
@@ -10,16 +10,16 @@ from __future__ import annotations
 import heapq
 from collections.abc import Collection, Mapping
 
-# Relative loads are whole numbers, because fractions are slow and floats may differ between machines.
+# Relative loads are integers, because fractions are slow and floats may differ between machines.
 _SCALE = 10**9
 
 
 class Loads:
     """
-    The loads of some nodes, by name. *loads* is changed as assignments are added.
+    The loads of some nodes, by name. *loads* is updated in place as assignments are added.
 
     Args:
-        capacities: Those of all these nodes; None if they are equal.
+        capacities: The capacity of each node, or None if they are equal.
     """
 
     def __init__(self, loads: dict[str, int], capacities: Mapping[str, int] | None = None) -> None:
@@ -29,7 +29,7 @@ class Loads:
         heapq.heapify(self._heap)
 
     def least(self, previous: str, excluded: Collection[str] = (), weight: int = 1) -> str | None:
-        """The least loaded node; of equals *previous*, then the first by name. None if every node is excluded."""
+        """Return the least loaded node, or None if all are excluded. Ties go to *previous*, then by name."""
         if excluded or self._capacities is not None:
             barred = set(excluded)
             free = [
@@ -57,10 +57,10 @@ class Loads:
 
 def difference(giver: tuple[int, int], receiver: tuple[int, int]) -> tuple[int, int]:
     """
-    How much heavier the load of *giver* is than that of *receiver*, each a (load, capacity), as a fraction.
+    Return by how much the load of *giver* exceeds that of *receiver*, as a fraction. Each is a (load, capacity).
 
-    To move less than that makes the load more even, and to move half of it makes it as even as can be. The sum of load
-    * load / capacity over all nodes then falls. So no resource can go round in circles.
+    Moving less than that improves the balance, and moving half of it is optimal. Such a move reduces the sum of load *
+    load / capacity over all nodes, so resources cannot move in cycles.
     """
     if giver[1] == receiver[1]:
         return giver[0] - receiver[0], 1
@@ -71,8 +71,8 @@ def distribute(loads: dict[str, int], weight: int, count: int, capacities: Mappi
     """
     Add *weight* to the least loaded node, *count* times, as rule 1 of placement would.
 
-    Done one by one, all that a node gets while its relative load is below some level comes before anything that a node
-    at or above that level gets. So the level is found by bisection, and only the last few are placed one by one.
+    Placing them one by one would fill every node up to some relative load before any node exceeds it. So that level is
+    found by bisection, and only the remainder is placed one by one.
     """
     scale = _SCALE if capacities is not None else 1
 

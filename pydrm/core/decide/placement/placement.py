@@ -1,16 +1,16 @@
 """
-Placement: which node holds a resource that waits for a holder, and which resources move so that the load is even.
+Placement: assigns waiting resources to nodes, and moves resources to balance the load.
 
-    Rule 1.  A resource without a holder goes to the node with the least load; of equals to the node that held it
-             last, then to the first by name.
-    Rule 2.  A resource with a holder stays, unless its node stops, is drained or cannot hold it, or a move makes the
-             load more even: see `evening_out`.
-    Rule 3.  A resource that no node can hold waits, and costs nothing meanwhile: see `candidates`.
-    Rule 4.  One step decides about a limited number of assignments; `Place` goes on with the rest.
-    Rule 5.  Nothing is placed or moved while the cluster recovers: see `recovery`.
+    Rule 1.  An unassigned resource goes to the least loaded node. Ties go to its previous holder, then to the first
+             node by name.
+    Rule 2.  An assigned resource stays, unless its node stops, is drained or becomes ineligible, or a move improves the
+             balance: see `rebalance`.
+    Rule 3.  A resource that no node can hold waits, at no CPU cost: see `candidates`.
+    Rule 4.  One step changes a limited number of assignments; `Place` continues with the rest.
+    Rule 5.  Nothing is placed or moved during a recovery: see `recovery`.
 
-The stages run after every command, each on the state that the one before left. `admit` is a part of deciding about an
-add: a new resource has its holder from its first change on, the one that the stages would give it right after.
+The stages run after every command, each on the result of the previous one. `admit` runs as part of an add, so the first
+change of a new resource already has the holder that the stages would have chosen.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.placement.loads import Loads
 from pydrm.core.decide.placement.rebalance import (
     begin_move,
-    correct,
-    even_out,
+    begin_rebalancing,
+    evict_misplaced,
     held,
     is_even,
     loads_of,
     may_leave,
-    takers,
+    next_holders,
 )
 from pydrm.core.decide.placement.rebalance_delay import waits
 from pydrm.core.state.changes import Cause, Change
@@ -48,11 +48,11 @@ Stage = Callable[[State, int], list[Change]]
 
 def admit(state: State, draft: Draft, newcomers: Sequence[Assignment]) -> None:
     """
-    Create *newcomers*, which are WAITING, in the order of their tickets. Their records are in *draft* already.
+    Create the WAITING assignments *newcomers*, in ticket order. Their records are already in *draft*.
 
-    They get their holders here if `place`, run right after this command, would give one to each of them and no stage
-    would change anything before. Their tokens are those that `place` would give them. So the state comes out the same
-    either way, and replicas of a version that knows only the other way may apply the same log.
+    They are assigned here if `place`, run right after this command, would assign all of them and no earlier stage would
+    change anything. They get the same tokens as from `place`. The resulting state is identical either way, so replicas
+    of a version without this shortcut can apply the same log.
     """
     candidates = Candidates(state, draft.needs)
     left_behind = state.index.dead or state.ownership.gone or (state.index.waiting and candidates.placeable())
@@ -91,11 +91,11 @@ def _remove(draft: Draft, resource: str, source: str) -> None:
     assert record is not None
     definition = replace(record.definition, source="") if record.definition.source == source else record.definition
     draft.define(replace(record, definition=definition, following=None))
-    draft.happen((resource, 0), Trigger.REMOVED, Cause.REMOVED)
+    draft.apply_trigger((resource, 0), Trigger.REMOVED, Cause.REMOVED)
 
 
 def reclaim(state: State, limit: int) -> list[Change]:
-    """Take assignments from dead incarnations, oldest token first."""
+    """Reclaim the assignments of dead incarnations, oldest token first."""
     if not state.index.dead or _recovers(state):
         return []
     draft = Draft(state)
@@ -111,7 +111,7 @@ def reclaim(state: State, limit: int) -> list[Change]:
 
 
 def place(state: State, limit: int) -> list[Change]:
-    """Give holders to WAITING assignments, in the order in which they began to wait."""
+    """Choose holders for WAITING assignments, in FIFO order."""
     if not state.index.waiting or _recovers(state):
         return []
     candidates = Candidates(state)
@@ -123,20 +123,20 @@ def place(state: State, limit: int) -> list[Change]:
 
 
 def balance(state: State, limit: int) -> list[Change]:
-    """Begin to move resources off nodes that are not to hold them, and those whose move makes the load more even."""
+    """Start moving resources off draining or ineligible nodes, then start the moves that improve the balance."""
     if is_even(state) or _recovers(state):
         return []
     candidates = Candidates(state)
     draft = Draft(state)
     _drain(state, draft, candidates, limit)
-    correct(state, draft, candidates, limit)
-    # What leaves a drained node counts only once it is being moved.
+    evict_misplaced(state, draft, candidates, limit)
+    # The load that leaves a drained node is counted only once the moves have been written.
     if waits(state) or (draft.changes and candidates.drained):
         return draft.changes
     candidates = candidates.steady()
     unplaced = state.index.dead or place(state, 1)
     if len(candidates.nodes) > 1 and len(draft.changes) < limit and not unplaced:
-        even_out(state, draft, candidates, limit - len(draft.changes))
+        begin_rebalancing(state, draft, candidates, limit - len(draft.changes))
     return draft.changes
 
 
@@ -144,7 +144,7 @@ STAGES: tuple[Stage, ...] = (sweep, reclaim, place, balance)
 
 
 def unfinished(state: State) -> bool:
-    """Whether a stage has more to do, because it stopped at its limit. Then a node should propose `Place`."""
+    """Return whether a stage stopped at its limit with work left. If so, a node should propose `Place`."""
     return bool(state.ledger.cleanups) or any(stage(state, 1) for stage in STAGES)
 
 
@@ -158,7 +158,7 @@ def _place(
     nodes = candidates.nodes
     loads = Loads(loads_of(state, candidates), candidates.capacities)
     for assignment in waiting:
-        # An assignment that no node may hold is passed over and does not count, so that those behind it need not wait.
+        # An assignment with no eligible node does not count towards the limit, so it cannot block the queue.
         if limit <= 0:
             break
         name = candidates.choose(loads, assignment, assignment.previous)
@@ -181,12 +181,12 @@ def _drain(state: State, draft: Draft, candidates: Candidates, limit: int) -> No
         stops = node.state is NodeState.DRAINING
         if not stops and (name not in candidates.drained or candidates.is_left_for_room(name)):
             continue
-        # What cannot leave is not looked through after each command.
+        # Skip the resources that cannot leave, to avoid scanning them after each command.
         lines = [line for line in state.index.lines(name) if stops or not candidates.is_left_to_cordoned(line[0][1])]
         leaving = held(state, draft, state.index.newest_first(lines))
         if not stops and candidates.full_groups:
             leaving = (one for one in leaving if one.group not in candidates.full_groups)
-        for assignment, receiver in takers(candidates, loads, leaving):
+        for assignment, receiver in next_holders(candidates, loads, leaving):
             if not stops and not may_leave(candidates, assignment, receiver):
                 continue
             begin_move(state, draft, assignment, candidates, receiver, Cause.STOPPED if stops else Cause.DRAINED)
@@ -196,9 +196,9 @@ def _drain(state: State, draft: Draft, candidates: Candidates, limit: int) -> No
 
 def _waiting_oldest_first(state: State, candidates: Candidates) -> Iterator[Assignment]:
     """
-    The assignments that wait, and that some node has all it takes for, in the order in which they began to wait.
+    Return the waiting assignments whose requirements some node meets, in FIFO order.
 
-    Suspected ones come first, so that the others do not go to the same node.
+    Suspected resources come first, so that the others can avoid their nodes.
     """
     queues = [state.index.waiting[needs] for needs in candidates.placeable()]
     waiting = (

@@ -1,14 +1,14 @@
 """
-Evening out: which resources move so that the load is even, and which have to leave a node that cannot hold them.
+Selects the resources to move, to balance the load or because their node is no longer eligible.
 
-    Rule 1.  A move of weight w from load a to load b makes the load more even if w < a - b. So unit weights end at most
-             one apart. If capacities differ, the loads count in proportion: see `loads`.
-    Rule 2.  The load is even if no single move makes it more even. So it is compared only among nodes that can hold a
-             resource, and a node that can hold nothing costs nothing.
-    Rule 3.  A resource that is being released counts as if it had been placed already. So no more moves are begun than
-             are needed, however many are under way.
+    Rule 1.  Moving weight w from load a to load b improves the balance if w < a - b. So with unit weights, loads end up
+             differing by at most one. If capacities differ, loads are relative to them: see `loads`.
+    Rule 2.  The load is balanced if no single move improves it. So only nodes that are eligible for a resource are
+             compared, and a node that is eligible for none costs nothing.
+    Rule 3.  A resource that is being released counts as already placed. So no unnecessary moves are started, however
+             many are in progress.
 
-`placement.balance` says when.
+`placement.balance` decides when this runs.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import islice
 
-from pydrm.core.decide.budgets import takes_turns
+from pydrm.core.decide.budgets import may_wait_to_connect
 from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates, accepts
@@ -30,15 +30,15 @@ from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.state import State
 
-# After so many resources for which the receiver has no room, nothing more is moved in a step.
+# A step stops after this many resources for which the receiver has no room.
 _FULL_MAX = 20
 
 
 def is_even(state: State) -> bool:
     """
-    Whether no resource is being moved or has to be.
+    Return whether no resource is moving or needs to move.
 
-    That is so after nearly every command. WAITING assignments are not looked at.
+    This is true after almost every command. WAITING assignments are ignored.
     """
     if state.index.moving:
         return False
@@ -65,7 +65,7 @@ def is_even(state: State) -> bool:
 
 
 def _improves(state: State, candidates: Candidates) -> bool:
-    """Whether some move makes the load more even. Looks at lots, not at resources."""
+    """Return whether any move improves the balance. This inspects lots, not individual resources."""
     places = {name: candidates.place_of(name, load) for name, load in loads_of(state, candidates).items()}
     for giver in candidates.nodes:
         gaps = {name: difference(places[giver], place) for name, place in places.items()}
@@ -79,13 +79,13 @@ def _improves(state: State, candidates: Candidates) -> bool:
 
 
 def _crowded(state: State, candidates: Candidates) -> Iterator[tuple[Lot, str, str]]:
-    """Yield lots of resources that are to be apart and are not, with their node and the one to which one should go."""
+    """Yield each lot that violates anti-affinity, with its node and the node to move one of its resources to."""
     if not candidates.spreads or len(candidates.nodes) < 2:
         return
     crowded = dict.fromkeys(state.index.companions.crowded(candidates.places))
     if not crowded:
         return
-    # Those that only their node can hold stay crowded for good. So they are left out before anything is counted.
+    # Resources that only their current node can hold can never be spread out, so skip them before counting.
     lots: defaultdict[str, list[tuple[str, Lot]]] = defaultdict(list)
     for giver in candidates.nodes:
         for lot in state.index.movable.get(giver, ()):
@@ -105,7 +105,7 @@ def _crowded(state: State, candidates: Candidates) -> Iterator[tuple[Lot, str, s
 
 
 def _spread_out(state: State, draft: Draft, candidates: Candidates, limit: int) -> None:
-    """Begin to move resources that are to be apart and are not; of those with the same name one at a time."""
+    """Start moving resources that violate anti-affinity, one per group at a time."""
     begun: set[str] = set()
     for lot, giver, receiver in _crowded(state, candidates):
         if lot[1].apart in begun or len(begun) >= limit:
@@ -119,7 +119,7 @@ def _spread_out(state: State, draft: Draft, candidates: Candidates, limit: int) 
 
 
 def _misplaced(state: State) -> Iterator[tuple[str, Lot]]:
-    """Yield each node that has resources whose needs it lacks, with their lot."""
+    """Yield (node, lot) for resources whose requirements their node does not meet."""
     settled = ((name, lot) for name, lots in state.index.settled.items() for lot in lots)
 
     def is_misplaced(place: tuple[str, Lot]) -> bool:
@@ -131,28 +131,28 @@ def _misplaced(state: State) -> Iterator[tuple[str, Lot]]:
             yield name, lot
 
 
-def correct(state: State, draft: Draft, candidates: Candidates, limit: int) -> None:
-    """Have nodes release the resources whose needs they lack."""
+def evict_misplaced(state: State, draft: Draft, candidates: Candidates, limit: int) -> None:
+    """Start moving resources off the nodes that do not meet their requirements."""
     if not state.traits:
         return
     loads = Loads(loads_of(state, candidates), candidates.capacities)
     for name, lot in sorted(_misplaced(state)):
         leaving = held(state, draft, state.index.settled[name][lot].newest_first())
-        for assignment, receiver in takers(candidates, loads, leaving):
+        for assignment, receiver in next_holders(candidates, loads, leaving):
             if len(draft.changes) >= limit:
                 return
             begin_move(state, draft, assignment, candidates, receiver, Cause.UNFIT)
 
 
-def even_out(state: State, draft: Draft, candidates: Candidates, limit: int) -> None:
-    """Begin to move resources whose move makes the load more even, and those that are to be apart."""
+def begin_rebalancing(state: State, draft: Draft, candidates: Candidates, limit: int) -> None:
+    """Start the moves that restore anti-affinity or improve the balance."""
     # Nodes that stop may hand over in the same step.
     before = len(draft.changes)
     _spread_out(state, draft, candidates, limit)
     if len(draft.changes) > before:
         return
-    # A giver counts with the resources that it has, not with those that may arrive. Otherwise a resource that it gives
-    # would come back, because `place` looks at the present load, and would go again, for as long as the arrival takes.
+    # A source node's load excludes incoming resources. Otherwise a resource that it gives away would come back,
+    # because `place` uses the current load, and would keep bouncing until the incoming ones have arrived.
     settled = loads_of(state, candidates)
     loads = _expected_loads(state, candidates)
     if candidates.capacities is None and max(settled.values()) - min(loads.values()) < 2:
@@ -174,7 +174,7 @@ def even_out(state: State, draft: Draft, candidates: Candidates, limit: int) -> 
 def _next_move(
     settled: dict[str, int], loads: dict[str, int], sources: dict[str, _Movable], candidates: Candidates
 ) -> tuple[str, str, Assignment] | None:
-    """The giver, the receiver and the resource of the next move; None if none makes the load more even."""
+    """Return the source node, destination node and resource of the next move; None if no move helps."""
     givers = sorted(settled, key=lambda name: (-candidates.relative(name, settled[name]), name))
     receivers = sorted(loads, key=lambda name: (candidates.relative(name, loads[name]), name))
     # If all are equal, a move that does not help the least loaded node helps no other one either.
@@ -192,7 +192,7 @@ def _next_move(
 
 
 def _expected_loads(state: State, candidates: Candidates) -> dict[str, int]:
-    """The load of each node once every resource that is being moved has arrived (rule 3)."""
+    """Return the load of each node after all moves in progress have finished (rule 3)."""
     arriving: Counter[tuple[int, tuple[str, ...]]] = Counter()
     for (weight, needs), count in state.index.moving.items():
         arriving[weight, candidates.unfit(needs)] += count
@@ -209,10 +209,10 @@ def _expected_loads(state: State, candidates: Candidates) -> dict[str, int]:
     return loads
 
 
-def takers(
+def next_holders(
     candidates: Candidates, loads: Loads, leaving: Iterable[Assignment]
 ) -> Iterator[tuple[Assignment, str | None]]:
-    """Yield each assignment that leaves its node, and the node that takes it as things stand; None if none may."""
+    """Yield each leaving assignment with its expected next holder, or with None if no node is eligible."""
     for assignment in leaving:
         receiver = candidates.next_after_drain(loads, assignment) if candidates.nodes else None
         yield assignment, receiver
@@ -221,7 +221,7 @@ def takers(
 
 
 def may_leave(candidates: Candidates, assignment: Assignment, receiver: str | None) -> bool:
-    """Whether a drained node hands it over: *receiver*, which `takers` has named, is no worse place."""
+    """Return whether a drained node should hand over to *receiver*, which must be uncordoned and have room."""
     has_room = receiver is not None and candidates.room(assignment.group, receiver) >= 0
     return has_room and receiver not in candidates.cordoned
 
@@ -233,19 +233,19 @@ def loads_of(state: State, candidates: Candidates) -> dict[str, int]:
 def begin_move(
     state: State, draft: Draft, assignment: Assignment, candidates: Candidates, receiver: str | None, cause: Cause
 ) -> None:
-    """Have the holder release *assignment*; with `overlap` and the like, *receiver* gets ready to take it first."""
+    """Tell the holder to release *assignment*. With `overlap` or a budget, *receiver* prepares to take over first."""
     target = None
     record = state.records[assignment.resource]
-    prepares = record.definition.overlap or takes_turns(state, record.definition.group)
-    # So that it counts at its next node at once: a node must get no more than it has room for, or some would come back.
+    prepares = record.definition.overlap or may_wait_to_connect(state, record.definition.group)
+    # Count it on its next node at once. Otherwise that node could exceed its limit, and resources would come back.
     prepares = prepares or assignment.group in state.per_node
     if prepares and receiver is not None and receiver not in candidates.barred(assignment):
         target = Holder(receiver, candidates.nodes[receiver].incarnation, draft.number(), record.revision)
-    draft.happen(assignment.key, Trigger.MOVED, cause, target=target)
+    draft.apply_trigger(assignment.key, Trigger.MOVED, cause, target=target)
 
 
 def held(state: State, draft: Draft, resources: Iterable[str]) -> Iterator[Assignment]:
-    """Yield the assignments of those *resources* that a holder has and *draft* has not touched."""
+    """Yield the assignments of *resources* that are HELD and unchanged in *draft*."""
     for resource in resources:
         assignment = state.assignments[resource, 0]
         if assignment.phase is Phase.HELD and not draft.touched(assignment.key):
@@ -253,11 +253,11 @@ def held(state: State, draft: Draft, resources: Iterable[str]) -> Iterator[Assig
 
 
 class _Movable:
-    """The resources that one node could give away; of equals first those that have been there the shortest."""
+    """The resources that can be moved off one node. Ties go to the most recently assigned."""
 
     def __init__(self, state: State, draft: Draft, node: str, candidates: Candidates) -> None:
-        # A resource that was taken by force from some node, or given up by it, stays here: moved for the sake of the
-        # load, it could only come back. A line without any other resources is left out, because looking through them
+        # A resource that some node gave up or lost by a forced release stays here, because rebalancing could only
+        # bring it back. Lines that contain only such resources are skipped, because scanning them
         # after each command would be most of its cost.
         self._lines = [
             _Line(
@@ -272,9 +272,9 @@ class _Movable:
 
     def best(self, most: int, unit: int, receiver: str) -> Assignment | None:
         """
-        The resource to move to *receiver*, if the loads are *most* / *unit* apart; None if no move helps.
+        Return the resource to move to *receiver*, given a load difference of *most* / *unit*; None if no move helps.
 
-        It has the largest weight up to half of the difference, else the least weight above that.
+        This is the heaviest one up to half of the difference, or else the lightest one above that.
         """
         light = [line for line in self._lines if line.lot[0] * unit < most]
         able = [line for line in light if receiver not in self._candidates.unfit(line.lot[1])]
@@ -288,7 +288,7 @@ class _Movable:
             if self._candidates.room(assignment.group, receiver) > 0:
                 line.take(receiver)
                 return assignment
-            # It may go to another node. Only some are looked at, because each command may come here.
+            # It may go to another node. The scan is bounded, because it may run after every command.
             line.pass_over(receiver)
             self._full += 1
         return None
@@ -296,13 +296,13 @@ class _Movable:
 
 class _Line:
     """
-    Resources of one node that are alike, or are so but for what they are to be apart from. The newest is the first.
+    A node's resources that are identical for placement, except for their anti-affinity group. Newest first.
 
-    Each is looked at once for each receiver. Its companions may have moved by then, which the next command finds.
+    Each is examined once per receiver. If its anti-affinity peers move afterwards, the next command notices.
 
     Args:
-        lot: Without `apart`.
-        may_go: Whether a resource may go to a receiver; None if all may.
+        lot: Their lot, without `apart`.
+        may_go: Returns whether a resource may move to a receiver. None allows all moves.
     """
 
     def __init__(
@@ -315,7 +315,7 @@ class _Line:
         self._at: defaultdict[str, int] = defaultdict(int)
 
     def first(self, receiver: str) -> Assignment | None:
-        """The first resource that may go to *receiver*."""
+        """Return the first resource that may move to *receiver*."""
         while True:
             at = self._at[receiver]
             if at == len(self._seen):
@@ -329,11 +329,11 @@ class _Line:
             self._at[receiver] += 1
 
     def take(self, receiver: str) -> None:
-        """Take the first resource for *receiver* out."""
+        """Remove the first resource for *receiver*."""
         self._seen[self._at[receiver]] = None
 
     def pass_over(self, receiver: str) -> None:
-        """Do not return the first resource for *receiver* again."""
+        """Skip the first resource for *receiver*."""
         self._at[receiver] += 1
 
 

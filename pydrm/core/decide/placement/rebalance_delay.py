@@ -1,23 +1,22 @@
 """
-When a node gets its share of the resources. This is the one place that decides it.
+Decides when the cluster rebalances, and which nodes are included.
 
-    Rule 1.  A node that has joined waits for its share until no node has joined for a while: `Even`. Meanwhile nothing
-             is moved for the sake of the load. In a rolling restart each node comes back empty, so it gets all that
-             the next one hands over, and most resources move once.
-    Rule 2.  It does not wait if fewer than half of the nodes had stayed: after a first start or an outage.
-    Rule 3.  A node that ends again and again without handing over, while most others do not, is passed over: it gets
-             nothing that another node can hold, until `Trust`. That is never so for half of the nodes or more.
-    Rule 4.  What has no holder never waits, nor does what a node hands over.
-    Rule 5.  A cordoned node takes no part. When its cordon ends, it waits for its share as if it had joined.
-    Rule 6.  A node that holds a resource which may end it is passed over: see `isolation`.
-    Rule 7.  A node that has joined takes no part before it has said what it can hold, if any node has: see `traits`.
-    Rule 8.  A node that is impaired is passed over, and one that may be takes no part: see `impairments`.
+    Rule 1.  After a join, rebalancing is delayed until no node has joined for a while (`Even`). In a rolling restart
+             each node comes back empty and takes everything that the next one hands over, so most resources move only
+             once.
+    Rule 2.  There is no delay if fewer than half of the nodes stayed up, as after a first start or an outage.
+    Rule 3.  A node that crashes repeatedly, while most others do not, is avoided (`passed_over`): until `Trust`, it
+             gets no resource that another node can hold. This never applies to half of the nodes or more.
+    Rule 4.  Unassigned resources, and those that a node hands over, are placed without delay.
+    Rule 5.  A cordoned node is excluded. An uncordon delays rebalancing as a join does.
+    Rule 6.  A node that holds a resource that may crash it is avoided: see `isolation`.
+    Rule 7.  If any node has reported its traits, a new node is excluded until it has too: see `nodes.decide_describe`.
+    Rule 8.  An impaired node is avoided, and a possibly impaired one is excluded: see `impairments`.
 
-The state has no clock. The leader counts the time (`agent.leader.rebalancing`), and proposes Even and Trust. Only
-whether
-losses lie close together follows from the time that nodes tell with their renewals.
+The state machine has no timers. The leader measures the delays (`agent.leader.rebalancing`) and proposes `Even` and
+`Trust`. The clock readings in renewals are used only to determine whether crashes are close together.
 
-All of this counts from protocol 2 on. Before, each node gets its share as soon as it joins.
+Since protocol 2. Under protocol 1, every join triggers rebalancing immediately.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ from msgspec.structs import replace
 
 from pydrm.core.commands.nodes import Even, Trust
 from pydrm.core.decide.decision import Decision, refused
-from pydrm.core.decide.placement.isolation import isolated, still_noted, suspects_after
+from pydrm.core.decide.placement.isolation import active_suspects, isolated, suspects_after
 from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.changes import Change, EvennessChanged
@@ -39,12 +38,12 @@ LOSSES_WITHIN_MS = 10 * 60_000
 
 
 def waits(state: State) -> bool:
-    """Whether a node has joined that is to get its share later (rule 1). Call it on any thread."""
+    """Return whether rebalancing is delayed because a node has joined (rule 1). Thread-safe."""
     counted = state.evenness.counted
     if not counted:
         return False
-    # A node that is passed over may join again and again, and gets nothing anyway.
-    apart = _set_apart(state)
+    # An avoided node may rejoin repeatedly and gets no resources anyway, so it must not delay rebalancing.
+    apart = _avoided_or_cordoned(state)
     uncordoned = state.evenness.uncordoned
     return any(
         node.lives and (node.incarnation > counted or node.name in uncordoned) and node.name not in apart
@@ -53,28 +52,28 @@ def waits(state: State) -> bool:
 
 
 def unsteady(state: State) -> tuple[str, ...]:
-    """The nodes that nothing is moved to, or from, for the sake of the load (rules 3 and 5 to 8)."""
-    apart = (*_set_apart(state), *state.impairments)
+    """Return the nodes that are excluded from rebalancing (rules 3 and 5 to 8)."""
+    apart = (*_avoided_or_cordoned(state), *state.impairments)
     return (*apart, *silent(state)) if state.traits else apart
 
 
-def _set_apart(state: State) -> tuple[str, ...]:
+def _avoided_or_cordoned(state: State) -> tuple[str, ...]:
     return (*passed_over(state), *state.cordons) if state.cordons else passed_over(state)
 
 
 def silent(state: State) -> list[str]:
-    """The living nodes that have yet to say what they can hold."""
+    """Return the live nodes that have not reported their traits yet."""
     said = {name: traits.incarnation for name, traits in state.traits.items()}
     return [name for name, node in state.nodes.items() if node.lives and said.get(name) != node.incarnation]
 
 
 def passed_over(state: State) -> tuple[str, ...]:
-    """The living nodes that get nothing that another one can hold (rules 3, 6 and 8). Call it on any thread."""
+    """Return the live nodes that placement uses only as a last resort (rules 3, 6 and 8). Thread-safe."""
     return (*_crashing(state), *impaired(state)) if state.impairments else _crashing(state)
 
 
 def impaired(state: State) -> tuple[str, ...]:
-    """The living nodes that cannot open resources that work elsewhere (rule 8). Call it on any thread."""
+    """Return the live nodes that cannot open resources that work elsewhere (rule 8). Thread-safe."""
     nodes = [state.nodes.get(name) for name, impairment in state.impairments.items() if impairment.reason]
     return tuple([node.name for node in nodes if node is not None and node.lives])
 
@@ -95,7 +94,7 @@ def decide_even(state: State, command: Even) -> Decision:
         return refused(Reason.STALE, f"incarnation {state.next_incarnation - 1} has joined since")
     living = sum(node.lives for node in state.nodes.values())
     losses = _newest_loss(state.evenness)
-    evenness = Evenness(command.through, living, state.evenness.unstable, losses, suspects=still_noted(state))
+    evenness = Evenness(command.through, living, state.evenness.unstable, losses, suspects=active_suspects(state))
     return Decision(Done(), changes_to(state, evenness))
 
 
@@ -109,16 +108,16 @@ def decide_trust(state: State, command: Trust) -> Decision:
 
 
 def after_join(state: State, node: str, evenness: Evenness) -> Evenness:
-    """*evenness* when *node* joins. *state* is as it was before (rule 2)."""
+    """Return *evenness* updated for the join of *node*, given the *state* before the join (rule 2)."""
     living = sum(other.lives for name, other in state.nodes.items() if name != node)
-    # After a power cut of all, the first nodes are back before the leases of the others have ended.
+    # After a cluster-wide power failure, the first nodes are back before the leases of the others expire.
     lost = sum(one.number > evenness.losses for one in evenness.unstable)
     stayed = min(living, evenness.nodes - lost)
     return replace(evenness, counted=0) if evenness.counted and 2 * stayed < evenness.nodes else evenness
 
 
 def after_loss(state: State, node: Node) -> Evenness:
-    """The new evenness when the lease of *node* ends without a Resign. *state* is as it was before (rule 3)."""
+    """Return the rebalancing state after *node* loses its lease without resigning, given the prior *state* (rule 3)."""
     cordon = state.cordons.get(node.name)
     hands_over = node.state is NodeState.DRAINING or (cordon is not None and cordon.drains)
     has_handed_over = hands_over and not state.held_count(node.name, node.incarnation)
@@ -139,14 +138,16 @@ def after_loss(state: State, node: Node) -> Evenness:
 
 
 def after_uncordon(state: State, node: str) -> Evenness:
-    """The new evenness when the cordon of *node* ends."""
+    """Return the rebalancing state after *node* is uncordoned."""
     evenness = state.evenness
     return replace(evenness, uncordoned=tuple(sorted({*evenness.uncordoned, node}))) if evenness.counted else evenness
 
 
 def forget_cleared(state: State, limit: int) -> tuple[Change, ...]:
-    """Forget the suspects that time has cleared. Their next move would put them in doubt again otherwise."""
-    return changes_to(state, replace(state.evenness, suspects=still_noted(state)))
+    """
+    Drop the suspects whose holders have survived long enough. Otherwise their next move would revive the suspicion.
+    """
+    return changes_to(state, replace(state.evenness, suspects=active_suspects(state)))
 
 
 def changes_to(state: State, evenness: Evenness) -> tuple[Change, ...]:

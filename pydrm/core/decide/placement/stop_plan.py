@@ -1,8 +1,8 @@
 """
-`departure`: the resources that a node would hand over if it stopped now, and to which nodes.
+Predicts which resources a node would hand over if it stopped now, and to which nodes.
 
-It asks the code that decides about the real move. So on a quiet cluster both name the same resources, and as many for
-each node. Which one goes to which node may differ, because that is decided when each is released.
+The prediction uses the real placement code. On an idle cluster it lists the same resources as a real stop, and the same
+number for each node. Individual destinations may differ, because each is chosen when the resource is released.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.placement.loads import Loads
-from pydrm.core.decide.placement.rebalance import loads_of, may_leave, takers
+from pydrm.core.decide.placement.rebalance import loads_of, may_leave, next_holders
 from pydrm.core.state.records.assignments import Assignment, Phase
 from pydrm.core.state.records.requirements import Requirements, requirements_of
 from pydrm.core.state.state import State
@@ -24,8 +24,8 @@ class StopPlan(NamedTuple):
     A resource that a node would hand over.
 
     Attributes:
-        taker: Its next holder; None if no node may hold it.
-        is_good: Whether that node is not cordoned, and may have one more connection to its third party.
+        taker: The next holder, or None if no node is eligible.
+        is_good: Whether that node is uncordoned and below its connection limit for the third party.
     """
 
     assignment: Assignment
@@ -34,23 +34,23 @@ class StopPlan(NamedTuple):
 
 
 def departure(state: State, node: str) -> list[StopPlan]:
-    """Return the resources that *node* would hand over if it stopped now. Call it on any thread."""
+    """Return the resources that *node* would hand over if it stopped now. Thread-safe."""
     held = _held(state, node)
-    # Those that another thread removes meanwhile have no needs any more.
+    # Another thread may remove resources concurrently; those are skipped.
     records = [(one.resource, state.records.get(one.resource)) for one in held]
     needs = {resource: requirements_of(record.definition) for resource, record in records if record is not None}
     candidates = Candidates(state, needs.__getitem__)
     candidates.nodes.pop(node, None)
     loads = Loads(loads_of(state, candidates), candidates.capacities)
-    leaving = takers(candidates, loads, [one for one in held if one.resource in needs])
+    leaving = next_holders(candidates, loads, [one for one in held if one.resource in needs])
     return [StopPlan(one, taker, may_leave(candidates, one, taker)) for one, taker in leaving]
 
 
 def goes_on(state: State, node: str) -> bool:
     """
-    Whether anything that a drained node holds is on its way, or may be. Call it on any thread.
+    Return whether any resource of a drained node is moving or can still move.
 
-    It looks at no single resource, so it is quick.
+    Thread-safe, and fast because it does not inspect individual resources.
     """
     record = state.nodes.get(node)
     if record is None:
@@ -64,7 +64,7 @@ def goes_on(state: State, node: str) -> bool:
 
 
 class Objections:
-    """Tells why no other node may hold a resource of *node*. Call it on any thread."""
+    """Explains why no other node can hold a resource of *node*. Usable from any thread."""
 
     def __init__(self, state: State, node: str) -> None:
         self._state = state
@@ -74,9 +74,9 @@ class Objections:
         self._known: dict[tuple[Requirements, tuple[str, ...]], str] = {}
 
     def to(self, assignment: Assignment) -> str:
-        """Return what each other node has against *assignment*, in words."""
+        """Return a message with the reason why each other node cannot hold *assignment*."""
         if not self._others:
-            return "no other node runs"
+            return "no other node is running"
         record = self._state.records.get(assignment.resource)
         if record is None:
             return "it has just been removed"

@@ -11,7 +11,7 @@ from itertools import product
 import pytest
 from msgspec.structs import replace
 
-from pydrm.core.decide.handoff import IGNORED, TABLE, HookOverrides, Trigger, after
+from pydrm.core.decide.handoff import IGNORED, TABLE, Context, Trigger, after
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 
 A = Holder("a", incarnation=1, token=10, revision=5)
@@ -36,7 +36,7 @@ PARKED = Assignment("r", 0, Phase.PARKED)
 GIVEN_UP = replace(RELEASING, failed=(("a", 1),))
 GONE = None
 
-GIVEN = HookOverrides(weight=1, revision=5, ticket=20)
+GIVEN = Context(weight=1, revision=5, ticket=20)
 TO_B = replace(GIVEN, target=B)
 FOLLOWED = replace(GIVEN, following=True)
 NOBODY = replace(GIVEN, parked=True)
@@ -162,7 +162,7 @@ CELLS = [
 def _named(value: object) -> str | None:
     if isinstance(value, Trigger):
         return value.value
-    if isinstance(value, HookOverrides):
+    if isinstance(value, Context):
         return next((name for name, known in _GIVENS.items() if known == value), "given")
     if value is None:
         return "gone"
@@ -176,7 +176,7 @@ _GIVENS = {"plain": GIVEN, "with-target": TO_B, "followed": FOLLOWED, "parked": 
 
 @pytest.mark.parametrize(("before", "trigger", "given", "expected"), CELLS, ids=_named)
 def test_a_cell_of_the_handoff_table(
-    before: Assignment, trigger: Trigger, given: HookOverrides, expected: Assignment | None
+    before: Assignment, trigger: Trigger, given: Context, expected: Assignment | None
 ) -> None:
     """One case of one cell: the whole assignment is as the table says."""
     assert after(before, trigger, given) == expected
@@ -192,7 +192,7 @@ def test_the_table_has_every_cell_and_every_cell_is_tested() -> None:
 
 @pytest.mark.parametrize(("before", "trigger", "given", "expected"), CELLS, ids=_named)
 def test_a_trigger_that_changes_nothing_returns_the_same_object(
-    before: Assignment, trigger: Trigger, given: HookOverrides, expected: Assignment | None
+    before: Assignment, trigger: Trigger, given: Context, expected: Assignment | None
 ) -> None:
     """Identity is how a decision knows that there is nothing to write."""
     new = after(before, trigger, given)
@@ -205,7 +205,7 @@ def test_a_trigger_that_changes_nothing_returns_the_same_object(
 
 @pytest.mark.parametrize(("before", "trigger", "given", "expected"), CELLS, ids=_named)
 def test_rule_1_a_holder_leaves_only_by_release_death_or_force(
-    before: Assignment, trigger: Trigger, given: HookOverrides, expected: Assignment | None
+    before: Assignment, trigger: Trigger, given: Context, expected: Assignment | None
 ) -> None:
     """The holder is in the assignment until one of three triggers takes it out."""
     new = after(before, trigger, given)
@@ -217,7 +217,7 @@ def test_rule_1_a_holder_leaves_only_by_release_death_or_force(
 
 @pytest.mark.parametrize(("before", "trigger", "given", "expected"), CELLS, ids=_named)
 def test_rule_1_a_target_leaves_only_by_its_own_release_or_death(
-    before: Assignment, trigger: Trigger, given: HookOverrides, expected: Assignment | None
+    before: Assignment, trigger: Trigger, given: Context, expected: Assignment | None
 ) -> None:
     """
     With overlap the target may have a handle too. It stays in the record until it reports that handle gone, or dies.
@@ -230,7 +230,7 @@ def test_rule_1_a_target_leaves_only_by_its_own_release_or_death(
 
 @pytest.mark.parametrize(("before", "trigger", "given", "expected"), CELLS, ids=_named)
 def test_rule_2_a_release_is_never_cancelled(
-    before: Assignment, trigger: Trigger, given: HookOverrides, expected: Assignment | None
+    before: Assignment, trigger: Trigger, given: Context, expected: Assignment | None
 ) -> None:
     """A node that had to close never becomes the holder again under that token."""
     new = after(before, trigger, given)
@@ -241,7 +241,7 @@ def test_rule_2_a_release_is_never_cancelled(
 
 @pytest.mark.parametrize(("before", "trigger", "given", "expected"), CELLS, ids=_named)
 def test_rule_2_a_removal_is_never_cancelled(
-    before: Assignment, trigger: Trigger, given: HookOverrides, expected: Assignment | None
+    before: Assignment, trigger: Trigger, given: Context, expected: Assignment | None
 ) -> None:
     """The assignment stays REMOVING until it is gone, or until only the following definition is left."""
     new = after(before, trigger, given)
@@ -252,7 +252,7 @@ def test_rule_2_a_removal_is_never_cancelled(
 
 @pytest.mark.parametrize(("before", "trigger", "given", "expected"), CELLS, ids=_named)
 def test_rule_3_the_table_gives_no_holder_that_was_not_a_target(
-    before: Assignment, trigger: Trigger, given: HookOverrides, expected: Assignment | None
+    before: Assignment, trigger: Trigger, given: Context, expected: Assignment | None
 ) -> None:
     """Placement chooses among nodes. Here the new holder is the old one, the target or none."""
     new = after(before, trigger, given)
@@ -263,7 +263,7 @@ def test_rule_3_the_table_gives_no_holder_that_was_not_a_target(
 
 @pytest.mark.parametrize(("before", "trigger", "given", "expected"), CELLS, ids=_named)
 def test_rule_4_no_handle_of_an_old_revision_becomes_held(
-    before: Assignment, trigger: Trigger, given: HookOverrides, expected: Assignment | None
+    before: Assignment, trigger: Trigger, given: Context, expected: Assignment | None
 ) -> None:
     """A target that was to open an older definition is released in its turn."""
     new = after(before, trigger, given)
@@ -284,7 +284,7 @@ def test_rule_4_a_holder_of_an_old_revision_that_loses_its_target_is_released(tr
 
 @pytest.mark.parametrize(("before", "trigger", "given", "expected"), CELLS, ids=_named)
 def test_an_excluded_node_stays_excluded_whatever_happens(
-    before: Assignment, trigger: Trigger, given: HookOverrides, expected: Assignment | None
+    before: Assignment, trigger: Trigger, given: Context, expected: Assignment | None
 ) -> None:
     """Only its own report or its death lifts an exclusion, and neither is an trigger of the table."""
     new = after(replace(before, excluded=(C,)), trigger, given)
