@@ -292,7 +292,7 @@ def request_before_its_claim_is_committed(patch: pytest.MonkeyPatch) -> None:
 
 def what_fails_is_forgotten(patch: pytest.MonkeyPatch) -> None:
     """Remove a delivery whatever its result was."""
-    patch.setattr(decide_ledger, "_settle_one", lambda draft, delivery, _: draft.drop(delivery.key))
+    patch.setattr(decide_ledger, "_settle_one", lambda state, draft, delivery, _: draft.drop(delivery.key))
 
 
 def published_ids_are_not_remembered(patch: pytest.MonkeyPatch) -> None:

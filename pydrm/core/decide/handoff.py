@@ -27,8 +27,8 @@ and its record are deleted. In `IGNORED` cells the trigger changes nothing.
     PARKED         RELEASING    RELEASING      -                  -                  PARKED     -
     RESUMED        -            -              -                  -                  -          WAITING
 
-    * OPENING if a target must first open the resource (overlap) or become ready to (see `may_wait_to_connect`). OPENED means
-      that the target has done so.
+    * OPENING if a target must first open the resource (overlap) or become ready to (see `may_wait_to_connect`).
+      OPENED means that the target has done so.
 
     While the record is parked, WAITING in this table means PARKED, and a target that becomes the holder has to release
     the resource too.

@@ -206,7 +206,7 @@ def test_a_node_that_can_hold_nothing_is_not_looked_at_again_and_again(monkeypat
     describe(built, "a", "b")
     describe(built, "c", callbacks=())
     add(built, *numbered(100), on_message="trades")
-    monkeypatch.setattr("pydrm.core.decide.placement.placement.even_out", None)
+    monkeypatch.setattr("pydrm.core.decide.placement.placement.begin_rebalancing", None)
 
     add(built, "r", "s", on_message="trades")
 
