@@ -137,15 +137,15 @@ def in_a_fence(text: str) -> str:
 @pytest.mark.parametrize(
     ("name", "change", "cause"),
     [
-        ("node.toml", in_a_fence, "line 1, column 1): the line is Markdown"),
+        ("node.toml", in_a_fence, "line 1, column 1): the line is a Markdown code fence"),
         ("node.toml", lambda text: text.replace("node = ", "node =\u00a0"), "no-break space"),
         ("node.toml", lambda text: text.replace('"orders"', "“orders”"), "curly quotes"),
         ("node.toml", lambda text: "", "has no settings: they belong under [pydrm]"),
-        ("feeds.json", in_a_fence, "line 1 is not valid JSON: the line is Markdown"),
+        ("feeds.json", in_a_fence, "line 1 is not valid JSON: the line is a Markdown code fence"),
         ("feeds.json", lambda text: f"// of the desk\n{text}", "line 1 is not valid JSON: JSON has no comments"),
         ("feeds.json", lambda text: text.replace('"id"', "“id”", 1), "line 3 is not valid JSON: it has curly quotes"),
         ("feeds.jsonl", lambda text: text.replace("}\n", ",}\n", 1), "line 1 is not valid JSON: the comma before }"),
-        ("list.json", in_a_fence, "(line 1): the line is Markdown"),
+        ("list.json", in_a_fence, "(line 1): the line is a Markdown code fence"),
         ("list.json", lambda text: text.replace(": 2\n", ": 2,\n"), "trailing comma in object (line 8)"),
         ("list.json", lambda text: "\n", "it is empty"),
         (
@@ -156,7 +156,7 @@ def in_a_fence(text: str) -> str:
         (
             "list.yaml",
             lambda text: text.replace("    weight", "\tweight"),
-            "it begins with a tab, and YAML wants",
+            "it is indented with a tab, but YAML requires",
         ),
     ],
 )
@@ -171,5 +171,5 @@ def test_a_file_that_cannot_be_read_is_refused_with_the_line_and_the_cause(
 
 @pytest.mark.parametrize("name", ["node.toml", "feeds.json"])
 def test_a_legacy_code_page_is_refused_with_the_way_out(name: str, tmp_path: Path) -> None:
-    with pytest.raises((ConfigurationError, Failed), match="is not UTF-8, so save it as UTF-8"):
+    with pytest.raises((ConfigurationError, Failed), match="must be encoded in UTF-8"):
         read(name, SAMPLES[name][1].encode("cp1252", "replace"), tmp_path)

@@ -1,5 +1,5 @@
 """
-The settings of a node, from arguments, `PYDRM_*` in the environment, a TOML file and defaults.
+Node configuration, read from arguments, `PYDRM_*` environment variables, a TOML file and defaults.
 """
 
 from pydrm.config.config import Config

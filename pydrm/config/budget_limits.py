@@ -1,5 +1,5 @@
 """
-Checks the limits of a budget that an app or a configuration file gives.
+Validation of the budget limits given by an application or a configuration file.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def budget_of(group: object, limits: Mapping[str, object], *, prefix: str = "") 
     Return the command that sets *limits* for *group*; a limit that is None is not set.
 
     Args:
-        prefix: Comes before the names of fields in errors.
+        prefix: Prepended to field names in error messages.
 
     Raises:
         ConfigurationError: A limit is unknown or out of range, or none is set.
@@ -31,9 +31,11 @@ def budget_of(group: object, limits: Mapping[str, object], *, prefix: str = "") 
     name = checked_group(group, f"{prefix}group")
     for limit in limits:
         if limit not in LIMITS:
-            raise ConfigurationError(f"is unknown; known are {', '.join(LIMITS)}", field=prefix + limit)
+            raise ConfigurationError(f"is unknown; valid limits: {', '.join(LIMITS)}", field=prefix + limit)
     if all(limits.get(limit) is None for limit in LIMITS):
-        raise ConfigurationError(f"a budget needs a limit: {', '.join(LIMITS)}", field=f"{prefix}{LIMITS[0]}")
+        raise ConfigurationError(
+            f"a budget needs at least one limit: {', '.join(LIMITS)}", field=f"{prefix}{LIMITS[0]}"
+        )
     return SetBudget(
         name,
         connects_per_s=_rate(limits, "connects_per_second", prefix),
@@ -45,7 +47,7 @@ def budget_of(group: object, limits: Mapping[str, object], *, prefix: str = "") 
 
 
 def limits_of(budget: SetBudget) -> dict[str, float]:
-    """Return the limits that *budget* sets, by name, as `budget_of` takes them."""
+    """Return the limits that *budget* sets, by name, in the form that `budget_of` accepts."""
     values = (
         budget.connects_per_s,
         budget.connections,
@@ -58,10 +60,10 @@ def limits_of(budget: SetBudget) -> dict[str, float]:
 
 def checked_group(value: object, field: str) -> str:
     """
-    Return *value* if it can be the name of a group: the name of a host, or any other.
+    Validate and return a group name, which may be a host name or any other string.
 
     Raises:
-        ConfigurationError: It cannot.
+        ConfigurationError: *value* is not a valid group name.
     """
     if not isinstance(value, str) or not 1 <= len(value) <= GROUP_CHARACTERS_MAX or not value.isprintable():
         raise ConfigurationError(
@@ -72,9 +74,9 @@ def checked_group(value: object, field: str) -> str:
 
 def host_in(name: str) -> str:
     """
-    Return the host in *name*, as kinds name the group of a url's host; "" if there is none.
+    Return the host in *name*, normalized like the default group of a URL, or "" if there is none.
 
-    *name* may be a url, host:port or a host in capitals. A word without a dot is a name like any other.
+    *name* may be a URL, host:port or an upper-case host. A word without a dot is treated as an ordinary name.
     """
     text = name.strip()
     try:

@@ -1,9 +1,9 @@
 """
-`Config`: every setting of a node, with its default, checked field by field.
+`Config`: the settings of a node, with their defaults and validation.
 
-A value comes from the first of four places that has one: arguments, `PYDRM_*` in the environment, the TOML file, the
-default. `pydrm.config.values` reads the first three. An error names the setting that cannot work. Nothing here opens a
-socket or touches the data directory: an address that is in use is found when the node starts.
+In order of precedence, values come from arguments, `PYDRM_*` environment variables, the TOML file and the defaults.
+`pydrm.config.values` reads the first three. Errors name the invalid setting. This module opens no sockets and doesn't
+touch the data directory, so an address that is in use is only detected when the node starts.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ logger = get_logger("pydrm.config")
 # A constant, because the signature of `ResourceManager` shows it.
 CLOSE_TIMEOUT_DEFAULT = 2.0
 
-# "Choosing lease_ttl" in docs/configuration.md has the reason.
+# See "Choosing lease_ttl" in docs/configuration.md for the rationale.
 LEASE_TTL_DEFAULT = 1.5
 
 
 @attrs.frozen
 class Config:
     """
-    The settings of one node, checked; made by `load`.
+    The validated settings of one node. Create an instance with `load`.
 
     A setting has the same name here, in the TOML file and as an argument of `ResourceManager`. Times are in seconds.
     Paths are relative to the working directory.
@@ -47,45 +47,44 @@ class Config:
         bind: The host:port on which this node listens for peers. Required with `peers`, except for a worker.
         advertise: The host:port at which peers reach this node. Default: `bind`; if that is 0.0.0.0 or [::], this
             node's address in `peers`.
-        role: "voter", or "worker" for a node that follows the voters in `peers` without a vote. Both hold resources.
-        admin: The host:port of the admin API; None: this node has none.
-        admin_token_file: A file with the tokens, one a line, of which a client of the admin API must show one. None:
-            there are none.
-        admin_tls: Whether the admin API has TLS, with the three files below. Then a certificate of the same CA will do
-            instead of a token.
-        data_dir: The directory of this node's log and identity; never share or copy it. Required for a voter with
-            peers. None keeps a cluster of one, or a worker, in memory.
-        tls_cert, tls_key, tls_ca: PEM files, as `pydrm certs` makes them: all three or none. Required beyond loopback.
-        insecure: Allows a node to do without TLS beyond loopback, in a network that no stranger can reach.
-        lease_ttl: How long a node's lease lasts. A killed node's resources get a new holder about that much later. It
-            counts when the cluster is formed; after that, `drm.settings` changes it for all nodes.
-        even_after: How long no node must have joined before the nodes that did get their share of the resources; 0: at
-            once. So a deploy moves each resource as seldom as can be. The leader's value counts.
-        labels: What resources may require of this node, such as {"region": "eu"}. Resources that are to be apart are
-            held in different zones, if the nodes have the label "zone".
+        role: "voter", or "worker" for a non-voting node that follows the voters in `peers`. Both hold resources.
+        admin: The host:port of the admin API. None disables it on this node.
+        admin_token_file: A file with one admin token per line. Clients of the admin API must present one of them. None:
+            no tokens are configured.
+        admin_tls: Whether the admin API uses TLS, with the three files below. If so, a client certificate from the same
+            CA is accepted instead of a token.
+        data_dir: The directory for this node's Raft log and identity; never share or copy it. Required for a voter with
+            peers. With None, a single-node cluster or a worker keeps its state in memory.
+        tls_cert, tls_key, tls_ca: PEM files, as created by `pydrm certs`. Set all three or none. Required for
+            non-loopback addresses.
+        insecure: Allows non-loopback addresses without TLS. Only use it in a trusted network.
+        lease_ttl: The duration of a node's lease. The resources of a killed node fail over after about this long. Only
+            used when the cluster is formed; afterwards, change it for all nodes with `drm.settings`.
+        even_after: How long to wait after the last node has joined before rebalancing; 0 rebalances immediately. The
+            delay minimizes moves during a deploy. The leader's value applies.
+        labels: Node labels that resources can require, such as {"region": "eu"}. If nodes have a "zone" label,
+            resources with anti-affinity (`apart`) are spread across zones.
         capacity: This node's share of the load in proportion to other nodes: with 2.0 it gets twice as much.
         drain_timeout: How long a stopping node may take to hand over its resources. It stops earlier if no other node
             can take them.
-        close_timeout: How long a handler may take to close a resource before its connections are cut.
+        close_timeout: How long a handler may take to close a resource before its connections are force-closed.
         stall_timeout: How long the app's event loop may be blocked before the node gives up its lease.
-        on_unfenced: What happens to a handler that goes on after the lease is over and cannot be cut. "exit" ends the
-            process, with code 70. "token" lets the handler go on: then the third party must refuse old fencing tokens,
-            or the resource is held twice.
-        give_up_after: How many failures of a handler in a row make another node try; 0: this node tries for ever. A
-            resource's field of the same name overrides it.
-        quarantine: How long a resource that no node could open is left alone before a node tries again.
-        checkpoint_interval: How often checkpoints of one resource are saved: at most once in this time.
-        readable_variables: Definitions may refer to environment variables whose names begin with one of these; None: to
-            any.
-        readable_directories: Definitions may refer to files in these directories, which are absolute; None: to any.
+        on_unfenced: What to do if a handler keeps running after the lease has expired and cannot be force-closed.
+            "exit" exits the process with code 70. "token" lets the handler continue; the third party must then reject
+            stale fencing tokens, or the resource is held twice.
+        give_up_after: The number of consecutive handler failures after which another node takes over; 0 retries on this
+            node forever. A resource's field of the same name overrides it.
+        quarantine: How long to wait before retrying a resource that no node could open.
+        checkpoint_interval: The minimum time between two saved checkpoints of a resource.
+        readable_variables: Name prefixes of the environment variables that definitions may refer to. None allows all.
+        readable_directories: Absolute paths of the directories whose files definitions may refer to. None allows all.
         websocket_transport: The library for websockets: "websockets", or "picows", which needs the extra "fast".
-        peers: The host:port of each voter by name. The list that is given may leave this node out. Empty: a cluster of
-            one.
+        peers: The host:port of each voter, by name. This node may be omitted. Empty for a single-node cluster.
         resources: Added once the node has joined, unless the cluster has a resource with that id.
-        sources: Resources that bring further resources; added like `resources`. Their kinds begin with "source.", which
-            may be left out in the file and in arguments.
-        budgets: The limits of groups; set once the node has joined, for groups that have no limit. Given by group, with
-            the arguments of `drm.budgets.set`.
+        sources: Resources that provide lists of other resources; added like `resources`. Their kinds start with
+            "source.", which may be omitted in the file and in arguments.
+        budgets: The arguments of `drm.budgets.set`, by group. Applied once the node has joined, to groups that have no
+            limit yet.
     """
 
     cluster: str
@@ -119,27 +118,27 @@ class Config:
     even_after: float = attrs.field(default=60.0, kw_only=True)
     labels: Mapping[str, str] = attrs.field(default=MappingProxyType({}), kw_only=True)
     capacity: float = attrs.field(default=1.0, kw_only=True)
-    # Not a setting, but the names of those that have no default.
+    # Not a setting: the names of the settings that were set explicitly.
     _given: frozenset[str] = attrs.field(default=frozenset(), alias="given", kw_only=True, eq=False, repr=False)
 
     def is_given(self, name: str) -> bool:
-        """Return whether the setting *name* was given, and is not the default."""
+        """Return whether the setting *name* was set explicitly."""
         return name in self._given
 
     @classmethod
     def load(cls, path: Path | str | None = None, environ: Mapping[str, str] | None = None, **arguments: Any) -> Config:
         """
-        Read the settings of a node from *arguments*, *environ* and the TOML file at *path*, and check them.
+        Load and validate the settings of a node from *arguments*, *environ* and the TOML file at *path*.
 
-        An argument that is None counts as not given.
+        Arguments that are None are ignored.
 
         Args:
-            path: None: the file that PYDRM_CONFIG names in *environ*, if it is there.
-            environ: Usually `os.environ`; None: the environment is not read.
+            path: Defaults to the file named by PYDRM_CONFIG in *environ*, if set.
+            environ: Usually `os.environ`. If None, the environment is not read.
 
         Raises:
-            ConfigurationError: A setting is missing or cannot be used; `.field` names it.
-            InvalidResource: The same for one of `resources` or `sources`.
+            ConfigurationError: A setting is missing or invalid; `.field` names it.
+            InvalidResource: An entry of `resources` or `sources` is invalid.
         """
         given = {name: value for name, value in arguments.items() if value is not None}
         environ = environ or {}
@@ -153,11 +152,11 @@ class Config:
 @attrs.frozen
 class Applicable:
     """
-    The part of a TOML file that is for the cluster, and not for one node.
+    The cluster-wide part of a TOML file, without the settings of the node.
 
     Attributes:
         cluster: The cluster's name; None if the file leaves it to the environment.
-        resources: Those in `resources`, and then those in `sources`.
+        resources: The entries of `resources`, followed by those of `sources`.
     """
 
     cluster: str | None
@@ -167,15 +166,15 @@ class Applicable:
     @classmethod
     def load(cls, path: Path | str) -> Applicable:
         """
-        Read the file at *path*. The settings of its node are not checked: some may come from the environment.
+        Read the file at *path*. Node settings are not validated, because some may come from the environment.
 
         Raises:
-            ConfigurationError: The file cannot be read, or one of its resources, sources or budgets cannot be used.
+            ConfigurationError: The file cannot be read, or one of its resources, sources or budgets is invalid.
         """
         raw = RawSettings.read(_NAMES, {}, {}, Path(path))
         read = {name: READERS[name](raw, name) if name in raw else () for name in ("resources", "sources", "budgets")}
         resources = (*read["resources"], *read["sources"])
-        _refuse_repeated_ids(resources)
+        _reject_duplicate_ids(resources)
         return cls(raw.name("cluster") if "cluster" in raw else None, resources, read["budgets"])
 
 
@@ -185,7 +184,7 @@ _NAMES = tuple(field.name for field in attrs.fields(Config) if not field.name.st
 
 def _checked(raw: RawSettings) -> Config:
     cluster, node = raw.name("cluster"), raw.name("node")
-    # `Config` has the defaults of all that is not given.
+    # `Config` supplies the defaults.
     settings = {name: read(raw, name) for name, read in READERS.items() if name in raw}
     listed: dict[str, str] = settings.pop("peers", {})
     is_worker = settings.get("role") == "worker"
@@ -193,18 +192,18 @@ def _checked(raw: RawSettings) -> Config:
     if is_worker:
         _check_worker(node, listed)
     elif not alone and "data_dir" not in settings:
-        raise ConfigurationError("is required with peers: a voter must remember how it voted", field="data_dir")
-    # No node connects to a worker, or to a cluster of one, so any free port will do.
-    unvisited = alone or is_worker
-    bind = _bind(raw, unvisited)
-    advertise = _advertise(raw, bind, listed.get(node), unvisited)
+        raise ConfigurationError("is required with peers: a voter must persist its votes", field="data_dir")
+    # No node connects to a worker or a single-node cluster, so any free port will do.
+    no_inbound = alone or is_worker
+    bind = _bind(raw, no_inbound)
+    advertise = _advertise(raw, bind, listed.get(node), no_inbound)
     peers = listed | {node: advertise} if listed and not is_worker else listed
-    _refuse_shared_addresses(peers)
+    _reject_shared_addresses(peers)
     if settings.get("admin") == bind and not bind.endswith(":0"):
         raise ConfigurationError("must differ from bind", field="admin")
     # Whether TLS is required is decided at the start, when the host names are resolved.
     _check_tls(settings)
-    _refuse_repeated_ids((*settings.get("resources", ()), *settings.get("sources", ())))
+    _reject_duplicate_ids((*settings.get("resources", ()), *settings.get("sources", ())))
     return Config(
         cluster=cluster,
         node=node,
@@ -216,25 +215,25 @@ def _checked(raw: RawSettings) -> Config:
     )
 
 
-def _bind(raw: RawSettings, unvisited: bool) -> str:
-    if "bind" not in raw and unvisited:
+def _bind(raw: RawSettings, no_inbound: bool) -> str:
+    if "bind" not in raw and no_inbound:
         return "127.0.0.1:0"
     if "bind" not in raw:
         raise ConfigurationError("is required with peers", field="bind")
-    return checked_address(raw["bind"], "bind", port_0=unvisited, wildcard=True)
+    return checked_address(raw["bind"], "bind", port_0=no_inbound, wildcard=True)
 
 
-def _advertise(raw: RawSettings, bind: str, listed: str | None, unvisited: bool) -> str:
+def _advertise(raw: RawSettings, bind: str, listed: str | None, no_inbound: bool) -> str:
     if "advertise" in raw:
         return checked_address(raw["advertise"], "advertise")
-    if unvisited or not is_wildcard(bind):
+    if no_inbound or not is_wildcard(bind):
         return bind
     if listed is None:
         raise ConfigurationError(f"is required: peers cannot connect to {bind}", field="advertise")
     return listed
 
 
-def _refuse_shared_addresses(peers: Mapping[str, str]) -> None:
+def _reject_shared_addresses(peers: Mapping[str, str]) -> None:
     owners: dict[str, str] = {}
     for name, address in peers.items():
         other = owners.setdefault(address, name)
@@ -244,23 +243,23 @@ def _refuse_shared_addresses(peers: Mapping[str, str]) -> None:
 
 def _check_worker(node: str, listed: Mapping[str, str]) -> None:
     if node in listed:
-        raise ConfigurationError("is a worker, which is not listed among the voters in peers", field="node")
+        raise ConfigurationError("is a worker and must not be listed among the voters in peers", field="node")
     if not listed:
-        raise ConfigurationError("is required: a worker follows the voters that it lists", field="peers")
+        raise ConfigurationError("is required: a worker needs the addresses of the voters", field="peers")
 
 
 def _check_tls(settings: Mapping[str, Any]) -> None:
-    """Refuse some of the three files without the others, and all of them with `insecure`."""
+    """Reject an incomplete set of TLS files, and TLS combined with `insecure`."""
     missing = [field for field in _TLS if field not in settings]
     if not missing and settings.get("insecure"):
-        raise ConfigurationError("contradicts tls_cert, tls_key and tls_ca: leave it out", field="insecure")
+        raise ConfigurationError("cannot be combined with tls_cert, tls_key and tls_ca; remove it", field="insecure")
     if missing and settings.get("admin_tls"):
         raise ConfigurationError(f"needs {', '.join(_TLS)}", field="admin_tls")
     if missing and len(missing) < len(_TLS):
-        raise ConfigurationError(f"is missing: {', '.join(_TLS)} belong together", field=missing[0])
+        raise ConfigurationError(f"is missing: {', '.join(_TLS)} must be set together", field=missing[0])
 
 
-def _refuse_repeated_ids(resources: Iterable[Resource]) -> None:
+def _reject_duplicate_ids(resources: Iterable[Resource]) -> None:
     seen: set[str] = set()
     for resource in resources:
         if resource.id in seen:
@@ -272,15 +271,15 @@ def _warn_of_open_admin(config: Config) -> None:
     is_restricted = config.admin_token_file is not None or config.admin_tls
     if config.admin is not None and not is_restricted and not is_loopback(config.admin):
         logger.warning(
-            "the admin API has no password: everyone who reaches %s can add and remove resources; admin_token_file or "
-            "admin_tls restricts it",
+            "the admin API has no authentication: anyone who can reach %s can add and remove resources; set "
+            "admin_token_file or admin_tls to restrict access",
             config.admin,
             extra=event("admin.open_to_all", node=config.node),
         )
 
 
 def _warn_of_missing_peers(config: Config, environ: Mapping[str, str]) -> None:
-    """Warn if a cluster of one looks like a replica whose list of peers got lost."""
+    """Warn if a single-node cluster looks like a replica whose peer list is missing."""
     if config.peers:
         return
     if "PYDRM_PEERS" in environ:
@@ -290,8 +289,8 @@ def _warn_of_missing_peers(config: Config, environ: Mapping[str, str]) -> None:
     else:
         return
     logger.warning(
-        "%s, so %s is a cluster of one: if other replicas run like this, EACH of them holds every resource. List all "
-        "voters in peers; for a cluster of one, remove PYDRM_PEERS and bind",
+        "%s, so %s is a single-node cluster: if other replicas run like this, EACH of them holds every resource. "
+        "List all voters in peers; for a single node, remove PYDRM_PEERS and bind",
         cause,
         config.node,
         extra=event("config.no_peers", node=config.node),

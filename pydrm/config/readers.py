@@ -1,4 +1,4 @@
-"""`READERS`: how each setting is read from its raw value, and checked."""
+"""`READERS`: the function that parses and validates each setting."""
 
 from __future__ import annotations
 
@@ -36,14 +36,15 @@ def _labels(raw: RawSettings, field: str) -> Mapping[str, str]:
     labels = labels_of(dict(value)) if isinstance(value, Mapping) else None
     if labels is None:
         raise ConfigurationError(
-            f'must be a table of up to {LABELS_MAX} short texts, such as {{region = "eu"}}, not {value!r}', field=field
+            f'must be a table of up to {LABELS_MAX} short strings, like {{region = "eu"}}, not {value!r}',
+            field=field,
         )
     return MappingProxyType(dict(labels))
 
 
 def _admin(raw: RawSettings, field: str) -> str:
     value = raw[field]
-    # A port alone, as the commands take it in --admin and PYDRM_ADMIN too.
+    # Accept a bare port, as the CLI does in --admin and PYDRM_ADMIN.
     if isinstance(value, (str, int)) and re.fullmatch("[0-9]{1,5}", str(value)):
         value = f"127.0.0.1:{value}"
     return checked_address(value, field, port_0=True, wildcard=True)
@@ -79,7 +80,7 @@ def _resource(item: object) -> Resource:
 
 
 def _with_source_prefix(item: object) -> object:
-    """Return the table *item* with "source." before its kind; anything else unchanged."""
+    """Return the table *item* with its kind prefixed by "source."; return other values unchanged."""
     if not isinstance(item, Mapping) or not isinstance(item.get("kind"), str):
         return item
     return {**item, "kind": SOURCE_PREFIX + item["kind"].removeprefix(SOURCE_PREFIX)}
@@ -97,7 +98,7 @@ def _budgets(raw: RawSettings, field: str) -> tuple[SetBudget, ...]:
 
 
 def _joined(tables: Mapping[str, Any], before: str = "") -> dict[str, Any]:
-    """Join the names of nested tables: TOML reads [pydrm.budgets.api.example.com] without quotes as three of them."""
+    """Flatten nested tables: without quotes, TOML parses [pydrm.budgets.api.example.com] as three levels."""
     joined: dict[str, Any] = {}
     for name, table in tables.items():
         inner = {key: value for key, value in table.items() if isinstance(value, Mapping)} if _is_table(table) else {}

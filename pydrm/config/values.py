@@ -1,7 +1,7 @@
 """
-`RawSettings`: the settings of a node as arguments, environment and file have them, read value by value.
+`RawSettings`: unvalidated settings from arguments, the environment and the TOML file.
 
-An unknown name is refused: otherwise a misspelt setting would silently keep its default.
+Unknown names are rejected; otherwise a misspelled setting would silently keep its default.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ logger = get_logger("pydrm.config")
 
 _NAME = re.compile(r"[A-Za-z0-9._-]{1,64}")
 
-# Settings that are tables, which a variable of the environment cannot hold.
+# Settings that are tables and cannot be set through environment variables.
 _TABLES = ("resources", "sources", "budgets")
 
 
 class RawSettings(dict[str, Any]):
     """
-    The values that were given, by the names of their settings.
+    The raw values, by setting name.
 
-    Numbers, switches and lists may be strings, because the environment has nothing else. Each method checks one
-    setting and returns its value in the type that `Config` has. It raises ConfigurationError, which names the setting.
+    Numbers, booleans and lists may be strings, since they can come from the environment. Each method validates one
+    setting and converts it to the type used by `Config`, or raises a ConfigurationError that names the setting.
     """
 
     @classmethod
@@ -41,21 +41,21 @@ class RawSettings(dict[str, Any]):
         cls, names: Collection[str], arguments: Mapping[str, Any], environ: Mapping[str, str], path: Path | None
     ) -> Self:
         """
-        Collect the settings: *arguments* win over *environ*, and that over the TOML file at *path*.
+        Collect the settings. *arguments* override *environ*, which overrides the TOML file at *path*.
 
         Args:
-            names: All settings that exist.
+            names: The valid setting names.
 
         Raises:
             ConfigurationError: The file cannot be read, or a name is unknown.
         """
-        _refuse_unknown(arguments, names)
+        _reject_unknown(arguments, names)
         in_file = _from_file(path, names) if path is not None else {}
         return cls({**in_file, **_from_environment(environ, names), **arguments})
 
     def name(self, field: str) -> str:
         if field not in self:
-            ways = f"set it in the configuration file, which PYDRM_CONFIG may name, or as PYDRM_{field.upper()}"
+            ways = f"set it in the configuration file (PYDRM_CONFIG) or as PYDRM_{field.upper()}"
             raise ConfigurationError(f"is missing; {ways}", field=field)
         return checked_name(self[field], field)
 
@@ -108,7 +108,7 @@ class RawSettings(dict[str, Any]):
         texts = tuple(value)
         for text in texts:
             if not isinstance(text, (str, Path)) or not str(text):
-                raise ConfigurationError(f"must be a list of strings that are not empty, not {text!r}", field=field)
+                raise ConfigurationError(f"must be a list of non-empty strings, not {text!r}", field=field)
         return tuple(map(str, texts))
 
     def one_of(self, field: str, *, allowed: tuple[str, ...]) -> str:
@@ -120,19 +120,19 @@ class RawSettings(dict[str, Any]):
 
 def checked_name(value: object, field: str) -> str:
     """
-    Return *value* if it can be the name of a cluster or a node.
+    Validate and return the name of a cluster or node.
 
     Raises:
-        ConfigurationError: It cannot.
+        ConfigurationError: *value* is not a valid name.
     """
     if not isinstance(value, str) or not _NAME.fullmatch(value):
         raise ConfigurationError(f"must be 1 to 64 letters, digits, '.', '_' or '-', not {value!r}", field=field)
-    # Plain, because it is part of requests, and the codec knows no other strings.
+    # The name is sent in requests, and the codec doesn't support str subclasses.
     return str(value)
 
 
 def _number(value: object) -> float:
-    """Return *value* as a number, "10s" and a timedelta in seconds; anything else as NaN. True is a slip, not 1."""
+    """Convert a number, "10s" or a timedelta to seconds. Return NaN for anything else, including booleans."""
     if isinstance(value, timedelta):
         return value.total_seconds()
     if isinstance(value, bool):
@@ -146,7 +146,7 @@ def _number(value: object) -> float:
 
 
 class _FromVariable(str):
-    """The value of a variable without the quotes and such of an env file; `given` is the whole value."""
+    """An environment variable's value without env-file quotes and whitespace; `given` is the original value."""
 
     __slots__ = ("given",)
 
@@ -160,21 +160,21 @@ class _FromVariable(str):
 
 def _path_in_use(field: str, path: Path, given: str) -> Path:
     """
-    Return *path* with the home directory for "~"; or *given* as it is, if there is data.
+    Return *path* with "~" expanded, or the literal path *given* if it already contains data.
 
-    Older versions took each character as a part of the name, and made a directory "~". A voter whose data lies there
-    would lose its memory if it began anew at another place.
+    Older versions used the path literally and created a directory named "~". A voter with data there would lose its
+    state if it started in a different directory.
     """
     try:
         path = path.expanduser()
     except RuntimeError:
-        # No user has this name, so "~data" is a name like any other.
+        # There is no such user, so "~data" is an ordinary name.
         return path
     former = Path(given)
     if former == path or not _has_content(former):
         return path
     logger.warning(
-        "%s: %r is a path with data, and is used as it is. To mend it, stop the node and run: %s",
+        "%s: %r contains data, so the path is used literally. To fix this, stop the node and run: %s",
         field,
         given,
         _move(former.absolute(), path.absolute()),
@@ -184,7 +184,7 @@ def _path_in_use(field: str, path: Path, given: str) -> Path:
 
 
 def _move(source: Path, target: Path) -> str:
-    """Return the shell command that makes *source* become *target*; into an existing directory `mv` would move it."""
+    """Return a shell command that renames *source* to *target*, even if *target* is an existing directory."""
     steps = [["mkdir", "-p", str(target.parent)]] if not target.parent.exists() else []
     if target.exists():
         steps.append(["mv", str(target), f"{target}.before"] if _has_content(target) else ["rmdir", str(target)])
@@ -192,7 +192,7 @@ def _move(source: Path, target: Path) -> str:
 
 
 def _shell_word(text: str) -> str:
-    """Quote *text* for a shell. A control character would act on the terminal or the log, so its number is written."""
+    """Quote *text* for a shell. Control characters are escaped so they cannot affect the terminal or logs."""
     if text.isprintable():
         return shlex.quote(text)
     written = "".join(
@@ -219,7 +219,7 @@ def _from_file(path: Path, names: Collection[str]) -> dict[str, Any]:
     except OSError as error:
         raise ConfigurationError(f"cannot be read: {error.strerror}", field=str(path)) from error
     except UnicodeDecodeError as error:
-        raise ConfigurationError(f"is not UTF-8, so save it as UTF-8: {error}", field=str(path)) from error
+        raise ConfigurationError(f"must be encoded in UTF-8: {error}", field=str(path)) from error
     except tomllib.TOMLDecodeError as error:
         raise ConfigurationError(
             f"is not valid TOML: {parse_problem(error, text.encode())}", field=str(path)
@@ -227,30 +227,30 @@ def _from_file(path: Path, names: Collection[str]) -> dict[str, Any]:
     for name in content:
         if name in names:
             raise ConfigurationError("belongs under [pydrm]", field=name)
-    _refuse_unknown(content, ("pydrm",))
+    _reject_unknown(content, ("pydrm",))
     if not content:
         raise ConfigurationError("has no settings: they belong under [pydrm]", field=str(path))
     table = content.get("pydrm")
     if not isinstance(table, dict):
         raise ConfigurationError("must be a table, [pydrm]", field="pydrm")
-    _refuse_unknown(table, names)
+    _reject_unknown(table, names)
     return table
 
 
 def _from_environment(environ: Mapping[str, str], names: Collection[str]) -> dict[str, Any]:
     """
-    Return the settings that are in `PYDRM_*`; an empty variable counts as not given.
+    Return the settings from `PYDRM_*` variables, ignoring empty ones.
 
     Other programs set variables with this prefix too: Kubernetes sets PYDRM_SERVICE_HOST for a service called pydrm. So
-    an unknown variable is refused only if it looks like a misspelt setting.
+    an unknown variable is rejected only if it looks like a misspelled setting.
     """
     names = [name for name in names if name not in _TABLES]
     found: dict[str, Any] = {}
     for variable, given in environ.items():
-        if not given:  # None, too: readers of env files give that for a line without a value
+        if not given:  # also None, which env-file parsers return for a line without a value
             continue
         value = _FromVariable(given)
-        # The first variable of an env file has its byte order mark.
+        # The first variable of an env file may start with a byte order mark.
         variable = variable.removeprefix("\ufeff")
         if not variable.startswith("PYDRM_") or not value:
             continue
@@ -259,7 +259,7 @@ def _from_environment(environ: Mapping[str, str], names: Collection[str]) -> dic
             found[name] = value
         elif close := difflib.get_close_matches(name, names, n=1, cutoff=0.75):
             raise ConfigurationError(f"is unknown; did you mean PYDRM_{close[0].upper()}?", field=variable)
-    # The commands read the URLs of the nodes' admin APIs from the same variable; a node cannot listen on these.
+    # The CLI reads admin API URLs from the same variable; a node cannot listen on those.
     if any(mark in found.get("admin", "") for mark in ("://", ",", "unix:")):
         del found["admin"]
     for name, example in (("peers", "name=host:port,name=host:port"), ("labels", "region=eu,zone=1")):
@@ -273,14 +273,14 @@ def _table_from_text(text: str, field: str, example: str) -> dict[str, str]:
     for part in filter(None, re.split(r"[,;\s]+", re.sub(r"\s*=\s*", "=", text))):
         name, separator, value = part.partition("=")
         if not separator or name in table:
-            raise ConfigurationError(f"must be {example} with no name twice, not {text!r}", field=field)
+            raise ConfigurationError(f"must be {example} without duplicate names, not {text!r}", field=field)
         table[name] = value
     return table
 
 
-def _refuse_unknown(given: Iterable[str], known: Collection[str]) -> None:
+def _reject_unknown(given: Iterable[str], known: Collection[str]) -> None:
     for name in given:
         if name not in known:
             close = difflib.get_close_matches(name, known, n=1)
-            hint = f"did you mean {close[0]!r}?" if close else f"known are {', '.join(known)}"
+            hint = f"did you mean {close[0]!r}?" if close else f"valid names: {', '.join(known)}"
             raise ConfigurationError(f"is unknown; {hint}", field=name)

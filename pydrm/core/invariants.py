@@ -1,7 +1,7 @@
 """
-`check(state)`: finds violations of the rules for every state, after each entry of the log.
+`check(state)`: verifies the invariants that must hold after every Raft log entry.
 
-It is for tests and the simulator. It looks at every record, so it is slow.
+Intended for tests and the simulator. It scans every record, so it is slow.
 """
 
 from __future__ import annotations
@@ -31,25 +31,25 @@ _HAS_HOLDER = {phase: phase not in (Phase.WAITING, Phase.PARKED) for phase in Ph
 
 
 def check(state: State) -> list[str]:
-    """Returns each violated invariant in words; an empty list if there is none."""
+    """Return a description of each violated invariant."""
     return [
-        *_settings_make_sense(state),
+        *_check_settings(state),
         *_each_assignment(state),
         *_assignments_fit_records(state),
         *_holders_are_known_incarnations(state),
         *verify(state),
-        *_sessions_belong_to_the_living(state),
+        *_sessions_are_live(state),
         *_load_is_even(state),
-        *_budgets_make_sense(state),
+        *_check_budgets(state),
         *_watermarks_are_of_incarnations(state),
     ]
 
 
 def verify(state: State) -> list[str]:
     """
-    Check that the digests, the indexes and the counter follow from the records; returns each violation in words.
+    Check the digests, indexes and counter against the records, and return a description of each violation.
 
-    This is for a state that was restored from bytes. It takes seconds for a million resources.
+    Intended for a state restored from a snapshot. Takes seconds for a million resources.
     """
     return [
         *_tokens_are_unique_and_past(state),
@@ -61,7 +61,7 @@ def verify(state: State) -> list[str]:
     ]
 
 
-def _settings_make_sense(state: State) -> Iterator[str]:
+def _check_settings(state: State) -> Iterator[str]:
     settings = state.settings
     if settings is None:
         return
@@ -70,7 +70,7 @@ def _settings_make_sense(state: State) -> Iterator[str]:
         yield f"the voters are {settings.voters}"
     for name, node in state.nodes.items():
         if node.lives and node.protocol < settings.protocol:
-            yield f"{name} lives at protocol {node.protocol}, in force is {settings.protocol}"
+            yield f"{name} is live at protocol {node.protocol}, but the active protocol is {settings.protocol}"
 
 
 def _each_assignment(state: State) -> Iterator[str]:
@@ -98,7 +98,7 @@ def _assignments_fit_records(state: State) -> Iterator[str]:
         if record.parked is not None and assignment.phase in (Phase.HELD, Phase.OPENING):
             yield f"{name} is {assignment.phase.value} although it is parked"
         if record.following is not None and assignment.phase is not Phase.REMOVING:
-            yield f"{name} has a following definition and is {assignment.phase.value}"
+            yield f"{name} has a pending definition and is {assignment.phase.value}"
         if assignment.phase is Phase.HELD and assignment.holder and assignment.holder.revision != record.revision:
             yield f"{name} is held at revision {assignment.holder.revision}, defined at {record.revision}"
     for name, slot in state.assignments:
@@ -124,7 +124,7 @@ def _holders_are_known_incarnations(state: State) -> Iterator[str]:
         for holder in assignment.holders():
             incarnation = (holder.node, holder.incarnation)
             if not state.is_current(incarnation) and incarnation not in state.index.dead:
-                yield f"{assignment.key} may be held by {incarnation}, which has ended and is not noted as dead"
+                yield f"{assignment.key} may be held by {incarnation}, which has ended and is not marked as dead"
 
 
 def _index_follows_from_assignments(state: State) -> Iterator[str]:
@@ -159,14 +159,14 @@ def _index_follows_from_assignments(state: State) -> Iterator[str]:
             yield f"index.{name} is not in the order of its {len(queue)} numbers: {_short(numbers)}"
     for incarnation in kept.dead:
         if incarnation not in kept.handles or state.is_current(incarnation):
-            yield f"index.dead has {incarnation}, which lives or has no handles"
+            yield f"index.dead has {incarnation}, which is live or has no handles"
 
 
 def _digests_follow_from_records(state: State) -> Iterator[str]:
     for section in Section:
         table = section.table(state)
         if table.digest != sum(map(fingerprint, table.values())) % MODULUS:
-            yield f"the digest of {section.value} does not follow from its records"
+            yield f"the digest of {section.value} does not match its records"
 
 
 def _quarantines_follow_from_records(state: State) -> Iterator[str]:
@@ -176,7 +176,7 @@ def _quarantines_follow_from_records(state: State) -> Iterator[str]:
         if record.parked is not None and record.parked.cause is ParkedCause.QUARANTINED
     }
     if state.quarantined != there:
-        yield f"the quarantines noted are {_short(state.quarantined)}, should be {_short(there)}"
+        yield f"the indexed quarantines are {_short(state.quarantined)}, should be {_short(there)}"
 
 
 def _ownership_follows_from_records(state: State) -> Iterator[str]:
@@ -221,7 +221,7 @@ def _ledger_follows_from_its_records(state: State) -> Iterator[str]:
         len(fresh.by_subscription),
         fresh.by_subscription.digest,
     ):
-        yield "the count or the digest of all deliveries does not follow from those of each subscription"
+        yield "the count or the digest of all deliveries does not match the per-subscription tables"
     if any(not deliveries for deliveries in kept.by_subscription.groups.values()):
         yield "a subscription without deliveries has a table of them"
     numbers = [published.number for published in kept.published.values()]
@@ -229,14 +229,14 @@ def _ledger_follows_from_its_records(state: State) -> Iterator[str]:
         yield f"the published ids are not in the order of their numbers: {_short(numbers)}"
 
 
-def _sessions_belong_to_the_living(state: State) -> Iterator[str]:
+def _sessions_are_live(state: State) -> Iterator[str]:
     for client in state.sessions.clients():
         if not state.is_current(client):
             yield f"{client} has ended and still has a session"
 
 
 def _load_is_even(state: State) -> Iterator[str]:
-    """Once no resource is moving, no single move makes the load more even."""
+    """Check that, once no resource is moving, no single move would improve the balance."""
     apart = unsteady(state)
     alive = [name for name, node in state.nodes.items() if node.state is NodeState.ALIVE and name not in apart]
     quiet = all(a.phase in (Phase.HELD, Phase.PARKED, Phase.WAITING) for a in state.assignments.values())
@@ -244,13 +244,13 @@ def _load_is_even(state: State) -> Iterator[str]:
     if not alive or not quiet or recovers or waits(state) or unfinished(state):
         return
     loads = {name: state.index.load.get(name, 0) for name in alive}
-    said = {name: state.traits.get(name) for name in alive}
-    capacities = {name: traits.capacity if traits is not None else CAPACITY_ONE for name, traits in said.items()}
+    reported = {name: state.traits.get(name) for name in alive}
+    capacities = {name: traits.capacity if traits is not None else CAPACITY_ONE for name, traits in reported.items()}
     places = {name: state.traits.zones.get(name, name) for name, node in state.nodes.items() if accepts(node)}
     for assignment in filter(is_movable, state.assignments.values()):
         needs, weight, giver = state.needs(assignment.resource), assignment.weight, assignment.holder
         assert giver is not None
-        for name in said:
+        for name in reported:
             if giver.node not in loads or state.traits.lacks(name, needs):
                 continue
             group = assignment.group
@@ -265,13 +265,13 @@ def _load_is_even(state: State) -> Iterator[str]:
                 return
 
 
-def _budgets_make_sense(state: State) -> Iterator[str]:
+def _check_budgets(state: State) -> Iterator[str]:
     held_back: dict[str, dict[str, None]] = {}
     for group in [group for group, budget in state.budgets.items() if budget.holdbacks]:
         for name in (group, host_of(group)):
             held_back.setdefault(name, {})[group] = None
     if state.held_back != held_back:
-        yield f"{_short(state.held_back)} are noted as held back, should be {_short(held_back)}"
+        yield f"{_short(state.held_back)} are indexed as in cooldown, should be {_short(held_back)}"
     for group, budget in state.budgets.items():
         if budget.group != group:
             yield f"the budget of {group} is stored under another name"
@@ -279,7 +279,7 @@ def _budgets_make_sense(state: State) -> Iterator[str]:
             yield f"{group} has a budget without limits and holdbacks"
         durations = [holdback.duration_ms for holdback in budget.holdbacks]
         if durations != sorted(set(durations), reverse=True):
-            yield f"{group} is held back by {budget.holdbacks}, some of which end before others for certain"
+            yield f"{group} has redundant cooldowns: {budget.holdbacks}"
         numbers = [budget.hour, *(holdback.number for holdback in budget.holdbacks)]
         if max(numbers) >= state.next_number:
             yield f"a number of the budget of {group} is not below the counter, {state.next_number}"

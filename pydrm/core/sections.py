@@ -1,11 +1,11 @@
 """
-`Section`: the tables of a state, each in one row: name, type of the records, table, and how to load records into it.
+`Section`: the list of state tables, each with its name, record type, accessor and loader.
 
-Pictures, snapshots, restoring and invariants go through these rows. A new table of the state needs a row here, an
-attribute of `State`, and its digest in `State.digest`.
+Snapshots, restoring and invariant checks iterate over this list. A new state table needs an entry here, an attribute in
+`State`, and its digest in `State.digest`.
 
-A loader is for records whose checksum was right. It refuses what cannot be in a picture, with a ValueError that names
-the record. Where there may be a million records it hashes none, and makes equal strings and numbers one object.
+Loaders expect records that have passed their checksum. They raise a ValueError naming any record that cannot occur in a
+valid snapshot. For the largest tables, they skip hashing and deduplicate equal strings and numbers.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ R = TypeVar("R", bound=Digestible)
 
 
 class Records(Protocol):
-    """A table of any kind, as far as all of them are alike."""
+    """The interface common to all table types."""
 
     digest: int
 
@@ -46,10 +46,10 @@ class Records(Protocol):
     def values(self) -> Iterable[Any]: ...
 
     def share(self) -> Sequence[Iterable[Any]]:
-        """All records as they are now, in pieces that do not change any more."""
+        """Return a snapshot of all records, in pieces that later writes don't affect."""
 
 
-# --- how to load records into each table
+# --- loaders
 
 
 def _load_nodes(state: State, nodes: Sequence[Node]) -> None:
@@ -60,7 +60,7 @@ def _load_nodes(state: State, nodes: Sequence[Node]) -> None:
 def _load_records(state: State, records: Sequence[Record]) -> None:
     for record in records:
         if not state.records.load(record.definition.id, record):
-            raise ValueError(f"resource {record.definition.id} is there twice")
+            raise ValueError(f"resource {record.definition.id} occurs twice")
         newest = record.following or record.definition
         if newest.source:
             state.ownership.update(None, record)
@@ -85,16 +85,16 @@ def _load_assignments(state: State, assignments: Sequence[Assignment]) -> None:
             _share(state, holder, record)
         numbers += len(holders) + (assignment.ticket > 0)
         if not state.assignments.load(assignment.key, assignment):
-            raise ValueError(f"the assignment {assignment.key} is there twice")
+            raise ValueError(f"the assignment {assignment.key} occurs twice")
         index.update(None, assignment, requirements_of(record.definition))
     if index.numbers_count != numbers:
-        raise ValueError("a token or ticket is there twice")
+        raise ValueError("a token or ticket occurs twice")
 
 
 def _share(state: State, holder: Holder, record: Record) -> None:
     node = state.nodes.get(holder.node)
     if node is None:
-        raise ValueError(f"{record.definition.id} is held by {holder.node}, which is not there")
+        raise ValueError(f"{record.definition.id} is held by {holder.node}, which does not exist")
     force_setattr(holder, "node", node.name)
     if holder.revision == record.revision:
         force_setattr(holder, "revision", record.revision)
@@ -109,7 +109,7 @@ def _load_checkpoints(state: State, checkpoints: Sequence[Checkpoint]) -> None:
             raise ValueError(f"{checkpoint.resource} has a checkpoint and is not defined")
         force_setattr(checkpoint, "resource", record.definition.id)
         if not state.checkpoints.load(checkpoint.key, checkpoint):
-            raise ValueError(f"the checkpoint of {checkpoint.key} is there twice")
+            raise ValueError(f"the checkpoint of {checkpoint.key} occurs twice")
 
 
 def _load_watermarks(state: State, watermarks: Sequence[Watermark]) -> None:
@@ -120,7 +120,7 @@ def _load_watermarks(state: State, watermarks: Sequence[Watermark]) -> None:
 def _load_events(state: State, events: Sequence[Event]) -> None:
     for event in events:
         if event.number in state.ledger.events:
-            raise ValueError(f"event {event.number} is there twice")
+            raise ValueError(f"event {event.number} occurs twice")
         state.ledger.keep(event)
 
 
@@ -129,9 +129,9 @@ def _load_deliveries(state: State, deliveries: Sequence[Delivery]) -> None:
     for delivery in deliveries:
         record = state.records.get(delivery.resource)
         if record is None or delivery.event not in ledger.events:
-            raise ValueError(f"the delivery {delivery.key} refers to an event or a resource that is not there")
+            raise ValueError(f"the delivery {delivery.key} refers to an event or a resource that does not exist")
         if ledger.delivery(*delivery.key) is not None:
-            raise ValueError(f"the delivery {delivery.key} is there twice")
+            raise ValueError(f"the delivery {delivery.key} occurs twice")
         force_setattr(delivery, "resource", record.definition.id)
         ledger.put(delivery)
 
@@ -139,7 +139,7 @@ def _load_deliveries(state: State, deliveries: Sequence[Delivery]) -> None:
 def _load_cleanups(state: State, items: Sequence[Cleanup]) -> None:
     for cleanup in items:
         if any(number not in state.ledger.events for number in cleanup.events):
-            raise ValueError(f"cleanup {cleanup.number} refers to an event that is not there")
+            raise ValueError(f"cleanup {cleanup.number} refers to an event that does not exist")
         state.ledger.add_cleanup(cleanup)
 
 
@@ -162,7 +162,7 @@ def _load_floors(state: State, floors: Sequence[Floor]) -> None:
 def _load_answers(state: State, answers: Sequence[Remembered]) -> None:
     for answer in answers:
         if state.sessions.answers.put(answer.client, answer.sequence, answer) is not None:
-            raise ValueError(f"the answer to request {answer.sequence} of {answer.client} is there twice")
+            raise ValueError(f"the result of request {answer.sequence} of {answer.client} occurs twice")
 
 
 def _load_audit(state: State, entries: Sequence[AuditEntry]) -> None:
@@ -173,7 +173,7 @@ def _load_audit(state: State, entries: Sequence[AuditEntry]) -> None:
 def _load_history(state: State, rows: Sequence[HistoryRow]) -> None:
     for row in rows:
         if row.number < state.history.next_number:
-            raise ValueError(f"row {row.number} of the history is not in its place")
+            raise ValueError(f"row {row.number} of the history is out of order")
         state.history.add(row)
 
 
@@ -184,26 +184,26 @@ def _load_cordons(state: State, cordons: Sequence[Cordon]) -> None:
 
 def _load_traits(state: State, records: Sequence[Traits]) -> None:
     for traits in records:
-        _put(state.traits, traits.node, traits, f"what {traits.node} has said")
+        _put(state.traits, traits.node, traits, f"the traits record of {traits.node}")
 
 
 def _put(table: Table[K, R], key: K, record: R, name: str) -> None:
     if table.put(key, record) is not None:
-        raise ValueError(f"{name} is there twice")
+        raise ValueError(f"{name} occurs twice")
 
 
-# --- the rows
+# --- the sections
 
 
 class Section(enum.Enum):
     """
-    A table of the state. A picture is written and read in the order of these rows; a loader may rely on those above it.
+    A table of the state. Snapshots are written and read in this order, so a loader may rely on earlier sections.
 
     Attributes:
-        value: The name in snapshots, for ever.
+        value: The name in snapshots. It must never change.
         record_type: The type of the records.
         table: Returns the table of a state.
-        load: Adds records to that table, about `CHUNK_ITEMS` at a time. The records are the state's from then on.
+        load: Adds records to that table, about `CHUNK_ITEMS` at a time. The state takes ownership of them.
     """
 
     record_type: type[Struct]

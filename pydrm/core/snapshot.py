@@ -1,10 +1,10 @@
 """
-`StateSnapshot`: a whole `State` at one moment, in values that can be written down.
+`StateSnapshot`, a serializable point-in-time copy of a `State`, and `Restoring`, which rebuilds the state from it.
 
-Taking one copies next to nothing, because records are frozen and the large tables share their dicts with it. The state
-goes on meanwhile, and another thread has time to write the picture to a file. `Restoring` makes a state of it again.
-The index is not in it, because it follows from the records. The digests are, so that restoring need not hash each
-record.
+Taking a snapshot copies almost nothing, because records are frozen and the large tables are copy-on-write. The state
+can keep changing while another thread writes the snapshot to a file.
+The index is not included, because it is derived from the records. The digests are, so that restoring doesn't need to
+hash every record.
 """
 
 from __future__ import annotations
@@ -27,25 +27,25 @@ from pydrm.core.tables.sharded_table import ShardedTable
 CHUNK_ITEMS = 1000
 _CHUNK_BYTES = 256 * 1024
 
-# A head names the digest of the published ids before that of the remains, though their records come after those. No
-# reader minds; it keeps the bytes of snapshots as they were.
+# The head lists the digest of the published ids before that of the cleanups, although their records are in the opposite
+# order. Readers don't depend on this; it keeps snapshots byte-identical to older ones.
 _DIGESTS: list[Section] = [section for section in Section if section is not Section.CLEANUPS]
 _DIGESTS.insert(_DIGESTS.index(Section.PUBLISHED) + 1, Section.CLEANUPS)
 
-# An older node cannot read the name of a section that it does not know. So these are not named before protocol 2.
+# Older nodes cannot decode unknown section names, so these are omitted before protocol 2.
 _SINCE_2 = (Section.HISTORY, Section.CORDONS, Section.TRAITS)
 
 
 class Head(msgspec.Struct, frozen=True, omit_defaults=True):
     """
-    The single values of a state, and the size and digest of each section.
+    The snapshot header: the state's values outside tables, and the size and digest of each section.
 
     Attributes:
         clocks, marks, lost_lease_ms, evenness: As in `State`.
         per_node, impairments: As in `State`.
         was_older: As in `TraitsTable`.
         counts: The number of records in each section.
-        digests: The digest of each section. `State.digest` is made of these and of the rest of the head.
+        digests: The digest of each section. `State.digest` is computed from these and the rest of the head.
     """
 
     settings: Settings | None
@@ -64,10 +64,10 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True):
 
 class StateSnapshot:
     """
-    A state at one moment; `take` makes it.
+    A point-in-time copy of a state, created by `take`.
 
     Attributes:
-        head: The single values of the state.
+        head: The snapshot header.
     """
 
     def __init__(self, head: Head, pieces: dict[Section, list[Iterable[Struct]]]) -> None:
@@ -76,20 +76,20 @@ class StateSnapshot:
 
     def chunks(self, section: Section) -> Iterator[tuple[Struct, ...]]:
         """
-        The records of one section, `CHUNK_ITEMS` at a time. Can be read once, on any thread.
+        Yield the records of one section, `CHUNK_ITEMS` at a time. Can be consumed once, on any thread.
 
-        The picture drops each piece as it is read. So records that the state has replaced since are freed piece by
-        piece, not all at the end.
+        Each piece is released as it is read, so records that the state has since replaced are freed gradually instead
+        of all at the end.
         """
         pieces = self._pieces.pop(section, [])
         items = chain.from_iterable(pieces.pop() for _ in range(len(pieces)))
-        # Events are cut by size too: a payload may be large.
+        # Events are also chunked by size, since payloads may be large.
         chunks = _by_size(items) if section is Section.EVENTS else iter(lambda: tuple(islice(items, CHUNK_ITEMS)), ())
         yield from chunks
 
 
 def take(state: State) -> StateSnapshot:
-    """Take a picture of the state as it is now. Call it on the thread that writes the state."""
+    """Take a snapshot of *state*. Must be called on the writer thread."""
     sections = [section for section in Section if section not in _SINCE_2 or state.history.is_kept]
     tables = {section: section.table(state) for section in sections}
     head = Head(
@@ -125,16 +125,18 @@ def _by_size(items: Iterator[Struct]) -> Iterator[tuple[Struct, ...]]:
 
 class Restoring:
     """
-    Pass the chunks of all sections to `add`, in their order, then exhaust `finish`; then read `state`.
+    Rebuilds a `State` from a snapshot, in steps of a few milliseconds.
+
+    Pass the chunks of all sections to `add` in order, exhaust `finish`, then read `state`.
 
     The data must have passed its checksum. The digests of the largest tables are taken from the head instead of hashing
     each record, and only data that no valid snapshot contains is rejected; `invariants.verify` finds the rest.
 
-    Other work may run between two calls of `add` and between two steps of `finish`. The records given belong to the
-    state from then on: where they have equal strings and numbers, it makes them share one object.
+    Other work may run between calls of `add` and between steps of `finish`. The state takes ownership of the records
+    and deduplicates equal strings and numbers in them.
 
     Raises:
-        ValueError: from `add` and `finish`; the message names the fault. Then drop this object.
+        ValueError: Raised by `add` and `finish` if the data is inconsistent. Discard this object afterwards.
     """
 
     def __init__(self, head: Head) -> None:
@@ -164,12 +166,11 @@ class Restoring:
         self._counts[section] += len(records)
 
     def finish(self) -> Iterator[None]:
-        """Check that the state is whole, and derive its index and counts from the records; in steps."""
+        """Check that the state is complete, and incrementally derive its index and counts from the records."""
         for section in Section:
             if self._counts[section] != self._head.counts.get(section, 0):
                 raise ValueError(
-                    f"{self._counts[section]} {section.value} were read, "
-                    f"there should be {self._head.counts.get(section, 0)}"
+                    f"{self._counts[section]} {section.value} were read, expected {self._head.counts.get(section, 0)}"
                 )
         self._state.ownership.restored(self._state.records)
         for queue in self._state.queues():
@@ -186,5 +187,5 @@ class Restoring:
             if isinstance(table, ShardedTable):
                 table.digest = digest
             elif table.digest != digest:
-                raise ValueError(f"the {section.value} are not those that were written")
+                raise ValueError(f"the {section.value} do not match their digest")
         self._finished = True

@@ -1,7 +1,7 @@
 """
-`suspicion`: which resources may end the processes of their holders, for people.
+`suspicion`: reports resources that may be crashing the processes of their holders.
 
-`decide.isolation` finds them, and limits the damage. To pause one is left to a person, who knows more.
+`decide.placement.isolation` detects them and limits the damage. Pausing them is left to an operator.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ class Suspicion(msgspec.Struct, frozen=True):
     """
     Attributes:
         resources: By id.
-        times: How often their holders ended right after they were given them.
+        times: How often their holders died right after being assigned them.
         nodes: These holders, by name.
     """
 
@@ -30,13 +30,13 @@ class Suspicion(msgspec.Struct, frozen=True):
         many = len(self.resources) > 1
         return (
             f"{listed(self.nodes)} died {self.times} times, each time right after they were given "
-            f"{listed(self.resources)}. If {'one of these' if many else 'that'} ends the processes, pause it: "
+            f"{listed(self.resources)}. If {'one of these' if many else 'that'} crashes the processes, pause it: "
             f"pydrm pause {quote(self.resources[0]) if not many else 'ID'}"
         )
 
 
 def suspicion(state: State) -> Suspicion | None:
-    """Return which resources are suspected now, if it is more likely they than their holders. Call it on any thread."""
+    """Return the resources that are a more likely cause of crashes than their holders, if any. Thread-safe."""
     feared = [one for one in suspected(state) if is_feared(one)]
     if not feared:
         return None
@@ -45,5 +45,5 @@ def suspicion(state: State) -> Suspicion | None:
 
 
 def listed(names: tuple[str, ...]) -> str:
-    """Return "a, b and c"."""
+    """Join *names* as "a, b and c"."""
     return " and ".join(filter(None, [", ".join(names[:-1]), names[-1]]))

@@ -1,6 +1,6 @@
 """
 Sources: lists of resources that are fetched from a web server, from a file, or by an app's plugin.
 
-A source is itself a resource, of a kind that begins with "source.". Its holder fetches the list at an interval, and
-adds, updates and removes resources so that the cluster has those of the list.
+A source is itself a resource, whose kind starts with "source.". Its holder fetches the list periodically, and adds,
+updates and removes resources to keep the cluster in sync with it.
 """

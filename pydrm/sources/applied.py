@@ -1,8 +1,8 @@
 """
-`AppliedOrigin`: the source that owns what `pydrm apply` has added. It has no list: the command writes the resources.
+`AppliedOrigin`: the source that owns resources added by `pydrm apply`. It has no list to fetch.
 
-As a source it brings what the command needs to find its own resources again: the cluster keeps the owner of each, and
-the owner changes when the app adds the same resource.
+Using a source lets the command find its own resources again: the cluster records the owner of each resource, and
+ownership changes when the application adds the same resource.
 """
 
 from __future__ import annotations

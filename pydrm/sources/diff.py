@@ -1,11 +1,11 @@
 """
-`compare`: finds the changes after which the cluster has the resources of a fetched list. Pure.
+`compare`: computes the changes that bring the cluster in line with a fetched list. Performs no I/O.
 
     Rule 1.  A source changes only resources that it owns, and adds only those whose ids are free.
     Rule 2.  Resources that are no longer in the list are removed, unless `on_missing` is "keep".
-    Rule 3.  An empty list changes nothing, nor does a list that would remove more than the part `max_shrink` of the
-             source's resources. Such a list is more often a mistake of the server than meant, and would close their
-             connections.
+    Rule 3.  The mass-deletion guard blocks an empty list, and a list that would remove more than the fraction
+             `max_shrink` of the source's resources. Such a list is usually a server error, and applying it would close
+             their connections.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from pydrm.sources.options import SourceOptions
 
 
 class ImplausibleList(Exception):
-    """A list is probably a mistake, by rule 3. The message names the field that would allow it."""
+    """The mass-deletion guard (rule 3) blocked a list. The message names the field that would allow it."""
 
 
 @attrs.frozen
@@ -32,7 +32,7 @@ class Comparison:
         put: The definitions to add or update.
         remove: The ids to remove.
         foreign: Ids in the list that belong to the app or to another source.
-        owned: How many resources the source owns after these changes, if there are no others meanwhile.
+        owned: The number of resources that the source will own after these changes, barring concurrent ones.
     """
 
     put: Sequence[Definition]
@@ -45,22 +45,23 @@ def compare(source: str, entries: SourceEntries, options: SourceOptions, state: 
     """
     Compare *entries* with the resources in *state*.
 
-    *state* may change meanwhile on another thread: only single records are read, and the cluster checks the owner again
-    when it applies the changes.
+    Another thread may modify *state* concurrently. This is safe because only single records are read, and the cluster
+    checks ownership again when it applies the changes.
 
     Raises:
-        ImplausibleList: The list is probably a mistake, by rule 3.
+        ImplausibleList: The mass-deletion guard (rule 3) blocked the list.
     """
     owned = state.ownership.owned_by(source)
     gone = [id for id in owned if id not in entries.definitions and id not in entries.spared]
     if options.on_missing == "keep" or entries.nameless:
         gone = []
     if gone and not entries.definitions and not entries.spared and not options.allow_empty:
-        raise ImplausibleList(f"the list is empty, and {len(owned)} resources came from it; allow_empty would allow it")
+        raise ImplausibleList(
+            f"the list is empty, but the source owns {len(owned)} resources; set allow_empty to accept it"
+        )
     if len(gone) > options.max_shrink * len(owned) and (entries.definitions or entries.spared):
         raise ImplausibleList(
-            f"the list would take away {len(gone)} of {len(owned)} resources; "
-            f"max_shrink allows {options.max_shrink:.0%}"
+            f"the list would remove {len(gone)} of {len(owned)} resources; max_shrink allows {options.max_shrink:.0%}"
         )
     put, foreign = [], []
     for definition in entries.definitions.values():
@@ -73,7 +74,7 @@ def compare(source: str, entries: SourceEntries, options: SourceOptions, state: 
 
 
 def kept_definition(state: State, id: str) -> Definition | None:
-    """Return the definition of resource *id*, or the one that follows it while it is being removed; None if gone."""
+    """Return the definition of *id*, or its pending replacement if it is being removed; None if there is none."""
     record, assignment = state.records.get(id), state.assignments.get((id, 0))
     if record is None:
         return None

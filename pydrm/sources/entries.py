@@ -1,8 +1,8 @@
 """
-`SourceEntries`: converts the entries of a fetched list to definitions. Pure.
+`SourceEntries`: converts the entries of a fetched list to definitions. Performs no I/O.
 
-An entry that cannot be used is left out and reported, and the resource under its id stays as it is. If the id of an
-entry cannot be read, no resource counts as missing from the list, because the entry could be that of any.
+An invalid entry is skipped and reported, and the resource with its id is left unchanged. If an entry's id cannot be
+read, no resources are removed, because the entry could belong to any of them.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ class SourceEntries:
     """
     Args:
         source: The id of the source. It becomes the owner of the definitions.
-        define: Checks a resource with its kind and makes its definition. Raises InvalidResource.
+        define: Validates a resource against its kind and returns its definition. Raises InvalidResource.
         readings: Chooses how values of a YAML list are read.
 
     Attributes:
         definitions: The definitions by id.
-        rejected: For each entry that cannot be used, a sentence that names it and the reason.
-        spared: The ids of these entries. Their resources stay as they are.
+        rejected: An error message for each invalid entry.
+        spared: The ids of the invalid entries. Their resources are left unchanged.
         nameless: Whether there is an entry whose id cannot be read.
-        readings: As given.
+        readings: The *readings* argument.
     """
 
     def __init__(
@@ -69,20 +69,20 @@ class SourceEntries:
         except InvalidResource as error:
             self._reject(id, str(error))
             return
-        except Exception as error:  # noqa: BLE001 (the kind may be the app's, and raise anything)
+        except Exception as error:  # noqa: BLE001 (a custom kind may raise anything)
             self._reject(id, printable(f"resource {id!r} cannot be checked: {type(error).__name__}: {error}"))
             return
         if id in self.spared:
             return
         if self.definitions.setdefault(id, definition) != definition:
-            self._reject(id, f"resource {id!r} is there twice, with different fields")
+            self._reject(id, f"resource {id!r} is listed twice with different fields")
 
     def _definition(self, id: str, entry: Mapping[Any, Any]) -> Definition:
-        telling = [str(name) for name, value in entry.items() if names_secret(value)]
-        if telling and not self._options.allow_secrets:
+        secret_fields = [str(name) for name, value in entry.items() if names_secret(value)]
+        if secret_fields and not self._options.allow_secrets:
             # Otherwise the author of the list could have the secret sent to a server of their own.
-            message = "refers to a secret of the holder, which entries may do with allow_secrets only"
-            raise InvalidResource(message, resource=id, field=telling[0])
+            message = "refers to a secret, which requires allow_secrets"
+            raise InvalidResource(message, resource=id, field=secret_fields[0])
         flat = {**self._options.defaults, **entry, "id": id}
         return self.readings.accepted(id, flat, entry, self._defined)
 
@@ -99,7 +99,7 @@ class SourceEntries:
 
 
 def member_path(default: str) -> Read[Sequence[str]]:
-    """Accept a path such as "result.items", and return the names in it; "" becomes an empty path."""
+    """Return a reader that splits a path such as "result.items" into names; "" becomes an empty path."""
 
     def read(value: Json, values: Values) -> Sequence[str]:
         path = default if value is None else value

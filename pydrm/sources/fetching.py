@@ -1,5 +1,5 @@
 """
-The interfaces between `SourceSync` and the ways to fetch a list: `Origin`, `Fetcher` and `Api`.
+The interfaces between `SourceSync` and the source implementations: `Origin`, `Fetcher` and `Api`.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ class FetchFailed(Exception):
     The list could not be fetched.
 
     Attributes:
-        delay_s: For how long the server asked not to be requested; 0 if it did not.
-        refused: Whether the server refused the request, so that it is not repeated before the next fetch is due.
+        delay_s: The retry delay requested by the server, or 0.
+        refused: Whether the server rejected the request. If so, it is not retried before the next regular fetch.
     """
 
     def __init__(self, message: str, *, delay_s: float = 0.0, refused: bool = False) -> None:
@@ -30,7 +30,7 @@ class FetchFailed(Exception):
 
 
 def printable(text: str) -> str:
-    """Return *text* in a form that can be encoded: bytes that were no valid text are shown as numbers."""
+    """Return *text* with undecodable bytes escaped, so that it can be encoded as UTF-8."""
     return text.encode(errors="backslashreplace").decode()
 
 
@@ -38,8 +38,8 @@ def printable(text: str) -> str:
 class FetchedList:
     """
     Attributes:
-        entries: The whole list, which is emptied once it was used. None: change nothing.
-        validators: Values with which the next fetch can ask whether the list has changed; empty if there are none.
+        entries: The complete list, which is cleared after use. None means no change.
+        validators: Cache validators for the next conditional fetch; may be empty.
     """
 
     entries: list[Any] | None
@@ -47,7 +47,7 @@ class FetchedList:
 
 
 class Api(Protocol):
-    """The argument `api` of a plugin's `setup`, with which the plugin can change entries between fetches."""
+    """The `api` argument of a plugin's `setup`. It lets the plugin change entries between fetches."""
 
     @property
     def resource(self) -> Resource:
@@ -55,10 +55,10 @@ class Api(Protocol):
 
     async def add(self, *entries: Mapping[str, Any] | Resource) -> None:
         """
-        Add or update entries now. An entry that is missing in the next list is removed then.
+        Add or update entries immediately. They are removed again if the next list doesn't contain them.
 
         Raises:
-            InvalidResource: An entry cannot be used; none was added.
+            InvalidResource: An entry is invalid. No entries were added.
             Fenced: This node no longer holds the source.
         """
 
@@ -66,39 +66,39 @@ class Api(Protocol):
         """Remove entries now, if the source owns them. Raises Fenced like `add`."""
 
     def fetch_soon(self) -> None:
-        """Have `fetch_resources` called at once rather than after the interval `poll`. Call it on the event loop."""
+        """Call `fetch_resources` now instead of after the `poll` interval. Must be called on the event loop."""
 
 
 class Fetcher(Protocol):
-    """Fetches the list, for one hold."""
+    """Fetches the list for one hold of a source."""
 
     async def open(self, api: Api) -> None:
-        """Prepare fetching. Called once before `fetch`, and again if it raised FetchFailed."""
+        """Prepare for fetching. Called once before `fetch`, and again if it raised FetchFailed."""
 
     async def fetch(self, known: Mapping[str, Json]) -> FetchedList | None:
         """
-        Return the whole list; None if it has not changed since a fetch that returned the validators *known*.
+        Return the complete list, or None if it is unchanged according to the validators *known*.
 
         Raises:
             FetchFailed: The list could not be fetched. The message contains no secrets.
         """
 
     async def wait(self, seconds: float) -> None:
-        """Return when the next fetch is due: after the interval *seconds*, or for a file when it has changed."""
+        """Wait until the next fetch is due: after *seconds*, or when a watched file changes."""
 
     async def close(self) -> None:
-        """Close everything. Safe to repeat."""
+        """Release all resources. Idempotent."""
 
 
 class Origin(Protocol):
-    """Where lists come from: one for each kind of source."""
+    """The implementation of one kind of source."""
 
     def check(self, resource: Resource) -> SourceOptions:
         """
-        Check all fields, and return those that every source has.
+        Validate all fields and return the options common to all sources.
 
         Raises:
-            InvalidResource: A field cannot be used; it is named.
+            InvalidResource: A field is invalid; the error names it.
         """
 
     def fetcher(self, hold: Hold) -> Fetcher: ...

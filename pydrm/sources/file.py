@@ -1,8 +1,8 @@
 """
 `FileOrigin`: the kind "source.file", a list in a JSON, TOML or YAML file.
 
-The file's time and size are checked at the interval `poll`. When they have changed, and are the same at two checks in a
-row, the file is read: so a program that writes it in place can finish. A file that cannot be read changes nothing.
+The file's modification time and size are checked every `poll` seconds. After a change, the file is read once they are
+stable for two consecutive checks, so that an in-place write can finish. An unreadable file changes nothing.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ from pydrm.text.parsing import as_utf8, parse_problem
 
 POLL_S = 1.0
 
-# A few lines of YAML with aliases of aliases can stand for more values than fit into memory.
+# With nested aliases, a few lines of YAML can expand to more values than fit in memory.
 UNFOLDED_MAX = 100_000
 
 # The state of a file at one check: the time of its last change, its size and its inode.
-_Look = tuple[int, int, int]
-_GONE: _Look = (0, 0, 0)
+_FileStamp = tuple[int, int, int]
+_GONE: _FileStamp = (0, 0, 0)
 
 
 class FileOrigin:
@@ -53,7 +53,7 @@ class FileOrigin:
         read = FieldReader(resource)
         options = SourceOptions.read(read, poll_s=POLL_S)
         if options.poll_s == 0:
-            raise read.wrong("poll", "must be above 0: a file is watched")
+            raise read.wrong("poll", "must be above 0 for a file source")
         _FileFetcher(read, self._clock, self._readable)
         read.refuse_others()
         return options
@@ -69,7 +69,7 @@ class _FileFetcher:
         self._path = Path(read.field("path", text()))
         self._list = read.field("list", member_path("data"))
         self._bytes_max = read.field("max_bytes", whole_number(64 * 1024 * 1024, 1, 1024**3))
-        self._read: _Look | None = None
+        self._read: _FileStamp | None = None
         if not self._path.is_absolute() or "\0" in str(self._path):
             raise read.wrong("path", f"must be absolute, not {str(self._path)!r}")
         format = read.field("format", anything)
@@ -85,10 +85,10 @@ class _FileFetcher:
 
     async def fetch(self, known: Mapping[str, Json]) -> FetchedList:
         self._read = None
-        # In threads, because the file may be on a network.
-        before = await asyncio.to_thread(self._look)
+        # Use threads, because the file may be on a network file system.
+        before = await asyncio.to_thread(self._stamp)
         content = await asyncio.to_thread(self._content)
-        after = await asyncio.to_thread(self._look)
+        after = await asyncio.to_thread(self._stamp)
         if before != after:
             raise FetchFailed(f"{self._path} is being written")
         try:
@@ -99,41 +99,41 @@ class _FileFetcher:
         return FetchedList(entries)
 
     async def wait(self, seconds: float) -> None:
-        last: _Look | None = self._read
+        last: _FileStamp | None = self._read
         while True:
             await self._clock.sleep(seconds)
             try:
-                look = await asyncio.to_thread(self._look)
+                stamp = await asyncio.to_thread(self._stamp)
             except FetchFailed:
                 # The file may be back at the next check. If not, `fetch` reports it.
-                look = _GONE
-            if look == last and look != self._read:
+                stamp = _GONE
+            if stamp == last and stamp != self._read:
                 return
-            last = look
+            last = stamp
 
     async def close(self) -> None:
         """Nothing stays open."""
 
-    def _look(self) -> _Look:
+    def _stamp(self) -> _FileStamp:
         """Return the current state of the file. Raises FetchFailed."""
-        self._refuse_elsewhere()
+        self._check_allowed()
         try:
             status = os.stat(self._path)
         except OSError as error:
             raise FetchFailed(f"{self._path} cannot be read: {error.strerror}") from None
         if not stat.S_ISREG(status.st_mode):
             # Opening a pipe blocks until another process writes to it, and a thread cannot be stopped.
-            raise FetchFailed(f"{self._path} is no file")
+            raise FetchFailed(f"{self._path} is not a regular file")
         return (status.st_mtime_ns, status.st_size, status.st_ino)
 
-    def _refuse_elsewhere(self) -> None:
-        """Raise FetchFailed if the file must not be read. Call it right before opening: the path may be a link now."""
+    def _check_allowed(self) -> None:
+        """Raise FetchFailed if the file is off limits. Call it right before opening: the path may now be a symlink."""
         if problem := self._readable.file_problem(self._path):
             raise FetchFailed(f"{self._path} {problem}")
 
     def _content(self) -> object:
         """Read and parse the file. Raises FetchFailed."""
-        self._refuse_elsewhere()
+        self._check_allowed()
         try:
             with self._path.open("rb") as file:
                 data = file.read(self._bytes_max + 1)
@@ -156,22 +156,22 @@ def _yaml(data: bytes) -> object:
     try:
         content = load_yaml(data)
     except ImportError:
-        raise FetchFailed("YAML needs an extra on this node: pip install pydrm[yaml]") from None
-    except Exception as error:  # noqa: BLE001 (PyYAML lets out what its constructors come upon, such as IndexError)
+        raise FetchFailed("YAML support is not installed on this node: pip install pydrm[yaml]") from None
+    except Exception as error:  # noqa: BLE001 (PyYAML propagates constructor errors, such as IndexError)
         raise ValueError(str(error) or type(error).__name__) from None
-    if _unfolded(content, {}) > max(UNFOLDED_MAX, len(data)):
-        raise ValueError("its aliases stand for too many values")
+    if _expanded_size(content, {}) > max(UNFOLDED_MAX, len(data)):
+        raise ValueError("its aliases expand to too many values")
     return content
 
 
-def _unfolded(value: object, known: dict[int, float]) -> float:
-    """Count the values inside *value*, those of an alias each time it is used; infinite if it contains itself."""
+def _expanded_size(value: object, known: dict[int, float]) -> float:
+    """Count the values in *value* with aliases expanded. Return infinity if it contains itself."""
     if not isinstance(value, (list, tuple, dict)):
         return 1
     if id(value) not in known:
         known[id(value)] = inf
         inside = value.values() if isinstance(value, dict) else value
-        known[id(value)] = 1 + sum(_unfolded(item, known) for item in inside)
+        known[id(value)] = 1 + sum(_expanded_size(item, known) for item in inside)
     return known[id(value)]
 
 

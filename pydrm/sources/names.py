@@ -1,4 +1,4 @@
-"""The names of the source that owns what `pydrm apply` has added, for all who look for it."""
+"""The id and kind of the source that owns resources added by `pydrm apply`."""
 
 from __future__ import annotations
 
@@ -11,6 +11,6 @@ APPLIED_KIND = f"{SOURCE_PREFIX}{APPLIED}"
 
 
 def listed_in(source: Resource | None) -> list[str]:
-    """Return the ids that earlier runs of `pydrm apply` have listed, from the definition of the source `APPLIED`."""
+    """Return the ids listed by earlier runs of `pydrm apply`, from the definition of the source `APPLIED`."""
     ids = source.get("listed") if source is not None else None
     return [id for id in ids if isinstance(id, str)] if isinstance(ids, (list, tuple)) else []

@@ -1,5 +1,5 @@
 """
-`SourceOptions`: the fields that every source has.
+`SourceOptions`: the fields common to all sources.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ class SourceOptions:
     Attributes:
         defaults: Fields for all entries. An entry's own fields take precedence.
         poll_s: Seconds between two fetches; 0: each holder fetches once.
-        max_retry_s: How long one node may fail to fetch until its run ends with an error.
+        max_retry_s: How long fetches may keep failing on one node before the handler fails.
         on_missing: What to do with the source's resources that are no longer in the list.
-        max_shrink: The part of the source's resources that one fetch may remove, from 0 to 1.
+        max_shrink: The fraction of the source's resources that one fetch may remove, from 0 to 1.
         allow_empty: Whether an empty list is accepted.
         allow_secrets: Whether entries may refer to secrets, as in "{env:NAME}".
     """
@@ -39,13 +39,13 @@ class SourceOptions:
     @classmethod
     def read(cls, read: FieldReader, *, poll_s: float) -> SourceOptions:
         """
-        Read these fields.
+        Read the common fields of a source.
 
         Args:
             poll_s: The default of `poll`.
 
         Raises:
-            InvalidResource: A field cannot be used; it is named.
+            InvalidResource: A field is invalid; the error names it.
         """
         if read.resource.overlap:
             raise read.wrong("overlap", "must be false: a source is fetched by exactly one node")

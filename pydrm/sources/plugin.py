@@ -1,14 +1,14 @@
 """
-`PluginOrigin`: the kind "source.NAME", a class of the app that returns the list.
+`PluginOrigin`: the kind "source.NAME", an application class that returns the list.
 
     class Customers:
         def setup(self, config, api): ...        # optional; called once when this node gets the source
         def fetch_resources(self): ...           # returns the whole list; None: change nothing
         def tear_down(self): ...                 # optional; called once when this node loses the source or stops
 
-Each method may be sync or async. Each hold has its own instance, made without arguments. Sync methods run in a thread
-of that instance, one after the other, so they may block. If the hold ends while a sync method runs, its result is
-ignored, and `tear_down` is called after it.
+Each method may be sync or async. Each hold creates its own instance, without arguments. Sync methods run sequentially
+in a thread dedicated to that instance, so they may block. If the hold ends while a sync method is running, its result
+is ignored, and `tear_down` is called after it returns.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ POLL_S = 60.0
 
 class PluginOrigin:
     """
-    Fields: `config`, an object that `setup` gets.
+    Fields: `config`, a mapping that is passed to `setup`.
 
     Raises:
         ConfigurationError: *plugin* has no `fetch_resources`.
@@ -77,7 +77,7 @@ class _PluginFetcher:
         except (FetchFailed, Fenced):
             await self._tear_down()
             raise
-        except Exception as error:  # the border to the app's code
+        except Exception as error:  # application code may raise anything
             await self._tear_down()
             raise FetchFailed(f"setup raised {type(error).__name__}: {error}") from error
 
@@ -86,10 +86,10 @@ class _PluginFetcher:
             entries = await self._call(_listed(self._plugin.fetch_resources))
         except (FetchFailed, Fenced):
             raise
-        except Exception as error:  # the border to the app's code
+        except Exception as error:  # application code may raise anything
             raise FetchFailed(f"fetch_resources raised {type(error).__name__}: {error}") from error
         if entries is not None and (isinstance(entries, (str, bytes, Mapping)) or not hasattr(entries, "__iter__")):
-            raise FetchFailed(f"fetch_resources returned {type(entries).__name__}, which is no list")
+            raise FetchFailed(f"fetch_resources returned {type(entries).__name__} instead of a list")
         return FetchedList(entries if entries is None or isinstance(entries, list) else [*entries])
 
     async def wait(self, seconds: float) -> None:
@@ -115,7 +115,7 @@ class _PluginFetcher:
 
 
 def _listed(fetch: Callable[[], Any]) -> Callable[[], Any]:
-    """Wrap *fetch* so that what it returns, such as a cursor, is read in the same thread. A list stays the app's."""
+    """Wrap *fetch* to consume an iterator, such as a cursor, in the same thread, and to copy a list."""
     if inspect.iscoroutinefunction(fetch):
 
         @functools.wraps(fetch)

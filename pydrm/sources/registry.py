@@ -1,5 +1,5 @@
 """
-`Sources`: the kinds of sources that one manager knows: those of pydrm, of installed packages and of the app.
+`Sources`: a manager's registry of source kinds: built-in, from installed packages and from the application.
 
 A package registers its sources as entry points of the group "pydrm.sources". Each names a class as described in
 `pydrm.sources.plugin`.
@@ -40,8 +40,8 @@ def _installed() -> tuple[EntryPoint, ...]:
 class Sources:
     """
     Args:
-        cluster: Returns the access to the cluster. Called only while a source is held.
-        readable: The limits for the files of file sources.
+        cluster: Returns the cluster interface. Called only while a source is held.
+        readable: Restricts the files that file sources may read.
     """
 
     def __init__(
@@ -75,17 +75,17 @@ class Sources:
             ConfigurationError: *plugin* is not a class with `fetch_resources`, or the name is taken.
         """
         if not isinstance(name, str) or not name:
-            raise ConfigurationError(f"must be a name that is not empty, not {name!r}", field="source")
+            raise ConfigurationError(f"must be a non-empty name, not {name!r}", field="source")
         from pydrm.sources.plugin import PluginOrigin
 
         self.install(name, PluginOrigin(name, plugin, self._clock))
 
     def install(self, name: str, origin: Origin) -> None:
-        """Have the kind "source.NAME" fetch from *origin*. Raises ConfigurationError if the name is taken."""
+        """Register *origin* for the kind "source.NAME". Raises ConfigurationError if the name is taken."""
         self._kinds.register(SOURCE_PREFIX + name, self._kind(origin))
 
     def _offer(self, name: str, origin: Callable[[], Origin]) -> None:
-        """Have the kind "source.NAME" made when the first source of that kind appears."""
+        """Register the kind "source.NAME" lazily; it is created when the first source of that kind appears."""
         self._kinds.offer(SOURCE_PREFIX + name, lambda: self._kind(origin()))
 
     def _kind(self, origin: Origin) -> Kind:

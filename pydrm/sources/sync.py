@@ -1,8 +1,11 @@
 """
-`SourceSync`: one run of a source's handler. It fetches the list, compares, writes the changes, waits, and repeats.
+`SourceKind` and its handler, `SourceSync`, which periodically fetches a list and syncs the cluster with it.
 
-All changes are proposed under the source's token. So if a former holder was frozen or cut off and goes on, the cluster
-refuses its changes.
+A failed fetch, or a list blocked by the mass-deletion guard, changes nothing; the source shows as "retrying" with the
+reason. When fetches have failed for `max_retry`, the handler fails and the agent may move the source to another node.
+
+All changes are proposed under the source's fencing token, so the cluster rejects changes from a former holder that
+resumes after a freeze or partition.
 """
 
 from __future__ import annotations
@@ -44,7 +47,7 @@ READ_BATCH = 25
 COMPARE_ON_LOOP_MAX = 2000
 PROPOSE_TIMEOUT_S = 10.0
 
-# A pause between two commands of a long list, so that others can write to the log.
+# A delay between the commands of a long list, so that other writers can reach the Raft log.
 PART_PAUSE_S = 0.02
 
 # Longer validators are not saved, because they would not fit into the checkpoint.
@@ -52,17 +55,17 @@ VALIDATORS_BYTES_MAX = 2048
 
 
 class DefinitionMaker(Protocol):
-    """Makes definitions of resources, as `ResourceManager.add` does."""
+    """Builds resource definitions, as `ResourceManager.add` does."""
 
     def definition(self, resource: Resource) -> Definition:
-        """Check *resource* with its kind on this node, and return its definition. Raises InvalidResource."""
+        """Validate *resource* against its kind on this node and return its definition. Raises InvalidResource."""
 
     def parts(self, definitions: Iterable[Definition]) -> Iterator[tuple[Definition, ...]]:
-        """Divide *definitions* into as few parts as fit into commands."""
+        """Split *definitions* into as few batches as possible, each fitting into one command."""
 
 
 class SourceSync:
-    """Make one for each run. It is also the `Api` that plugins get."""
+    """One run of a source's handler. Also implements the `Api` passed to plugins."""
 
     def __init__(
         self,
@@ -80,14 +83,14 @@ class SourceSync:
         self._cluster = cluster
         self._clock = clock
         self._handle = HandleRef(hold.resource.id, 0, hold.token)
-        self._meaning = blake2b(definition_of(hold.resource).fields, digest_size=8).hexdigest()
-        self._known: Mapping[str, Any] = _mapping(_mapping(hold.last_checkpoint).get(self._meaning))
+        self._fields_digest = blake2b(definition_of(hold.resource).fields, digest_size=8).hexdigest()
+        self._known: Mapping[str, Any] = _mapping(_mapping(hold.last_checkpoint).get(self._fields_digest))
         self._writing = asyncio.Lock()
         self._soon = asyncio.Event()
-        self._said: tuple[bool, str] | None = None
+        self._last_report: tuple[bool, str] | None = None
 
-    async def live(self, backoff: Backoff) -> None:
-        """Keep the cluster in agreement with the list. Raises Temporary after failing for `max_retry`, and Fenced."""
+    async def run(self, backoff: Backoff) -> None:
+        """Keep the cluster in sync with the list. Raises Fenced, or Temporary after failing for `max_retry`."""
         opened = False
         failing_since: float | None = None
         while True:
@@ -101,23 +104,23 @@ class SourceSync:
                 failing_since = now if failing_since is None else failing_since
                 problem, delay_s = _problem(error)
                 refused = isinstance(error, FetchFailed) and error.refused
-                # A refusal is no reason to ask sooner than when all is well.
+                # After a rejection, wait at least the normal poll interval.
                 least_s = max(delay_s, self._options.poll_s if refused else 0.0)
-                # Another node would be no help without quorum, and must not ask sooner after a refusal.
+                # Moving to another node doesn't help without quorum, and must not bypass the delay after a rejection.
                 self._hold.stays = bool(least_s) or isinstance(error, Unavailable)
                 gives_up = now - failing_since >= self._options.max_retry_s
                 if gives_up and (delay_s or not refused):
-                    # If the server named a time, no node may fetch before it.
+                    # If the server gave a retry time, no node may fetch before it.
                     raise Temporary(problem, delay=least_s or None) from error
                 self._report(problem)
                 await self._clock.sleep(max(backoff.next_s(), least_s))
                 if gives_up:
-                    # Another node may be let in, but it must not ask sooner either.
+                    # The server may accept another node, but only after the same delay.
                     raise Temporary(problem) from error
                 continue
-            except ImplausibleList as doubt:
+            except ImplausibleList as blocked:
                 self._hold.stays = True
-                self._report(f"nothing is changed: {doubt}")
+                self._report(f"no changes applied: {blocked}")
             failing_since = None
             backoff.reset()
             await self._wait()
@@ -133,9 +136,9 @@ class SourceSync:
 
     def _trusted(self) -> Mapping[str, Json]:
         """
-        Return the validators of the last list, if its resources are still there.
+        Return the validators of the last list if its resources still exist.
 
-        Otherwise return none: the server would answer "not changed", and missing resources would not be added again.
+        Otherwise return none: the server would respond with 304, and the missing resources would never be re-added.
         """
         validators = _mapping(self._known.get("validators"))
         return validators if self._known.get("owned") == self._owned() else {}
@@ -154,7 +157,7 @@ class SourceSync:
             foreign = [*plan.foreign, *await self._put(plan.put), *await self._remove(plan.remove)]
         self._log(plan, entries)
         self._note(fetched.validators if not foreign and not entries.rejected else {}, plan.owned)
-        self._ready(_remarks(entries, foreign))
+        self._ready(_warnings(entries, foreign))
         del plan
         await free_in_parts(entries.definitions)
         await free_in_parts(list)
@@ -170,7 +173,7 @@ class SourceSync:
         return entries
 
     def _held(self, id: str) -> Definition | None:
-        """Return the definition of the resource *id* if this source has brought it."""
+        """Return the definition of the resource *id* if this source owns it."""
         kept = kept_definition(self._cluster.state, id)
         return kept if kept is not None and kept.source == self._hold.resource.id else None
 
@@ -202,7 +205,7 @@ class SourceSync:
             return answer
         if answer.reason in (Reason.STALE, Reason.EXPIRED, Reason.SUPERSEDED):
             raise self._fenced()
-        raise Unavailable(f"the cluster refused: {answer.detail or answer.reason.value}")
+        raise Unavailable(f"the cluster rejected the change: {answer.detail or answer.reason.value}")
 
     def _fenced(self) -> Fenced:
         return Fenced(f"source {self._hold.resource.id!r} is no longer held under token {self._hold.token}")
@@ -226,43 +229,43 @@ class SourceSync:
         Save the validators of the fetched list, for this holder and the next.
 
         Args:
-            owned: How many resources the source owns according to the list. It may own fewer, if the app removed some
-                meanwhile.
+            owned: The number of resources that the source owns according to the list. It may own fewer if the
+                application has removed some since.
         """
         if len(repr(validators)) > VALIDATORS_BYTES_MAX:
             validators = {}
         known: dict[str, Json] = {"validators": dict(validators), "owned": owned} if validators else {}
         if known != self._known:
             self._known = known
-            self._hold.note_checkpoint({self._meaning: known})
+            self._hold.note_checkpoint({self._fields_digest: known})
 
     async def _forget(self) -> None:
         """
-        Delete the saved validators, and return when that is committed.
+        Delete the saved validators and wait for the commit.
 
-        Called before changes are written. If only some were written, and the server then went back to the former list,
-        it would answer "not changed", and those changes would stay.
+        Called before changes are written. If only some were written and the server then reverted to the previous list,
+        it would respond with 304, and the partial changes would remain.
         """
-        await self._hold.checkpoint({self._meaning: {}})
+        await self._hold.checkpoint({self._fields_digest: {}})
         self._known = {}
 
-    def _ready(self, remarks: str) -> None:
-        if self._is_news(True, remarks):
-            self._hold.ready(remarks)
+    def _ready(self, warnings: str) -> None:
+        if self._is_new_report(True, warnings):
+            self._hold.ready(warnings)
 
     def _report(self, problem: str) -> None:
-        if self._is_news(False, problem):
+        if self._is_new_report(False, problem):
             self._hold.retrying(problem)
 
-    def _is_news(self, works: bool, text: str) -> bool:
+    def _is_new_report(self, works: bool, text: str) -> bool:
         """
-        Whether this differs from the last report. Log *text* if so.
+        Return whether this report differs from the previous one, and log *text* if so.
 
         A server that is down for an hour fails a hundred times, and that is reported once.
         """
-        if (works, text) == self._said:
+        if (works, text) == self._last_report:
             return False
-        self._said = (works, text)
+        self._last_report = (works, text)
         if text:
             logger.warning("%s", text, extra=event("source.problem", log_fields(self._hold)))
         return True
@@ -270,7 +273,7 @@ class SourceSync:
     def _log(self, plan: Comparison, entries: SourceEntries) -> None:
         if plan.put or plan.remove:
             logger.info(
-                "the list has %d entries: %d are new or changed, %d are gone",
+                "the list has %d entries: %d are new or changed, %d were removed",
                 len(entries.definitions) + len(entries.rejected),
                 len(plan.put),
                 len(plan.remove),
@@ -299,22 +302,24 @@ class SourceSync:
 
 
 def _problem(error: FetchFailed | Unavailable) -> tuple[str, float]:
-    """Return the text to report, and for how many seconds the server must not be requested."""
+    """Return the message to report and the minimum retry delay in seconds."""
     if isinstance(error, FetchFailed):
         return f"cannot be fetched: {error}", error.delay_s
-    return f"was fetched, but is not written yet: {error}", 0.0
+    return f"was fetched but not applied yet: {error}", 0.0
 
 
-def _remarks(entries: SourceEntries, foreign: Sequence[str]) -> str:
-    remarks = []
+def _warnings(entries: SourceEntries, foreign: Sequence[str]) -> str:
+    warnings = []
     if kept := entries.readings.kept:
         more = f" and {len(kept) - 3} more" if kept[3:] else ""
-        remarks.append(f"{', '.join(kept[:3])}{more}, as older versions read it; in quotes it is taken as written")
+        warnings.append(
+            f"{', '.join(kept[:3])}{more}, as parsed by older versions; quote the value to use it as written"
+        )
     if entries.rejected:
-        remarks.append(f"{len(entries.rejected)} entries are left out: {entries.rejected[0]}")
+        warnings.append(f"{len(entries.rejected)} entries were skipped: {entries.rejected[0]}")
     if foreign:
-        remarks.append(f"{len(foreign)} belong to the app or to another source: {foreign[0]!r}")
-    return "; ".join(remarks)
+        warnings.append(f"{len(foreign)} belong to the app or to another source: {foreign[0]!r}")
+    return "; ".join(warnings)
 
 
 def _mapping(value: object) -> Mapping[str, Any]:
@@ -329,14 +334,14 @@ class SourceKind:
     """
     Args:
         origin: Where the list comes from.
-        cluster: Returns the access to the cluster. Called only while a source is held.
+        cluster: Returns the cluster interface. Called only while a source is held.
     """
 
     def __init__(
         self, origin: Origin, intake: DefinitionMaker, cluster: Callable[[], Cluster], *, clock: Clock, random: Random
     ) -> None:
         self._origin = origin
-        # A fetched list takes effect through the log, which refuses old tokens. A class of the app's may do more.
+        # Lists are applied through the Raft log, which rejects stale tokens. A plugin may have other side effects.
         self.only_guarded_sockets = not isinstance(origin, PluginOrigin)
         self._intake = intake
         self._cluster = cluster
@@ -352,9 +357,9 @@ class SourceKind:
     async def run(self, hold: Hold) -> None:
         options = self._origin.check(hold.resource)
         fetcher = self._origin.fetcher(hold)
-        holding = SourceSync(hold, options, fetcher, self._intake, self._cluster(), self._clock)
+        sync = SourceSync(hold, options, fetcher, self._intake, self._cluster(), self._clock)
         try:
-            await holding.live(self._backoff(options.poll_s))
+            await sync.run(self._backoff(options.poll_s))
         finally:
             await fetcher.close()
 

@@ -1,7 +1,7 @@
 """
-Addresses as pydrm writes them: host:port, with an IPv6 host in brackets (RFC 3986, section 3.2.2).
+Parsing of host:port addresses, with IPv6 hosts in brackets (RFC 3986, section 3.2.2).
 
-These functions only read text. They look up no name and open no connection.
+These functions don't resolve names or open connections.
 """
 
 from __future__ import annotations
@@ -16,21 +16,21 @@ _HOST_NAME = re.compile(rf"(?=.{{1,253}}$){_LABEL}(?:\.{_LABEL})*")
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Returns (host, port) of a checked address, an IPv6 host without its brackets."""
+    """Split a validated address into (host, port), removing the brackets of an IPv6 host."""
     host, _, port = address.rpartition(":")
     return host.removeprefix("[").removesuffix("]"), int(port)
 
 
 def checked_address(value: object, field: str, *, port_0: bool = False, wildcard: bool = False) -> str:
     """
-    Check that *value* is host:port or [IPv6]:port; returns it with the host in lower case.
+    Check that *value* is host:port or [IPv6]:port, and return it with the host in lower case.
 
     Args:
-        port_0: Allow port 0, which means any free port. Only an address to listen at can have it.
-        wildcard: Allow a host that means every interface. Only an address to listen at can have it.
+        port_0: Allow port 0, which means any free port. Only valid for listening addresses.
+        wildcard: Allow a host that means all interfaces. Only valid for listening addresses.
 
     Raises:
-        ConfigurationError: *value* is no such address; the error names *field*.
+        ConfigurationError: *value* is not a valid address; the error names *field*.
     """
     if not isinstance(value, str):
         raise ConfigurationError(f"must be a string, host:port, not {value!r}", field=field)
@@ -54,13 +54,13 @@ def checked_address(value: object, field: str, *, port_0: bool = False, wildcard
 
 
 def is_wildcard(address: str) -> bool:
-    """Whether the host means every interface. Then one can listen at the address, and not connect to it."""
+    """Return whether the host means all interfaces. Such an address is only valid for listening."""
     ip = _ip(split_address(address)[0])
     return ip is not None and ip.is_unspecified
 
 
 def is_loopback(address: str) -> bool:
-    """Whether only this machine can reach the address, as far as its text shows."""
+    """Return whether the host is a loopback address or "localhost", without resolving it."""
     host = split_address(address)[0]
     ip = _ip(host)
     return ip.is_loopback if ip is not None else host == "localhost"
@@ -69,7 +69,7 @@ def is_loopback(address: str) -> bool:
 def _is_host(host: str) -> bool:
     if host.startswith("["):
         return isinstance(_ip(host), ipaddress.IPv6Address)
-    # Digits and dots alone are an IPv4 address or a mistake, never a name.
+    # A host of only digits and dots is never a name, so it must be a valid IPv4 address.
     if re.fullmatch(r"[0-9.]*", host):
         return isinstance(_ip(host), ipaddress.IPv4Address)
     return _HOST_NAME.fullmatch(host) is not None

@@ -1,8 +1,8 @@
 """
-Time and chance, as arguments.
+Injectable clocks and random number generators.
 
-Only the outermost code reads the clock of the host or draws random numbers. All other code gets a `Clock` and a
-`Random` as arguments, so that a simulation can repeat the whole life of a cluster from one seed.
+Only the outermost code reads the system clock or draws random numbers. All other code takes a `Clock` and a `Random` as
+arguments, so that a simulation run is reproducible from its seed.
 """
 
 from __future__ import annotations
@@ -13,31 +13,31 @@ from typing import Protocol
 
 
 class Clock(Protocol):
-    """The time, for leases and for waiting."""
+    """A time source for leases and sleeping."""
 
     def now(self) -> float:
-        """Seconds since an arbitrary start. Never goes back, and counts the time in which the host is suspended."""
+        """Return monotonic time in seconds, including time during which the host was suspended."""
 
     def wall(self) -> float:
-        """Seconds since the epoch. It may jump, so no lease depends on it."""
+        """Return seconds since the epoch. This clock may jump, so leases never depend on it."""
 
     async def sleep(self, seconds: float) -> None:
-        """Return after *seconds*; other tasks of the caller's loop run meanwhile."""
+        """Sleep for *seconds* without blocking the event loop."""
 
 
 class Random(Protocol):
     """A source of random numbers; `random.Random` satisfies it."""
 
     def random(self) -> float:
-        """A float, 0 <= x < 1."""
+        """Return a float in the range 0 <= x < 1."""
 
 
 class SystemClock:
     """
     The host's clock.
 
-    It reads CLOCK_BOOTTIME where that exists (Linux). CLOCK_MONOTONIC stands still while the machine is suspended
-    (clock_gettime(2)), so a lease would seem fresh afterwards.
+    Uses CLOCK_BOOTTIME where available (Linux). CLOCK_MONOTONIC stops while the machine is suspended
+    (clock_gettime(2)), so an expired lease would still look valid after resuming.
     """
 
     _source = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)

@@ -1,8 +1,8 @@
 """
-Threads that a debugger must leave running, as VS Code's (debugpy) and PyCharm's do if they are asked to.
+Keeps pydrm's threads running under the debuggers of VS Code (debugpy) and PyCharm.
 
-At a breakpoint in one thread they stop all others, too. The node would neither renew its lease nor cut its connections,
-and what it holds would be held twice for as long as the developer looks around.
+By default, a breakpoint suspends all threads. The node could then neither renew its lease nor close its connections, so
+its resources would be held twice until execution resumes.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ import threading
 
 def hide_from_debugger(thread: threading.Thread | None = None) -> None:
     """
-    Have debuggers leave *thread* running, or the calling one. Breakpoints in what it runs are passed over.
+    Tell debuggers not to suspend *thread* (default: the current thread). Breakpoints in it are ignored.
 
-    Before a thread starts, if possible: until then a breakpoint stops it.
+    Call this before starting the thread if possible, since a breakpoint can suspend it until then.
     """
-    # Both names are pydevd's, from which both debuggers are made: it neither traces nor stops such a thread.
+    # Both debuggers are based on pydevd, which neither traces nor suspends threads with these attributes.
     marks = {"pydev_do_not_trace": True, "is_pydev_daemon_thread": True}
     vars(thread or threading.current_thread()).update(marks)

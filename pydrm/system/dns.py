@@ -1,13 +1,13 @@
 """
-Host names, looked up on threads of their own.
+DNS resolution on dedicated threads.
 
-asyncio looks names up in its loop's executor. There a name server that does not answer keeps a thread long after the
-caller has given up: other look-ups wait for that thread, and so do the end of the loop and of the interpreter.
+asyncio resolves names in the loop's executor. There, an unresponsive name server occupies a thread long after the
+caller has given up, which blocks other lookups and the shutdown of the loop and the interpreter.
 
-    Rule 1.  A name is looked up once at a time, for all callers that wait for it, on all loops. A caller that gives up
-             leaves the look-up to the others.
-    Rule 2.  Names that hang leave threads to others: see `_BUSY_MAX`.
-    Rule 3.  Nothing waits for a thread: not a caller that is cancelled, not a loop, not the interpreter.
+    Rule 1.  Concurrent callers share one lookup per name, across all loops. Cancelling one caller doesn't cancel the
+             lookup for the others.
+    Rule 2.  Hanging lookups cannot exhaust the threads; see `_BUSY_MAX`.
+    Rule 3.  Cancelled callers, event loops and the interpreter never wait for a thread.
 """
 
 from __future__ import annotations
@@ -27,42 +27,42 @@ from typing import Any
 
 from pydrm.system.debuggers import hide_from_debugger
 
-# A family and the address that a socket of that family connects to.
+# An address family and a socket address in that family.
 Address = tuple[socket.AddressFamily, Any]
 
 HANGS_AFTER_S = 1.0
 _RECORDS_MAX = 10_000
 
 
-class _Record(Enum):
-    """How long the last look-up of a name took."""
+class _Speed(Enum):
+    """How long the last lookup of a name took."""
 
     QUICK = auto()
     NEW = auto()
     HUNG = auto()
 
 
-# A look-up begins while fewer threads than this are busy. Names that hang leave most threads to new names, and these
-# leave some to names that were quick. Only a crowd of quick names that all begin to hang at once can take every thread,
-# and only for one look-up each.
-_BUSY_MAX = {_Record.QUICK: 64, _Record.NEW: 48, _Record.HUNG: 16}
+# A lookup starts only while fewer threads than this are busy. Names that hung leave most threads for new names, which
+# leave some for names that were fast. All threads are taken only if many fast names start hanging at once, and then
+# only for one lookup each.
+_BUSY_MAX = {_Speed.QUICK: 64, _Speed.NEW: 48, _Speed.HUNG: 16}
 
 
 async def resolve(host: str, port: int) -> list[Address]:
     """
-    Return the addresses of *host*, in the system's order. An address as such needs no look-up and no thread.
+    Return the addresses of *host* in the system's order. IP literals are returned without a lookup.
 
-    A look-up has no time limit of its own; the caller sets one.
+    There is no timeout; the caller must set one.
 
     Raises:
         OSError: The name has no address, or no thread can be started.
-        UnicodeError: *host* cannot be a name.
+        UnicodeError: *host* is not a valid host name.
     """
     return await _resolver.resolve(host, port)
 
 
 def numeric_host(address: Address) -> str:
-    """Return the host of *address* as text, with the zone of a link-local one (RFC 4007, section 11)."""
+    """Return the host of *address* as a string, with the zone if it is link-local (RFC 4007, section 11)."""
     host, _, *rest = address[1]
     return f"{host}%{rest[1]}" if rest and rest[1] else str(host)
 
@@ -73,7 +73,7 @@ def _look_up(host: str) -> list[Address]:
 
 
 class Resolver:
-    """The threads and what waits for them. One is enough for a process; `resolve` uses it."""
+    """A pool of lookup threads and its queues. `resolve` uses one instance per process."""
 
     def __init__(
         self, look_up: Callable[[str], list[Address]] = _look_up, now: Callable[[], float] = time.monotonic
@@ -82,33 +82,33 @@ class Resolver:
         self._now = now
         self._lock = threading.Lock()
         self._busy = 0
-        self._answers: dict[str, Future[list[Address]]] = {}
-        self._waiting: dict[_Record, deque[str]] = {record: deque() for record in _Record}
-        self._records: dict[str, _Record] = {}
+        self._futures: dict[str, Future[list[Address]]] = {}
+        self._waiting: dict[_Speed, deque[str]] = {record: deque() for record in _Speed}
+        self._records: dict[str, _Speed] = {}
 
     async def resolve(self, host: str, port: int) -> list[Address]:
         for family in (socket.AF_INET, socket.AF_INET6):
             with contextlib.suppress(OSError):
                 socket.inet_pton(family, host)
                 return [(family, (host, port))]
-        found = await asyncio.wrap_future(self._answer(host))
+        found = await asyncio.wrap_future(self._future_for(host))
         return [(family, (address[0], port, *address[2:])) for family, address in found]
 
-    def _answer(self, host: str) -> Future[list[Address]]:
-        """Return the answer of the look-up that is under way, or of a new one."""
+    def _future_for(self, host: str) -> Future[list[Address]]:
+        """Return the future of the running lookup for *host*, starting one if necessary."""
         with self._lock:
-            answer = self._answers.get(host)
-            if answer is None:
-                answer = Future()
-                answer.set_running_or_notify_cancel()  # from now on no caller can cancel it for the others
-                record = self._records.get(host, _Record.NEW)
+            future = self._futures.get(host)
+            if future is None:
+                future = Future()
+                future.set_running_or_notify_cancel()  # so that one caller cannot cancel it for the others
+                record = self._records.get(host, _Speed.NEW)
                 if self._busy < _BUSY_MAX[record]:
                     self._start_thread(host)
                     self._busy += 1
                 else:
                     self._waiting[record].append(host)
-                self._answers[host] = answer
-            return answer
+                self._futures[host] = future
+            return future
 
     def _start_thread(self, host: str) -> None:
         try:
@@ -119,32 +119,32 @@ class Resolver:
             raise OSError(errno.EAGAIN, f"cannot look up {host}: {error}") from error
 
     def _work(self, host: str | None) -> None:
-        """Look up *host*, and then names that wait. The thread ends when none may begin."""
+        """Resolve *host*, then queued names. The thread exits when no queued lookup may start."""
         while host is not None:
             began = self._now()
             outcome: list[Address] | Exception
             try:
                 outcome = self._look_up(host)
-            except Exception as error:  # noqa: BLE001 (it is raised where the answer is awaited)
+            except Exception as error:  # noqa: BLE001 (re-raised where the future is awaited)
                 outcome = error
             hung = self._now() - began > HANGS_AFTER_S
             with self._lock:
-                self._note(host, _Record.HUNG if hung else _Record.QUICK)
-                answer = self._answers.pop(host)
+                self._note(host, _Speed.HUNG if hung else _Speed.QUICK)
+                future = self._futures.pop(host)
                 host = self._next()
             if isinstance(outcome, Exception):
-                answer.set_exception(outcome)
+                future.set_exception(outcome)
             else:
-                answer.set_result(outcome)
+                future.set_result(outcome)
 
-    def _note(self, host: str, record: _Record) -> None:
+    def _note(self, host: str, record: _Speed) -> None:
         self._records.pop(host, None)
         self._records[host] = record
         if len(self._records) > _RECORDS_MAX:
             del self._records[next(iter(self._records))]
 
     def _next(self) -> str | None:
-        """Return the name that the calling thread looks up next; without one the thread is not busy any more."""
+        """Return the next name for this thread to resolve, or release the thread's slot and return None."""
         for record, waiting in self._waiting.items():
             if waiting and self._busy <= _BUSY_MAX[record]:
                 return waiting.popleft()
@@ -155,10 +155,10 @@ class Resolver:
 _resolver = Resolver()
 
 
-def _begin_anew() -> None:
-    """Replace the resolver in a forked child, which has none of its threads. One of them may have had the lock."""
+def _reset_after_fork() -> None:
+    """Reset the resolver in a forked child, where its threads are gone and its lock may be held."""
     global _resolver
     _resolver = Resolver()
 
 
-os.register_at_fork(after_in_child=_begin_anew)
+os.register_at_fork(after_in_child=_reset_after_fork)

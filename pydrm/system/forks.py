@@ -1,8 +1,8 @@
 """
-Descriptors that a forked child of the app must not keep, such as a worker of a process pool.
+Keeps file descriptors out of the application's forked children, such as process pool workers.
 
-A connection, a port and a lock last until each process that has their descriptor has closed it. So when a node is
-killed, a child that lives on would keep all that the node held.
+A connection, port or lock stays open until every process has closed its descriptor. Without this module, a child that
+outlives a killed node would keep them all open.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ from __future__ import annotations
 import contextlib
 import os
 
-# Device and inode tell whether the number is another file's by now, so nothing has to be taken out when it is closed.
+# Device and inode reveal whether a descriptor number was reused, so closed descriptors need not be unregistered.
 _files: dict[int, tuple[int, int]] = {}
 
 
 def keep_from_children(descriptor: int) -> None:
-    """Have children that are forked from now on lose *descriptor*. This process keeps it."""
+    """Drop *descriptor* in every child forked from now on. It stays open in this process."""
     identity = _identity(descriptor)
     if identity is not None and identity[1]:
         _files[descriptor] = identity
@@ -23,17 +23,17 @@ def keep_from_children(descriptor: int) -> None:
 
 def _replace_all() -> None:
     """
-    Put /dev/null in the place of each descriptor, in a child that was just forked.
+    Replace each registered descriptor with /dev/null in a newly forked child.
 
-    Nothing is shut or closed by its own object: that would reach the connection of the parent, or free a number that
-    the object closes once more later. No lock is taken: a thread that does not exist here may have it.
+    The owning objects are not shut down or closed: that would affect the parent's connection, or free a number that the
+    object closes again later. No locks are taken, since a thread that doesn't exist in the child may hold them.
     """
     files = _files.copy()
     _files.clear()
     mine = [descriptor for descriptor, identity in files.items() if _identity(descriptor) == identity]
     if not mine:
         return
-    # Closed first: at the limit of open files /dev/null gets this number, and no other one is free.
+    # Close one first, so that /dev/null can be opened even at the open file limit.
     os.close(mine[0])
     null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
     for descriptor in mine:
@@ -50,5 +50,5 @@ def _identity(descriptor: int) -> tuple[int, int] | None:
     return None
 
 
-# Once for the process: a hook cannot be taken back.
+# Registered once per process, because fork hooks cannot be removed.
 os.register_at_fork(after_in_child=_replace_all)

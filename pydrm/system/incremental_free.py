@@ -1,5 +1,5 @@
 """
-`free_in_parts`: frees the memory of a long list, or of a long dict, without keeping the event loop busy.
+`free_in_parts`: frees a large list or dict without blocking the event loop.
 """
 
 from __future__ import annotations
@@ -8,12 +8,12 @@ import asyncio
 from collections.abc import MutableSequence
 from typing import Any
 
-# Some milliseconds' worth. All at once, 100,000 definitions take a tenth of a second.
+# A few milliseconds of work. Freeing 100,000 definitions at once takes a tenth of a second.
 PART_MAX = 2000
 
 
 async def free_in_parts(items: MutableSequence[Any] | dict[Any, Any]) -> None:
-    """Empty *items*, which nothing else may use any more; let other tasks run in between."""
+    """Clear *items* in batches, yielding to the event loop in between. The caller must be its only user."""
     while len(items) > PART_MAX:
         if isinstance(items, dict):
             for _ in range(PART_MAX):

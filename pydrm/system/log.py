@@ -1,9 +1,9 @@
 """
-The loggers of pydrm. While a node runs, a thread of its own hands their records to the app's handlers.
+pydrm's loggers. While a node runs, a dedicated thread passes their records to the application's handlers.
 
-A handler may hang: a terminal that was stopped with Ctrl-S, a full pipe, a log server that does not answer. Then only
-that thread waits for it. The app's threads wait for a record to be handled, so that it is where they look for it, such
-as in `assertLogs`; but not for long, and not again while the handler hangs. The engine's threads never wait.
+A handler may block, for example on a terminal paused with Ctrl-S, a full pipe or an unresponsive log server. That only
+blocks the logging thread. Application threads wait briefly for each record to be handled, so that tools like
+`assertLogs` see it, but stop waiting while a handler is blocked. Engine threads never wait.
 """
 
 from __future__ import annotations
@@ -23,26 +23,26 @@ from queue import SimpleQueue
 
 from pydrm.text.escaping import one_line
 
-# The fields that name what a record is about. They stand in its text too.
+# The fields that identify the subject of a record. They are also appended to its message.
 _NAMING_FIELDS = ("resource", "token", "node")
 
 RECORDS_MAX = 10_000
 
-# How long a thread of the app waits for a record to be handled.
-_PATIENCE_S = 0.05
+# How long an application thread waits for a record to be handled.
+_HANDLER_WAIT_S = 0.05
 
-# How long the end of the last node, or of the interpreter, waits for handlers.
+# How long to wait for handlers when the last node stops or the interpreter exits.
 _DRAIN_S = 1.0
 
 
 Job = Callable[[], None]
 
-# The parent of all loggers here. Apps configure it by this name, so it is there before any of them does.
+# Create the parent logger up front, because applications configure it by this name.
 logging.getLogger("pydrm")
 
 
 class _Writer:
-    """The queue and its thread. The thread starts with the first node and ends with the last one."""
+    """The log queue and its thread, which starts with the first node and stops with the last."""
 
     def __init__(self) -> None:
         # `SimpleQueue.put` never waits, and may be called from a finalizer; see the documentation of `queue`.
@@ -52,7 +52,7 @@ class _Writer:
         self._thread: threading.Thread | None = None
         self._dropped = 0
         self._hangs = False
-        # Of each thread: whether it never waits for its records, and whether it writes them itself.
+        # Per thread: whether it never waits for its records, and whether it bypasses the queue.
         self._thread_local = threading.local()
 
     @property
@@ -60,7 +60,7 @@ class _Writer:
         return self._users > 0
 
     def put(self, job: Job) -> None:
-        """Queue *job*; return when it is done, unless that takes long or this thread never waits."""
+        """Queue *job* and wait briefly for it to finish, unless this thread never waits."""
         if getattr(self._thread_local, "writes_at_once", False):
             job()
             return
@@ -72,14 +72,14 @@ class _Writer:
             return
         done = threading.Event()
 
-        def and_tell() -> None:
+        def run_and_notify() -> None:
             try:
                 job()
             finally:
                 done.set()
 
-        self._jobs.put(and_tell)
-        if not done.wait(_PATIENCE_S):
+        self._jobs.put(run_and_notify)
+        if not done.wait(_HANDLER_WAIT_S):
             self._hangs = True
 
     def never_wait(self) -> None:
@@ -89,7 +89,7 @@ class _Writer:
         with self._lock:
             self._users += 1
             if self._users == 1:
-                # A queue of its own: the last thread may still hang in a handler, and end with its own queue.
+                # Use a new queue: the previous thread may still be blocked in a handler and must finish the old one.
                 self._jobs = SimpleQueue()
                 self._thread = threading.Thread(target=self._run, args=(self._jobs,), name="pydrm-log", daemon=True)
                 self._thread.start()
@@ -103,13 +103,13 @@ class _Writer:
         self.drained()
 
     def drained(self) -> bool:
-        """Wait for the last thread's end, but not for long; return whether everything is written."""
+        """Wait briefly for the stopped thread to exit, and return whether all records were written."""
         if self._thread is not None and not self.runs:
             self._thread.join(_DRAIN_S)
         return self._thread is None or not self._thread.is_alive()
 
     def drain(self) -> None:
-        """Wait until everything is written that was logged so far, but not for long."""
+        """Wait briefly for all queued records to be written."""
         if self.runs:
             written = threading.Event()
             self._jobs.put(written.set)
@@ -119,24 +119,24 @@ class _Writer:
         # A handler may log, too.
         self.never_wait()
         while (job := jobs.get()) is not None:
-            for work in (job, self._tell_what_is_lost):
+            for work in (job, self._report_dropped):
                 try:
                     work()
-                except Exception:  # noqa: BLE001 (a border: a handler of the app's that fails must not end the log)
-                    # As `logging.Handler.handleError` has it.
+                except Exception:  # noqa: BLE001 (a failing application handler must not stop this thread)
+                    # Same behavior as `logging.Handler.handleError`.
                     if logging.raiseExceptions:
                         traceback.print_exc()
                 self._hangs = False
 
-    def _tell_what_is_lost(self) -> None:
+    def _report_dropped(self) -> None:
         if not self._dropped:
             return
         dropped, self._dropped = self._dropped, 0
-        # The queue may still be full, and this record would be lost, too.
+        # Bypass the queue, which may still be full.
         self._thread_local.writes_at_once = True
         try:
             _log.warning(
-                "%d log records of pydrm are lost: the app's handlers were too slow", dropped, extra=event("log.lost")
+                "%d pydrm log records were dropped: the log handlers are too slow", dropped, extra=event("log.lost")
             )
         finally:
             self._thread_local.writes_at_once = False
@@ -144,12 +144,12 @@ class _Writer:
 
 _writer = _Writer()
 atexit.register(_writer.drain)
-# A forked child has no such thread, and a lock may have been taken when it was forked: it begins anew.
+# Reset in a forked child, where the thread is gone and the lock may be held.
 os.register_at_fork(after_in_child=_writer.__init__)  # type: ignore[misc]
 
 
 def get_logger(name: str) -> logging.Logger:
-    """Return the logger *name*, whose records are queued while a node runs. Levels and filters apply at once."""
+    """Return the logger *name*. Its records are queued while a node runs; levels and filters apply immediately."""
     logger = logging.getLogger(name)
 
     def call_handlers(record: logging.LogRecord) -> None:
@@ -159,49 +159,49 @@ def get_logger(name: str) -> logging.Logger:
         if not _writer.runs:
             type(logger).callHandlers(logger, record)
             return
-        # Handlers may read the context of the caller, such as the id of a trace.
+        # Handlers may read the caller's context variables, such as a trace id.
         context = contextvars.copy_context()
         _writer.put(lambda: context.run(type(logger).callHandlers, logger, record))
 
-    # On this logger alone: the app may have chosen the class of all loggers, or patched it, as error trackers do.
+    # Patch only this instance: the application or an error tracker may have replaced or patched the logger class.
     logger.callHandlers = call_handlers  # type: ignore[method-assign]
     return logger
 
 
 def event(name: str, fields: Mapping[str, object] | None = None, /, **more: object) -> dict[str, object]:
     """
-    Return the argument `extra` of a record: the name of its event, by which programs know it, and its fields.
+    Build the `extra` argument of a log call from a machine-readable event name and fields.
 
-    Names are like "resource.opened". They stay the same when the text changes.
+    Event names, such as "resource.opened", stay the same when the message changes.
     """
     return {"event_name": name, **(fields or {}), **more}
 
 
 def quoted(value: object) -> str:
-    """Return *value* as it stands after "name=" in a line: in quotes if it would not be one word."""
+    """Format *value* for a "name=value" pair, quoting it unless it is a single word."""
     text = str(value)
     return text if text and text.isprintable() and " " not in text and '"' not in text else json.dumps(text)
 
 
 def _in_one_line(argument: object) -> object:
-    """Keep what others have written, such as a third party in an error, from forging a line or acting on a terminal."""
+    """Escape untrusted text, such as a third party's error, to prevent log and terminal injection."""
     if isinstance(argument, BaseException):
         try:
             argument = str(argument)
-        except Exception:  # noqa: BLE001 (the class may be the app's; `logging` reports it)
+        except Exception:  # noqa: BLE001 (it may be an application's class; `logging` reports it)
             return argument
     return one_line(argument) if isinstance(argument, str) else argument
 
 
 def _name_in_text(record: logging.LogRecord) -> None:
-    """Add the fields that name something to the text of *record*, because most apps show the text alone."""
+    """Append the identifying fields to the message of *record*, because most applications only show the message."""
     named = [(name, getattr(record, name, "")) for name in _NAMING_FIELDS]
     names = [f"{name}={quoted(value)}" for name, value in named if value not in ("", None)]
     if not names:
         return
     if record.args and not isinstance(record.args, tuple):
         record.msg, record.args = record.getMessage(), ()
-    # As arguments, so that tools which group records by their unformatted text still do.
+    # Pass them as arguments, so that tools can still group records by their format string.
     text = str(record.msg) if record.args else str(record.msg).replace("%", "%%")
     record.msg = text + " %s" * len(names)
     record.args = (*(record.args or ()), *names)
@@ -211,7 +211,7 @@ _log = get_logger("pydrm.log")
 
 
 def begin_queueing() -> None:
-    """Queue the records of pydrm until `end_queueing` was called as often."""
+    """Queue pydrm's log records until the matching `end_queueing` call."""
     _writer.begin()
 
 
@@ -221,33 +221,33 @@ def end_queueing() -> None:
 
 
 def never_wait() -> None:
-    """Have the calling thread only queue its records: it keeps the lease, and must not wait for a handler."""
+    """Stop the calling thread from waiting for log handlers. For threads that maintain the lease."""
     _writer.never_wait()
 
 
 def is_log_written() -> bool:
     """
-    Return whether the app's handlers have taken all records, once no node runs any more.
+    Return whether the application's handlers have processed all records. Call it after the last node has stopped.
 
-    If not, a handler hangs, and the end of the interpreter would wait for it for ever: `logging.shutdown` does.
+    If not, a handler is blocked, and `logging.shutdown` would wait for it forever at interpreter exit.
     """
     return _writer.drained()
 
 
 def write_last_words(message: str, *, timeout_s: float) -> None:
     """
-    Write *message* to stderr and log it as CRITICAL; return when that is done, or after *timeout_s*.
+    Write *message* to stderr and log it as CRITICAL, waiting at most *timeout_s*.
 
-    For a thread that is about to end the process and must not wait for a handler that hangs. It takes no lock.
+    For a thread that is about to exit the process and must not wait for a blocked handler. Takes no locks.
     """
     written = False
 
     def write() -> None:
         nonlocal written
-        # An app may log elsewhere, and its supervisor shows stderr.
+        # The application may log elsewhere, but its process supervisor captures stderr.
         sys.stderr.write(f"pydrm: {message}\n")
         sys.stderr.flush()
-        # Without any, `logging` would write it to stderr again.
+        # Without handlers, `logging` would write it to stderr again.
         if _log.hasHandlers():
             fields = event("process.exits")
             record = _log.makeRecord(_log.name, logging.CRITICAL, __file__, 0, message, (), None, extra=fields)
@@ -255,7 +255,7 @@ def write_last_words(message: str, *, timeout_s: float) -> None:
         logging.shutdown()
         written = True
 
-    # Not by `threading.Thread`, whose `start` takes a lock that all threads share.
+    # Avoid `threading.Thread`, whose `start` takes a global lock.
     _thread.start_new_thread(write, ())
     until = time.monotonic() + timeout_s
     while not written and time.monotonic() < until:

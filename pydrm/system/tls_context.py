@@ -1,9 +1,9 @@
 """
-TLS with the certificates of a cluster, for nodes and clients: the contexts of `ssl`, and the names in certificates.
+TLS contexts and certificate identities for the nodes and clients of a cluster.
 
-The two ends trust the CAs in a file of their own, and no host name counts. A node's certificate names it by exactly one
-URI, `pydrm://CLUSTER/NODE`; that of a client has `pydrm-client://CLUSTER/NAME` instead, so that no client can act as a
-node.
+Both ends trust only the CAs in their CA file, and host names are not checked. A node certificate identifies the node
+with exactly one URI, `pydrm://CLUSTER/NODE`. A client certificate uses `pydrm-client://CLUSTER/NAME` instead, so a
+client cannot impersonate a node.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ _KEY = b"PRIVATE KEY"
 
 def context_of(protocol: int, *, ca: Path, cert: Path | None, key: Path | None) -> ssl.SSLContext:
     """
-    Make a context from PEM files. It takes TLS 1.3 alone, and wants a certificate of the other end.
+    Create a context from PEM files. It requires TLS 1.3 and a peer certificate.
 
     Args:
         protocol: `ssl.PROTOCOL_TLS_CLIENT` or `ssl.PROTOCOL_TLS_SERVER`.
-        cert, key: None for a client that shows no certificate.
+        cert, key: None for a client without a certificate.
 
     Raises:
         ConfigurationError: A file cannot be read or used; the error names its setting.
@@ -36,9 +36,9 @@ def context_of(protocol: int, *, ca: Path, cert: Path | None, key: Path | None) 
     _check(ca, "tls_ca", _CERTIFICATE)
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # the name of the node counts instead
+    context.check_hostname = False  # the node name is checked instead
     context.verify_mode = ssl.CERT_REQUIRED
-    # So that an intermediate CA, below a company's root, can be the only trusted one.
+    # Allow trusting an intermediate CA without its root.
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if protocol == ssl.PROTOCOL_TLS_SERVER:
         context.num_tickets = 0  # nothing to resume
@@ -52,20 +52,20 @@ def context_of(protocol: int, *, ca: Path, cert: Path | None, key: Path | None) 
 
 
 def node_named_in(certificate: Mapping[str, Any]) -> tuple[str, str]:
-    """Return (cluster, node) of what `getpeercert` returns; ("", "") unless it names exactly one node."""
+    """Return (cluster, node) from a `getpeercert` result, or ("", "") unless it names exactly one node."""
     named = [uri for uri in _uris(certificate) if uri.startswith("pydrm:")]
     found = _NODE.fullmatch(named[0]) if len(named) == 1 else None
     return (found[1], found[2]) if found else ("", "")
 
 
 def client_named_in(certificate: Mapping[str, Any]) -> tuple[str, str]:
-    """Return (cluster, name) of the client or node in *certificate*, as `getpeercert` returns it; or ("", "")."""
+    """Return (cluster, name) of the client or node in a `getpeercert` result, or ("", "")."""
     found = [match for uri in _uris(certificate) if (match := _CLIENT.fullmatch(uri))]
     return (found[0][1], found[0][2]) if len(found) == 1 else node_named_in(certificate)
 
 
 def stamp(path: Path) -> object:
-    """Return a value that is another one once the file at *path* was replaced or changed."""
+    """Return a value that changes when the file at *path* is replaced or modified."""
     try:
         found = path.stat()
     except OSError:
@@ -74,11 +74,11 @@ def stamp(path: Path) -> object:
 
 
 def load_pair(context: ssl.SSLContext, cert: Path, key: Path) -> None:
-    """Have *context* show the certificate in *cert*. Raises ConfigurationError if a file cannot be used."""
+    """Load the certificate and key into *context*. Raises ConfigurationError if a file is unusable."""
     _check(cert, "tls_cert", _CERTIFICATE)
     _check(key, "tls_key", _KEY)
     try:
-        # Given a password, OpenSSL does not ask for one on the terminal.
+        # Passing a password stops OpenSSL from prompting for one.
         context.load_cert_chain(cert, key, password="")
     except (ssl.SSLError, OSError) as error:
         if getattr(error, "reason", "") == "KEY_VALUES_MISMATCH":
@@ -93,9 +93,9 @@ def _check(path: Path, field: str, label: bytes) -> None:
     except OSError as error:
         raise ConfigurationError(f"{path} cannot be read: {error.strerror}", field=field) from error
     if label not in content:
-        raise ConfigurationError(f"{path} has no {label.decode()} in it; it must be PEM", field=field)
+        raise ConfigurationError(f"{path} does not contain {label.decode()}; it must be a PEM file", field=field)
     if label == _KEY and b"ENCRYPTED" in content:
-        raise ConfigurationError(f"{path} is encrypted, and pydrm asks for no password", field=field)
+        raise ConfigurationError(f"{path} is encrypted; password-protected keys are not supported", field=field)
 
 
 def _uris(certificate: Mapping[str, Any]) -> list[str]:

@@ -1,4 +1,4 @@
-"""Unix sockets at paths of any length. The address of a socket has room for some hundred bytes (unix(7))."""
+"""Unix sockets with paths of any length. A socket address is limited to about 100 bytes (unix(7))."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _BYTES_MAX = 100
 
 
 def listening(path: Path) -> socket.socket:
-    """Return a socket that listens at *path*, in place of any file there. Raises OSError."""
+    """Return a socket listening at *path*, replacing any existing file. Raises OSError."""
     path.unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX)
     try:
@@ -27,7 +27,7 @@ def listening(path: Path) -> socket.socket:
 
 
 def connected(path: Path, timeout_s: float) -> socket.socket:
-    """Return a socket that is connected with the one at *path*. Raises OSError."""
+    """Return a socket connected to *path*. Raises OSError."""
     found = socket.socket(socket.AF_UNIX)
     try:
         found.settimeout(timeout_s)
@@ -46,7 +46,7 @@ def _short(path: Path) -> Iterator[str]:
         return
     directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        # Linux alone has this name for it. Elsewhere the caller gets an error that says what is too long.
+        # Only Linux has /proc/self/fd. Elsewhere the caller gets a "path too long" error.
         yield f"/proc/self/fd/{directory}/{path.name}" if Path("/proc/self/fd").is_dir() else str(path)
     finally:
         os.close(directory)

@@ -1,1 +1,1 @@
-"""Parses and escapes text that people write or read."""
+"""Parsing and escaping of human-readable text."""

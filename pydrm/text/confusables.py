@@ -1,4 +1,4 @@
-"""Ids that people cannot tell from each other, though they are two."""
+"""Detection of distinct ids that look identical."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ _JOINERS = str.maketrans("", "", "\u200c\u200d")
 
 
 def remark_on_id(id: str, exists: Callable[[str], bool]) -> str:
-    """Return a remark for people if an id that looks like *id* exists; or ""."""
+    """Return a warning if an id that looks like *id* exists, otherwise ""."""
     other = next(filter(exists, _lookalikes(id)), None)
-    return "" if other is None else f"{id!r} and {other!r} look alike, and are two resources"
+    return "" if other is None else f"{id!r} and {other!r} look alike but are different resources"
 
 
 def _lookalikes(id: str) -> list[str]:
     """
-    Return ids that look like *id*: with or without a space at an end, and in the other forms of Unicode.
+    Return ids that look like *id*: with or without surrounding spaces, and in other Unicode normal forms.
 
-    macOS writes "é" in the names of files as two characters, and other systems as one.
+    macOS encodes "é" in file names as two code points, other systems as one.
     """
     others = [id.strip(), f"{id} ", f" {id}"]
     # This is called for each resource that is added, and most ids are ASCII.

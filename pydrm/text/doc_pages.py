@@ -1,7 +1,7 @@
 """
-The pages of the documentation, which the package carries: `pydrm docs PAGE` prints one.
+Access to the documentation pages bundled with the package, which `pydrm docs PAGE` prints.
 
-Errors name the page that helps by `see`.
+Error messages refer to a page with `see`.
 """
 
 from __future__ import annotations
@@ -9,17 +9,17 @@ from __future__ import annotations
 from pathlib import Path
 
 _PACKAGE = Path(__file__).parent.parent
-# An installed package has them beside the code, a clone beside the package.
+# The pages are inside the package when installed, and next to it in a checkout.
 _PLACES = (_PACKAGE / "docs", _PACKAGE.parent / "docs")
 
 
 def see(page: str) -> str:
-    """Return the words with which an error refers to *page*."""
+    """Return the phrase that refers to *page* in an error message."""
     return f"see `pydrm docs {page}`"
 
 
 def names() -> list[str]:
-    """Return the names of all pages but the decisions."""
+    """Return the names of all pages except the decision records."""
     return sorted(path.stem for path in _directory().glob("*.md"))
 
 

@@ -1,4 +1,4 @@
-"""`seconds_of`: reads the time limits of calls, in each form that an app may give them."""
+"""`seconds_of`: converts the timeout argument of a call to seconds."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, cast
 from pydrm.errors import ConfigurationError
 from pydrm.text.parsing import duration_s
 
-# Seconds, a timedelta, a text such as "5s", or None for no limit, as in asyncio.
+# Seconds, a timedelta, a string such as "5s", or None for no limit, as in asyncio.
 Timeout = float | timedelta | str | None
 
 # Deadlines are compared and subtracted, so "no limit" is a number too.
@@ -20,7 +20,7 @@ def seconds_of(timeout: Timeout) -> float:
     Return *timeout* in seconds.
 
     Raises:
-        ConfigurationError: It is no time limit.
+        ConfigurationError: *timeout* is not a valid timeout.
     """
     if timeout is None:
         return _NO_LIMIT_S

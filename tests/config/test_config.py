@@ -406,7 +406,7 @@ def test_a_replica_that_has_lost_its_peers_is_accepted_with_a_warning(
     with caplog.at_level(logging.WARNING):
         Config.load(None, environ, cluster="orders", node="a")
 
-    assert [message.partition(", so a is a cluster of one")[0] for message in caplog.messages] == causes
+    assert [message.partition(", so a is a single-node cluster")[0] for message in caplog.messages] == causes
 
 
 @pytest.mark.parametrize("missing", ["tls_cert", "tls_key", "tls_ca"])
@@ -414,7 +414,7 @@ def test_some_files_of_tls_without_the_others_are_refused(missing: str) -> None:
     files = {"tls_cert": "a.pem", "tls_key": "a.key", "tls_ca": "ca.pem"}
     del files[missing]
 
-    assert "belong together" in refused(field=missing, **voter(**files))
+    assert "must be set together" in refused(field=missing, **voter(**files))
 
 
 def test_the_admin_api_has_tls_only_with_the_three_files() -> None:
@@ -427,7 +427,7 @@ def test_insecure_is_a_switch_that_contradicts_tls() -> None:
     assert Config.load(**voter(insecure=True)).insecure
     assert Config.load(None, {"PYDRM_INSECURE": "TRUE"}, **voter()).insecure
     assert not Config.load(**voter()).insecure
-    assert "contradicts" in refused(field="insecure", **voter(insecure=True, **files))
+    assert "cannot be combined" in refused(field="insecure", **voter(insecure=True, **files))
     for value in ("yes", 1, ""):
         refused(field="insecure", **voter(insecure=value))
 
@@ -443,11 +443,11 @@ def test_a_worker_lists_the_voters_and_needs_neither_an_address_nor_a_directory(
 
 
 def test_a_worker_that_lists_itself_is_refused():
-    assert "not listed among the voters" in refused(field="node", **voter(role="worker"))
+    assert "must not be listed among the voters" in refused(field="node", **voter(role="worker"))
 
 
 def test_a_worker_without_voters_is_refused():
-    assert "a worker follows the voters" in refused(field="peers", cluster="orders", node="w", role="worker")
+    assert "a worker needs the addresses" in refused(field="peers", cluster="orders", node="w", role="worker")
 
 
 def test_another_role_is_refused():
@@ -501,7 +501,7 @@ def test_a_file_in_another_encoding_is_refused_with_the_way_out(tmp_path: Path) 
     path = tmp_path / "a.toml"
     path.write_bytes('[pydrm] # für uns\ncluster = "orders"\nnode = "a"'.encode("latin-1"))
 
-    with pytest.raises(ConfigurationError, match="save it as UTF-8"):
+    with pytest.raises(ConfigurationError, match="must be encoded in UTF-8"):
         Config.load(path)
 
 

@@ -76,7 +76,7 @@ def test_an_entry_without_a_name_is_reported_and_makes_the_list_incomplete(entry
         (idle("r1", **{"": {1: 2}}), "resource 'r1', field '': has a key that is not a string: 1"),
         (idle("r1", big="x" * 70_000), "resource 'r1', field 'big': all fields together are"),
         ({"id": "r1", "kind": "source.http"}, "resource 'r1', field 'kind': must not be a source itself"),
-        (idle("r1", a={"b": ["{file:/etc/shadow}"]}), "resource 'r1', field 'a': refers to a secret of the holder"),
+        (idle("r1", a={"b": ["{file:/etc/shadow}"]}), "resource 'r1', field 'a': refers to a secret, which requires"),
     ],
 )
 def test_an_entry_that_cannot_be_used_is_named_with_its_field_and_spared(entry: Any, why: str) -> None:
@@ -116,7 +116,7 @@ def test_two_entries_of_one_name_that_differ_are_both_left_out() -> None:
     made = read(idle("r1"), idle("r1", color="red"), idle("r1"), idle("r2"))
 
     assert list(made.definitions) == ["r2"]
-    assert made.rejected == ["resource 'r1' is there twice, with different fields"]
+    assert made.rejected == ["resource 'r1' is listed twice with different fields"]
 
 
 def test_defaults_may_name_secrets_because_the_app_wrote_them() -> None:
@@ -224,7 +224,7 @@ def test_nothing_is_missing_from_a_list_with_nameless_entries() -> None:
 
 
 def test_an_empty_list_is_doubtful_if_anything_came_from_it() -> None:
-    with pytest.raises(ImplausibleList, match="the list is empty, and 1 resources came from it"):
+    with pytest.raises(ImplausibleList, match="the list is empty, but the source owns 1 resources"):
         plan(fed(idle("r1")))
     assert names(plan(fed(idle("r1")), allow_empty=True)) == ([], ["r1"], [])
     assert names(plan(fed())) == ([], [], [])
@@ -247,7 +247,7 @@ def test_if_more_would_go_the_list_is_doubtful(left: int, max_shrink: float) -> 
 
 def test_a_list_of_other_names_is_as_doubtful_as_a_short_one() -> None:
     """The number of resources that would be closed counts, not the length of the list."""
-    with pytest.raises(ImplausibleList, match="would take away 10 of 10 resources; max_shrink allows 50%"):
+    with pytest.raises(ImplausibleList, match="would remove 10 of 10 resources; max_shrink allows 50%"):
         plan(fed(*map(idle, numbered(10))), *map(idle, numbered(10, "other")))
 
 

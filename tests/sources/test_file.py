@@ -191,7 +191,7 @@ def test_a_pipe_is_refused_and_does_not_block(tmp_path: Path) -> None:
         os.mkfifo(path)
         async with manager() as drm:
             await drm.add(source(path))
-            await until(lambda: f"{path} is no file" in detail(drm))
+            await until(lambda: f"{path} is not a regular file" in detail(drm))
 
             path.unlink()
             put(path, {"data": [entry("r1")]})
@@ -226,7 +226,7 @@ def test_yaml_aliases_that_unfold_to_too_many_values_change_nothing(tmp_path: Pa
         put(tmp_path / "list.yaml", content)
         async with manager() as drm:
             await drm.add(source(tmp_path / "list.yaml"))
-            await until(lambda: "its aliases stand for too many values" in detail(drm))
+            await until(lambda: "its aliases expand to too many values" in detail(drm))
 
             put(tmp_path / "list.yaml", "- &a {id: r1, kind: idle}\n- {<<: *a, id: r2}\n")
             await until(lambda: ids(drm) == ["r1", "r2"])

@@ -290,7 +290,7 @@ def test_what_is_no_list_changes_nothing(returned: Any) -> None:
 
         async with drm:
             await drm.add(feed())
-            await until(lambda: "which is no list" in detail(drm))
+            await until(lambda: "instead of a list" in detail(drm))
 
     play(scene)
 

@@ -238,7 +238,7 @@ def test_while_no_majority_answers_it_tries_again() -> None:
         house, reach, _, held = fed(entries("r1"))
         reach.down = True
         await until(lambda: held.conditions == [Condition.RETRYING])
-        assert held.told[0][1] == "was fetched, but is not written yet: no majority answered"
+        assert held.told[0][1] == "was fetched but not applied yet: no majority answered"
 
         reach.down = False
         await held.until_open()

@@ -206,7 +206,7 @@ def test_names_that_hang_leave_threads_to_names_that_do_not(run: Run, resolver: 
         await resolver.resolve("known", 80)
         server.silence(*hanging)
         waiting = asking(resolver, *hanging)
-        begun = names._BUSY_MAX[names._Record.NEW]
+        begun = names._BUSY_MAX[names._Speed.NEW]
         await server.heard(1 + begun)
 
         assert await resolver.resolve("known", 80)
@@ -217,7 +217,7 @@ def test_names_that_hang_leave_threads_to_names_that_do_not(run: Run, resolver: 
         server.asked.clear()
         server.silence(*hanging)
         asking(resolver, *hanging[:begun])
-        begun = names._BUSY_MAX[names._Record.HUNG]
+        begun = names._BUSY_MAX[names._Speed.HUNG]
         await server.heard(begun)
 
         assert await resolver.resolve("new", 80)
@@ -234,7 +234,7 @@ def test_names_that_wait_are_looked_up_when_a_thread_is_free(run: Run, resolver:
     async def scene() -> None:
         server.silence(*crowd)
         waiting = asking(resolver, *crowd)
-        await server.heard(names._BUSY_MAX[names._Record.NEW])
+        await server.heard(names._BUSY_MAX[names._Speed.NEW])
         server.speak()
 
         assert await asyncio.gather(*waiting) == 200 * [[at("127.0.0.1", 80)]]

@@ -100,7 +100,7 @@ def test_what_is_beyond_the_queue_is_dropped_and_counted(handler: Handler, monke
         counted.removeHandler(handler)
 
     assert handler.messages.count("more") == 10
-    assert "5 log records of pydrm are lost: the app's handlers were too slow" in handler.messages
+    assert "5 pydrm log records were dropped: the log handlers are too slow" in handler.messages
 
 
 def test_handlers_see_the_context_of_the_caller(handler: Handler):

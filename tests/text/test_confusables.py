@@ -17,7 +17,7 @@ from pydrm.text.confusables import remark_on_id
     ],
 )
 def test_ids_that_people_cannot_tell_apart_get_a_remark(id: str, other: str) -> None:
-    assert remark_on_id(id, {other}.__contains__) == f"{id!r} and {other!r} look alike, and are two resources"
+    assert remark_on_id(id, {other}.__contains__) == f"{id!r} and {other!r} look alike but are different resources"
 
 
 def test_other_ids_get_none() -> None:

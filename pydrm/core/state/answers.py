@@ -1,8 +1,8 @@
 """
-The answer to a command: it took effect (`Done`), or it changed nothing for a reason (`Refused`).
+The result of a command: it took effect (`Done`) or was rejected (`Refused`).
 
-Answers are kept for as long as a client may repeat its request, so they are in the state and its digest. Therefore even
-the text of a refusal must not change while nodes of two versions may run together: see `decide.protocol`, rule 4.
+Results are cached for as long as a client may retry its request, so they are part of the state and its digest. Even the
+text of a rejection must therefore not change while two versions may run together; see `decide.protocol`, rule 4.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import msgspec
 
 
 class Reason(enum.Enum):
-    """Why a command was refused."""
+    """The reason why a command was rejected."""
 
     NOT_FORMED = "not-formed"
     ALREADY_FORMED = "already-formed"
@@ -25,7 +25,7 @@ class Reason(enum.Enum):
     NOT_FOUND = "not-found"
     FORGOTTEN = "forgotten"  # the client had stopped waiting for this request
     INVALID = "invalid"
-    FULL = "full"  # the ledger has no room for another event
+    FULL = "full"  # the event store is full
     TOO_OLD = "too-old"  # the node's version of pydrm cannot apply all commands of the cluster's log
     UNSUPPORTED = "unsupported"  # not every node could apply it
     BUG = "bug"
@@ -36,13 +36,14 @@ class Done(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, tag="done"
     The command took effect.
 
     Attributes:
-        number: Join: the incarnation. AddVoter, RemoveVoter: the voters' new revision.
-        created, updated, unchanged, removed: How many resources. Publish: how many subscriptions matched (*created*),
-            and whether its id was published before (*unchanged*). ReplayDeliveries, ForgetPublished: how many.
-        missing: Remove-, Pause-, ResumeResources: the ids that were not there. SaveCheckpoints: the tokens that are
-            over. TakePermits: the resources that were not granted a permit.
-        foreign: Add-, RemoveResources by a source: the ids that the app or another source owns, which were left as they
-            are.
+        number: Join: the incarnation. AddVoter, RemoveVoter: the new revision of the voter set.
+        created, updated, unchanged, removed: Resource counts. Publish: the number of matching subscriptions
+            (*created*), and whether the id was a duplicate (*unchanged*). ReplayDeliveries, ForgetPublished: the number
+            of records affected.
+        missing: Remove-, Pause-, ResumeResources: the ids that don't exist. SaveCheckpoints: the stale tokens.
+            TakePermits: the resources that were not granted a permit.
+        foreign: Add-, RemoveResources from a source: the ids that were skipped because the application or another
+            source owns them.
     """
 
     number: int = 0
@@ -59,7 +60,7 @@ class Done(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, tag="done"
 
 
 class Refused(msgspec.Struct, frozen=True, gc=False, omit_defaults=True, tag="refused"):
-    """The command changed nothing."""
+    """The command was rejected and changed nothing."""
 
     reason: Reason
     detail: str = ""

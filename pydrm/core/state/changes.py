@@ -1,8 +1,8 @@
 """
-The changes of the state, in the past tense: `decide` returns them, `evolve` writes them, and the agent reads them.
+State changes, named in the past tense: `decide` returns them, `evolve` applies them, and the agent reads them.
 
-A change carries the whole new record, so that writing it cannot fail and a reader needs nothing else to understand it.
-As with commands, Python's collector does not track them.
+A change carries the complete new record, so applying it cannot fail and readers need no other context. Like commands,
+changes are not tracked by the garbage collector.
 """
 
 from __future__ import annotations
@@ -25,19 +25,19 @@ from pydrm.core.state.records.traits import Traits
 
 
 class Cause(enum.Enum):
-    """Why an assignment changed. Each change of one names its cause."""
+    """The reason why an assignment changed."""
 
     ADDED = "added"
     UPDATED = "updated"
     REMOVED = "removed"
     PLACED = "placed"
     BALANCED = "balanced"
-    STOPPED = "stopped"  # the holder hands over, because it stops
+    STOPPED = "stopped"  # the holder is shutting down
     MOVED = "moved"  # an operator has named the next holder
     DRAINED = "drained"  # an operator drains the holder
-    UNFIT = "unfit"  # the holder lacks what it needs
-    TRIAL = "trial"  # an impaired node is to show whether it has recovered; since protocol 3
-    FULL = "full"  # the holder may have no more connections to the third party
+    UNFIT = "unfit"  # the holder doesn't meet the requirements
+    TRIAL = "trial"  # tests whether an impaired node has recovered; since protocol 3
+    FULL = "full"  # the holder has reached its connection limit for the third party
     RELEASED = "released"
     EXPIRED = "expired"
     FORCED = "forced"
@@ -60,7 +60,7 @@ class VotersChanged(msgspec.Struct, frozen=True, gc=False):
 class SettingsChanged(msgspec.Struct, frozen=True, gc=False):
     """
     Attributes:
-        was_older: The protocol was raised, and nodes of the first version may have run before.
+        was_older: The protocol was raised, and protocol 1 nodes may have run before.
     """
 
     settings: Settings
@@ -69,9 +69,9 @@ class SettingsChanged(msgspec.Struct, frozen=True, gc=False):
 
 class RecoveryBegun(msgspec.Struct, frozen=True, gc=False):
     """
-    The state became that of another cluster, with one voter. No command of the log does that.
+    The state was converted into that of a new cluster with a single voter. No Raft log command does this.
 
-    The numbers are those of the same name in `State`.
+    The numeric fields match the `State` attributes of the same name.
     """
 
     settings: Settings
@@ -91,7 +91,7 @@ class NodeChanged(msgspec.Struct, frozen=True, gc=False):
 
 
 class ClockRead(msgspec.Struct, frozen=True, gc=False):
-    """A living node has told the time of its clock, in milliseconds since the epoch."""
+    """A live node reported its wall clock time, in milliseconds since the epoch."""
 
     node: str
     wall_ms: int
@@ -107,7 +107,7 @@ class TimeMarked(msgspec.Struct, frozen=True, gc=False):
 
 
 class LeaseEnded(msgspec.Struct, frozen=True, gc=False):
-    """The lease of an incarnation ended, for ever. *node* is its last record, in state LEFT."""
+    """The lease of an incarnation ended permanently. *node* is its last record, in state LEFT."""
 
     node: Node
 
@@ -132,7 +132,7 @@ class Uncordoned(msgspec.Struct, frozen=True, gc=False):
 
 
 class Described(msgspec.Struct, frozen=True, gc=False):
-    """A node has told its kinds, callbacks, labels and capacity."""
+    """A node reported its kinds, callbacks, labels and capacity."""
 
     traits: Traits
 
@@ -155,7 +155,7 @@ class AssignmentChanged(msgspec.Struct, frozen=True, gc=False):
 
 
 class AssignmentDropped(msgspec.Struct, frozen=True, gc=False):
-    """The resource is no longer under management. `Undefined` follows, for its record."""
+    """The resource is no longer managed. An `Undefined` for its record follows."""
 
     resource: str
     slot: int
@@ -184,7 +184,7 @@ class WatermarkDropped(msgspec.Struct, frozen=True, gc=False):
 class BudgetChanged(msgspec.Struct, frozen=True, gc=False):
     """
     Attributes:
-        per_node: How many connections each node may have; 0: no limit. None: as before.
+        per_node: The connection limit per node. 0 means no limit, and None leaves it unchanged.
     """
 
     budget: Budget
@@ -192,7 +192,7 @@ class BudgetChanged(msgspec.Struct, frozen=True, gc=False):
 
 
 class BudgetDropped(msgspec.Struct, frozen=True, gc=False):
-    """The group has neither a limit nor a holdback any more."""
+    """The group no longer has a limit or a cooldown."""
 
     group: str
 

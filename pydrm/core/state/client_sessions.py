@@ -1,10 +1,10 @@
 """
-`Sessions`: the answers that are kept, so that a repeated request takes effect once.
+`Sessions`: cached command results that make retried requests idempotent.
 
-A client is one incarnation of one node. It numbers its requests, and each names the lowest number that the client still
-waits for (its floor), as in RIFL (Lee et al., SOSP 2015). Answers below the floor are forgotten and requests below it
-are refused, so a late duplicate changes nothing and the table stays small. A session ends with its incarnation, whose
-requests are refused for ever after.
+A client is one incarnation of one node. It numbers its requests, and each request carries the lowest number that the
+client is still waiting for (its floor), as in RIFL (Lee et al., SOSP 2015). Results below the floor are discarded and
+requests below it are rejected, so late duplicates have no effect and the table stays small. A session ends with its
+incarnation, whose requests are rejected from then on.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Floor(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class Remembered(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """The answer to one request, kept in case that the client repeats it."""
+    """The result of one request, cached in case the client retries it."""
 
     client: Incarnation
     sequence: int
@@ -41,13 +41,13 @@ class _Answers(GroupedTable[Incarnation, int, Remembered]):
     __slots__ = ()
 
     def share(self) -> list[list[Remembered]]:
-        # In one piece, because a picture is read from its last piece on: snapshots have the oldest client first.
+        # Return a single piece: snapshots read pieces in reverse, and must list the oldest client first.
         return [self.values()]
 
 
 class Sessions:
     """
-    The floors and answers of all clients.
+    The floors and cached results of all clients.
 
     Attributes:
         floors: By client.
@@ -70,7 +70,7 @@ class Sessions:
         return entry.floor if entry else 0
 
     def answer(self, client: Incarnation, sequence: int) -> Answer | None:
-        """The answer to a request that took effect; None if it has not, or the answer is forgotten."""
+        """Return the cached result of a request, or None if it was not applied or the result was discarded."""
         remembered = self.answers.get(client, sequence)
         return remembered.answer if remembered else None
 
@@ -80,7 +80,7 @@ class Sessions:
     def forget_below(self, client: Incarnation, floor: int) -> None:
         answers = self.answers.groups.get(client)
         if answers is not None:
-            # Whichever is shorter: a floor usually rises by a few, but one huge step must not stop the world.
+            # Iterate over whichever is shorter: a floor usually rises a little, but a huge jump must not block.
             step = range(self.floor(client), floor)
             for sequence in step if len(step) <= len(answers) else [n for n in answers if n < floor]:
                 self.answers.drop(client, sequence)

@@ -1,10 +1,10 @@
 """
-`History`: the newest events of the resources with their causes, the same on every node.
+`History`: the recent events of each resource and their causes, identical on every node.
 
-`evolve` notes each change of an assignment, and `write` makes rows of them when a request has been applied as a whole.
-So a resource that is taken from a dead node and given to another one by the same request has one row.
+`evolve` records each assignment change, and `write` turns them into rows once the whole request has been applied. A
+resource that one request takes from a dead node and assigns to another therefore gets a single row.
 
-The log has no clock. A row has the time of the nodes' renewals: see `State.wall_ms`.
+The Raft log has no clock, so timestamps come from lease renewals; see `State.wall_ms`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from pydrm.core.state.changes import Cause
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Condition, Phase
 from pydrm.core.tables.table import ShortTable
 
-# The protocol with which histories came.
+# The protocol that introduced the history.
 SINCE = 2
 
 ROWS_MAX = 20_000
@@ -26,11 +26,11 @@ RESOURCE_ROWS_MAX = 50
 
 
 class Happened(enum.Enum):
-    """An event in the life of a resource."""
+    """The type of a history event."""
 
     ADDED = "added"
-    CHANGED = "changed"  # it has a new definition, and its holder has to open it anew
-    MOVES = "moves"  # its holder has to close it, because another node is to hold it
+    CHANGED = "changed"  # it has a new definition, and its holder must reopen it
+    MOVES = "moves"  # its holder must close it so that another node can take over
     ASSIGNED = "assigned"
     WAITS = "waits"  # no node may hold it
     OPEN = "open"
@@ -41,16 +41,16 @@ class Happened(enum.Enum):
 
 class HistoryRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
-    Something that has happened to a resource.
+    One event in the history of a resource.
 
     Attributes:
-        number: Counts the rows of the cluster.
-        at_ms: In milliseconds since the epoch, to half a second or so; 0 if no node had said the time.
-        cause: Why.
-        by: The node that joined, stopped, died or was asked; "" if none did.
+        number: A cluster-wide sequence number.
+        at_ms: Milliseconds since the epoch, accurate to about half a second; 0 if no node had reported its time.
+        cause: The reason for the event.
+        by: The node that joined, stopped, died or received the request; "" if there is none.
         node, token: The holder and its token; "" and 0 without one.
-        detail: The error, or all errors for which a node gave it up; the reason of a pause; or how long a lease was
-            that was not renewed.
+        detail: The error, all errors that made a node give up, the reason for a pause, or the duration of an expired
+            lease.
     """
 
     number: int
@@ -71,8 +71,8 @@ class History:
     """
     Attributes:
         rows: By number.
-        next_number: That of the next row.
-        is_kept: Whether anything is noted. Not before every node knows histories.
+        next_number: The number of the next row.
+        is_kept: Whether history is recorded. False until every node supports it.
     """
 
     def __init__(self) -> None:
@@ -81,28 +81,28 @@ class History:
         self.is_kept = False
         # Lists, because most are short, and a deque takes 600 bytes.
         self._numbers: dict[str, list[int]] = {}
-        # For each assignment that the request has changed: how it was before, how it is now, and why.
+        # For each assignment changed by the current request: the old value, the new value and the cause.
         self._noted: dict[AssignmentKey, tuple[Assignment | None, Assignment | None, Cause]] = {}
 
     @property
     def has_news(self) -> bool:
-        """Whether something was noted that `write` has not seen."""
+        """Whether there are changes that `write` has not processed yet."""
         return bool(self._noted)
 
     def of(self, resource: str) -> list[HistoryRow]:
-        """The rows of one resource, the oldest first. Call it on any thread."""
+        """Return the rows of one resource, oldest first. Thread-safe."""
         numbers = self._numbers.get(resource)
         found = [self.rows.get(number) for number in (numbers.copy() if numbers is not None else ())]
         return [row for row in found if row is not None]
 
     def since(self, number: int) -> list[HistoryRow]:
-        """The rows from *number* on. Call it on any thread."""
+        """Return the rows starting at *number*. Thread-safe."""
         first = max(number, self.next_number - ROWS_MAX)
         found = [self.rows.get(number) for number in range(first, self.next_number)]
         return [row for row in found if row is not None]
 
     def note(self, old: Assignment | None, new: Assignment | None, key: AssignmentKey, cause: Cause) -> None:
-        """Note that an assignment has changed. The first cause counts, or that it is parked: the others follow."""
+        """Record an assignment change. Within a request, the first cause wins, except that PARKED overrides it."""
         noted = self._noted.get(key)
         if noted is not None:
             old, cause = noted[0], cause if cause is Cause.PARKED else noted[2]
@@ -118,16 +118,16 @@ class History:
         errors: Mapping[str, str],
     ) -> None:
         """
-        Make rows of the changes that were noted.
+        Turn the recorded changes into rows.
 
         Args:
             parked_for: Returns the reason for which a resource is parked.
-            lease: How long the lease was that *by* did not renew; "" if it ended otherwise.
-            errors: For which a node gives resources up, by resource.
+            lease: The duration of the lease that *by* failed to renew; "" if it ended for another reason.
+            errors: The errors that made a node give up, by resource.
         """
         noted, self._noted = self._noted, {}
         for (resource, _), (old, new, cause) in noted.items():
-            happened = _what(old, new, cause)
+            happened = _event_of(old, new, cause)
             if happened is None:
                 continue
             holder = new.holder if new is not None else None
@@ -142,7 +142,7 @@ class History:
             self.add(HistoryRow(self.next_number, at_ms, resource, happened, cause, by, node, token, detail))
 
     def add(self, row: HistoryRow) -> None:
-        """Add the next row, and drop the oldest ones of its resource and of all that are too many."""
+        """Append a row, and evict the oldest rows beyond the per-resource and total limits."""
         self.rows.put(row.number, row)
         self.next_number = row.number + 1
         numbers = self._numbers.get(row.resource)
@@ -160,8 +160,8 @@ class History:
                 del self._numbers[oldest.resource]
 
 
-def _what(old: Assignment | None, new: Assignment | None, cause: Cause) -> Happened | None:
-    """Name the event that the change from *old* to *new* is for people; None if it is none."""
+def _event_of(old: Assignment | None, new: Assignment | None, cause: Cause) -> Happened | None:
+    """Return the history event for the change from *old* to *new*, or None if it is not worth a row."""
     if new is None:
         return Happened.REMOVED
     if old is None:
@@ -189,5 +189,5 @@ def _condition(old: Assignment, new: Assignment) -> Happened | None:
         return Happened.OPEN if before.condition is not Condition.OPEN else None
     if not after.condition.settled:
         return None
-    # A detail may change with each try. The first one tells enough.
+    # The detail may change with each attempt; recording the first one is enough.
     return Happened.FAILS if before.condition is not after.condition else None

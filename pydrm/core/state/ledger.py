@@ -1,11 +1,11 @@
 """
-`Ledger`: published events, and their deliveries to each subscription.
+`Ledger`: the event store, with published events and their deliveries to each subscription.
 
-    Rule 1.  An event is kept once, for as long as a delivery or a cleanup refers to it.
-    Rule 2.  Values that follow from the records are kept beside them and are not in the digest: the number of
-             references to each event, the size of all payloads, the order of the dead deliveries, and the topics.
-    Rule 3.  The deliveries of a subscription lie in a table of their own, so that all of them end in one step. The
-             events that they referred to are dropped in many steps: those are the cleanups.
+    Rule 1.  An event is stored once, for as long as a delivery or a cleanup refers to it.
+    Rule 2.  Derived values are not part of the digest: the reference count of each event, the total payload size, the
+             order of dead letters, and the topics.
+    Rule 3.  Each subscription has its own table of deliveries, so they can all be dropped in one step. The events that
+             they referred to are dropped incrementally, by cleanups.
 """
 
 from __future__ import annotations
@@ -33,19 +33,19 @@ CLEANUP_EVENTS_MAX = 500
 
 class Ledger:
     """
-    The tables of events and deliveries, and the values that follow from them.
+    The tables of events and deliveries, and the values derived from them.
 
-    As with tables, single reads and whole copies are safe from any thread. The rest is for the thread that writes.
+    As with tables, single reads and whole copies are thread-safe. Everything else is for the writer thread only.
 
     Attributes:
         events: By number, oldest first.
         by_subscription: The deliveries of each subscription, by the event's number.
         published: The ids that must not be published again, oldest first.
-        cleanups: References to events that are still to be dropped, by number.
+        cleanups: Event references that have yet to be released, by number.
         references: The number of deliveries and cleanups that refer to each event.
         payload_bytes: The size of all payloads.
-        dead: The keys of the dead deliveries by `Delivery.died`, oldest first.
-        dead_on: How many deliveries of a subscription are dead.
+        dead: The keys of the dead letters by `Delivery.died`, oldest first.
+        dead_on: The number of dead letters of each subscription.
         topics: The patterns of each subscription.
     """
 
@@ -71,21 +71,21 @@ class Ledger:
         return self.by_subscription.get(resource, event)
 
     def of(self, resource: str) -> list[Delivery]:
-        """The deliveries of one subscription, oldest event first unless some were replayed."""
+        """Return the deliveries of one subscription, oldest event first unless some were replayed."""
         return self.by_subscription.of(resource)
 
     def deliveries(self) -> list[Delivery]:
         return self.by_subscription.values()
 
     def backlog(self, resource: str) -> int:
-        """How many deliveries of a subscription are due or claimed."""
+        """Return the number of due or claimed deliveries of a subscription."""
         deliveries = self.by_subscription.groups.get(resource)
         return len(deliveries) - self.dead_on.get(resource, 0) if deliveries is not None else 0
 
     # --- writing
 
     def evolve(self, change: LedgerChange) -> int:
-        """Write one change; returns the highest number that it takes from the state's counter, 0 if it takes none."""
+        """Apply one change, and return the highest number that it takes from the state's counter, or 0."""
         match change:
             case EventKept(event=event):
                 self.keep(event)
@@ -114,11 +114,11 @@ class Ledger:
         return 0
 
     def follow(self, record: Record) -> None:
-        """Subscribe the resource to its topics: those of the following definition, if there is one."""
+        """Subscribe the resource to its topics, using the pending definition if there is one."""
         self.topics.put(record.definition.id, (record.following or record.definition).topics)
 
     def keep(self, event: Event) -> None:
-        """Add an event. `sections` calls this too, as well as `put` and `add_cleanup`."""
+        """Add an event. Like `put` and `add_cleanup`, this is also called by `sections`."""
         self.events.put(event.number, event)
         self.payload_bytes += len(event.payload)
 
@@ -139,11 +139,11 @@ class Ledger:
             self.references[number] = self.references.get(number, 0) + 1
 
     def restored(self) -> None:
-        """Sort the dead deliveries, which were loaded by subscription, in the order in which they died."""
+        """Sort the dead letters, which were loaded by subscription, in the order in which they failed."""
         self.dead = dict(sorted(self.dead.items()))
 
     def empty(self) -> Iterator[None]:
-        """Drop all records, in steps. The ledger must not be used afterwards."""
+        """Drop all records incrementally. The ledger must not be used afterwards."""
         yield from self.by_subscription.empty()
         while self.events:
             self.events.popitem()
@@ -164,7 +164,7 @@ class Ledger:
             for delivery in deliveries.values():
                 if delivery.died:
                     self._forget_death(delivery)
-        # To free a hundred thousand records at once would stop the node for a moment; a cleanup frees them later.
+        # Freeing 100,000 records at once would pause the node, so a cleanup frees them later.
         self._ended.append(deliveries)
         events = tuple(deliveries)
         for start in range(0, len(events), CLEANUP_EVENTS_MAX):

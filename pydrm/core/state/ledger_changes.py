@@ -1,7 +1,7 @@
 """
-The changes of the ledger; see `changes`.
+Changes to the event store; see `changes`.
 
-No change drops an event: it goes with the last delivery or cleanup that refers to it.
+No change drops an event explicitly: it is dropped with the last delivery or cleanup that refers to it.
 """
 
 from __future__ import annotations

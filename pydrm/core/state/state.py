@@ -1,8 +1,8 @@
 """
-`State`: everything that the nodes replicate; and `evolve`, the only function that writes it.
+`State`, the replicated state, and `evolve`, the only function that modifies it.
 
-`evolve` cannot fail: a change carries the whole record that is to be written. The state belongs to the thread that
-applies the log. Other threads may read single records, which are frozen.
+`evolve` cannot fail, because a change carries the complete record to write. The state is owned by the thread that
+applies the Raft log. Other threads may read single records, which are frozen.
 """
 
 from __future__ import annotations
@@ -75,30 +75,29 @@ class State:
     Attributes:
         settings: The settings that all nodes share; None before the cluster is formed.
         nodes: The newest incarnation of each node, by name; kept after its lease has ended, until it is forgotten.
-        records: The resources under management, by id.
+        records: The managed resources, by id.
         assignments: Which node holds which resource, by (resource id, slot).
-        checkpoints: How far holders have got, by (resource id, slot).
+        checkpoints: The progress saved by holders, by (resource id, slot).
         watermarks: By (node, incarnation); see `Watermark`.
-        budgets: The limits and holdbacks of groups of resources, by group.
-        per_node: How many connections each node may have to the third party of a group; groups without a limit are
-            left out.
-        held_back: The groups that are held back, by their name and that of their host. Follows from the budgets.
-        quarantined: The number of each quarantine, by resource. Follows from the records.
-        ownership: Which source owns which resources. Follows from the records.
+        budgets: The limits and cooldowns of resource groups, by group.
+        per_node: The per-node connection limit of each group; groups without a limit are omitted.
+        held_back: The groups in cooldown, by group name and by host. Derived from the budgets.
+        quarantined: The number of each quarantine, by resource. Derived from the records.
+        ownership: Which source owns which resources. Derived from the records.
         ledger: Events and their deliveries.
-        sessions: The answers to requests that clients may still repeat.
-        audit: The newest `AUDIT_ENTRIES_MAX` releases by force.
+        sessions: The results of requests that clients may still retry.
+        audit: The last `AUDIT_ENTRIES_MAX` forced releases.
         history: The newest events of the resources.
-        clocks: The newest time that each living node has told, in milliseconds since the epoch.
-        marks: When the numbers of `next_number` were given out; see `decide.timeline`.
-        lost_lease_ms: While recovering: how long a lease may run that the lost log granted, if an operator said so.
-        evenness: Which nodes wait for their share of the resources.
-        impairments: The nodes that are impaired or may be, by name. Replaced as a whole, so any thread may read it.
-        cordons: The nodes that are to get nothing new, by name; also nodes that are down.
-        traits: The kinds, callbacks, labels and capacity that the nodes have told.
-        next_number: The next token, ticket, revision or other number. One counter for all, which never goes back.
+        clocks: The latest time reported by each live node, in milliseconds since the epoch.
+        marks: When the values of `next_number` were issued; see `decide.timeline`.
+        lost_lease_ms: During recovery, how long a lease granted by the lost log may last, if an operator specified it.
+        evenness: The nodes that are waiting for rebalancing.
+        impairments: The impaired or possibly impaired nodes, by name. Copy-on-write, so any thread may read it.
+        cordons: The nodes that get no new resources, by name, including nodes that are down.
+        traits: The kinds, callbacks, labels and capacity reported by each node.
+        next_number: The next token, ticket, revision or other number. All share one monotonic counter.
         next_incarnation: The next incarnation number of any node.
-        index: Assignments as placement looks them up. Follows from the assignments, and is not in the digest.
+        index: The placement index. Derived from the assignments and not part of the digest.
     """
 
     def __init__(self) -> None:
@@ -130,7 +129,7 @@ class State:
 
     @property
     def digest(self) -> int:
-        """128 bits that are equal on all replicas that applied the same log, also on those of the first version."""
+        """A 128-bit hash that is equal on all replicas that applied the same log, including protocol 1 nodes."""
         parts: tuple[object, ...] = (
             self.settings.parts() if self.settings else None,
             self.nodes.digest,
@@ -164,7 +163,7 @@ class State:
 
     @property
     def wall_ms(self) -> int:
-        """The time by most clocks of the living nodes, in milliseconds since the epoch; 0 if none has told it."""
+        """The median clock of the live nodes, in milliseconds since the epoch; 0 if none has reported its time."""
         clocks = sorted(self.clocks.values())
         return clocks[len(clocks) // 2] if clocks else 0
 
@@ -174,9 +173,9 @@ class State:
 
     def lease_ttls_s(self) -> tuple[float, float]:
         """
-        The shortest and the longest ttl of a lease that may run now. Call it on any thread.
+        Return the shortest and longest TTL of any lease that may be active. Thread-safe.
 
-        They differ for a while after `lease_ttl` was changed, because each lease runs by the ttl of its newest renewal.
+        They differ for a while after `lease_ttl` changes, because each lease uses the TTL of its latest renewal.
         """
         if self.settings is None:
             return (0.0, 0.0)
@@ -184,27 +183,27 @@ class State:
         return min(ttls_ms) / 1000, max(ttls_ms) / 1000
 
     def held_by(self, node: str, incarnation: int) -> list[AssignmentKey]:
-        """The assignments that the incarnation may have a handle for, oldest token first. Call it on any thread."""
+        """Return the assignments that the incarnation may have a handle for, oldest token first. Thread-safe."""
         handles = self.index.handles.get((node, incarnation))
         return [assignment.key for assignment in handles.copy()] if handles is not None else []
 
     def held_count(self, node: str, incarnation: int) -> int:
-        """The number of assignments that `held_by` returns. Call it on any thread."""
+        """Return the number of assignments in `held_by`. Thread-safe."""
         handles = self.index.handles.get((node, incarnation))
         return len(handles) if handles is not None else 0
 
     def holder_under(self, key: AssignmentKey, token: int) -> Holder | None:
-        """The node that has, or may still have, a handle for *key* under *token*. Call it on any thread."""
+        """Return the holder that has, or may still have, a handle for *key* under *token*. Thread-safe."""
         assignment = self.assignments.get(key)
         return assignment.holder_under(token) if assignment is not None else None
 
     def is_current(self, incarnation: Incarnation) -> bool:
-        """Whether this incarnation's lease has not been ended."""
+        """Return whether the lease of *incarnation* is still active."""
         node = self.nodes.get(incarnation[0])
         return node is not None and node.incarnation == incarnation[1] and node.lives
 
     def parked_for(self, resource: str) -> str:
-        """The reason for which *resource* is paused or in quarantine; "" if it is not."""
+        """Return the reason why *resource* is paused or quarantined, or "" if it is neither."""
         record = self.records.get(resource)
         return record.parked.reason if record is not None and record.parked is not None else ""
 
@@ -233,27 +232,27 @@ class State:
         self.impairments = others if impairment is None else dict(sorted({**others, node: impairment}.items()))
 
     def needs(self, resource: str) -> Requirements:
-        """The needs of *resource*, which is defined: a node must have all of them to hold it."""
+        """Return the requirements that a node must meet to hold *resource*, which must exist."""
         record = self.records.get(resource)
         assert record is not None
         return requirements_of(record.definition)
 
     def sort_anew(self, before: Definition, definition: Definition) -> None:
-        """Update the index for a resource that is defined anew. For `evolve`."""
+        """Update the index for a resource whose definition changed. For `evolve`."""
         old, new = requirements_of(before), requirements_of(definition)
         if old != new:
             self.index.sort_anew(self.assignments[definition.id, 0], old, new)
 
     def queues(self) -> list[Queue[Any]]:
-        """All queues that follow from the records."""
+        """Return all queues derived from the records."""
         return [*self.index.queues(), *self.ownership.queues()]
 
     def become(self, other: State) -> None:
         """
-        Exchange the contents of this state and *other*, attribute by attribute.
+        Swap the contents of this state and *other*, attribute by attribute.
 
-        Every thread that has this object reads the content of *other* from then on. The former content is in *other*:
-        call its `empty`, because a million records that are freed at once stop the thread.
+        Threads with a reference to this object see the new contents from then on. Call `other.empty()` to free the old
+        contents, because freeing a million records at once would block the thread.
         """
         for name, mine in list(vars(self).items()):
             setattr(self, name, getattr(other, name))
@@ -270,7 +269,7 @@ class State:
 
 
 def evolve(state: State, change: Change) -> None:
-    """Write one change."""
+    """Apply one change to *state*."""
     # The cases are tried one after the other, so the most frequent changes come first.
     match change:
         case AssignmentChanged():
@@ -278,7 +277,7 @@ def evolve(state: State, change: Change) -> None:
             assignment = change.assignment
             key = assignment.key
             old = state.assignments.put(key, assignment)
-            # A report on a handle changes nothing else, and comes each time that a resource is opened.
+            # Fast path for handle reports, which arrive on every open and change nothing else.
             if old is None or not state.index.refresh(old, assignment):
                 state.index.update(old, assignment, state.needs(assignment.resource))
             if state.history.is_kept:

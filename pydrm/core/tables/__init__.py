@@ -1,3 +1,3 @@
 """
-Tables for up to a million records, which can be shared with another thread at next to no cost.
+Tables of up to a million records that can be shared cheaply with another thread.
 """

@@ -1,5 +1,5 @@
 """
-`CachedFilter`: finds the keys of a table that pass a test, and tests each of them once and not after each command.
+`CachedFilter`: filters the keys of a table, caching the results instead of retesting after each command.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ K = TypeVar("K", bound=Hashable)
 
 class CachedFilter(Generic[K]):
     """
-    Follows the keys of one table, and has one test. For the thread that writes the state.
+    Tracks the keys of one table that satisfy one predicate. For the writer thread only.
 
-    The order of the keys that it finds depends on when they were tested. So sort them wherever the order matters.
+    The order of the results depends on when the keys were tested, so sort them if the order matters.
     """
 
     def __init__(self) -> None:
@@ -23,11 +23,11 @@ class CachedFilter(Generic[K]):
         self._basis: object = None
 
     def note(self, key: K) -> None:
-        """Have *key* tested again: it is new, or its record has changed."""
+        """Mark *key* for retesting, because it is new or its record has changed."""
         self._untested[key] = None
 
     def drop(self, key: K) -> None:
-        """Forget *key*, which has left the table."""
+        """Forget *key*, which was removed from the table."""
         self._untested.pop(key, None)
         self._passed.pop(key, None)
 

@@ -1,8 +1,8 @@
 """
-`Queue`: items in the order of their numbers, such as tokens, tickets or revisions.
+`Queue`: items ordered by number, such as tokens, tickets or revisions.
 
-It is a dict that is cut into pieces by ranges of numbers. One dict of a million would take 40 ms at the moment at which
-it grows. And once its oldest items were dropped, each search for the oldest would pass their empty places.
+It is a dict partitioned by number range. A single dict of a million items would take 40 ms to resize, and after its
+oldest items were removed, every search for the oldest item would scan their empty slots.
 """
 
 from __future__ import annotations
@@ -17,11 +17,10 @@ _RANGE_BITS = 14
 
 class Queue(Generic[T]):
     """
-    Items in the order of their numbers.
+    A collection of items ordered by number.
 
-    It is made for numbers that grow, as tokens and tickets do. A number that does not costs a sort at the next read.
-
-    Use it on the thread that writes it, even to read, because reading may sort. Other threads may call only `copy`.
+    Optimized for increasing numbers, such as tokens and tickets. An out-of-order number causes a sort on the next read.
+    Since reads may sort, other threads than the writer may only call `copy`.
     """
 
     __slots__ = ("_count", "_ranges", "_ranges_unsorted", "_unsorted")
@@ -30,10 +29,10 @@ class Queue(Generic[T]):
         self._count = 0
         self._ranges: dict[int, dict[int, T]] = {}
         self._ranges_unsorted = False
-        self._unsorted: set[int] = set()  # Ranges whose numbers did not grow.
+        self._unsorted: set[int] = set()  # Ranges with out-of-order numbers.
 
     def put(self, number: int, item: T) -> None:
-        """Put *item* at *number*, in place of the item that is there, if any."""
+        """Store *item* at *number*, replacing any existing item."""
         place = number >> _RANGE_BITS
         numbers = self._ranges.get(place)
         if numbers is None:
@@ -61,15 +60,15 @@ class Queue(Generic[T]):
 
     def copy(self) -> list[T]:
         """
-        All items, lowest number first, in a list of its own. Call it on any thread.
+        Return all items as a new list, lowest number first. Thread-safe.
 
-        Each range is copied at one moment, and other threads wait only while one range is copied.
+        Each range is copied atomically, so other threads are only blocked for one range at a time.
         """
         ranges = sorted(self._ranges.items())
         return [item for _, numbers in ranges for _, item in sorted(numbers.items())]
 
     def oldest_first(self) -> Iterator[T]:
-        """The items, lowest number first. Do not write to the queue meanwhile; the same holds for `newest_first`."""
+        """Yield the items, lowest number first. As with `newest_first`, don't modify the queue while iterating."""
         self._sort_ranges()
         for place in self._ranges:
             yield from self._sorted(place).values()
@@ -80,26 +79,26 @@ class Queue(Generic[T]):
             yield from reversed(self._sorted(place).values())
 
     def newest_items(self) -> Iterator[tuple[int, T]]:
-        """(number, item), highest number first."""
+        """Yield (number, item) pairs, highest number first."""
         self._sort_ranges()
         for place in reversed(self._ranges):
             yield from reversed(self._sorted(place).items())
 
     def items(self) -> Iterator[tuple[int, T]]:
-        """(number, item), lowest number first."""
+        """Yield (number, item) pairs, lowest number first."""
         self._sort_ranges()
         for place in self._ranges:
             yield from self._sorted(place).items()
 
     def sort(self) -> Iterator[None]:
-        """Sort the ranges that are out of order, in steps, so that the next reader need not sort all at once."""
+        """Sort out-of-order ranges incrementally, so that the next reader doesn't have to sort them all at once."""
         self._sort_ranges()
         for place in sorted(self._unsorted):
             self._sorted(place)
             yield
 
     def empty(self) -> Iterator[None]:
-        """Drop all items, in steps."""
+        """Drop all items incrementally."""
         while self._ranges:
             _, numbers = self._ranges.popitem()
             self._count -= len(numbers)

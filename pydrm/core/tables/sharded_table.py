@@ -1,14 +1,13 @@
 """
-`ShardedTable`: a `Table` for up to a million records, without the pauses of one dict.
+`ShardedTable`: a `Table` for up to a million records, without the pauses of a single dict.
 
-A dict of a million takes 40 ms at the moment at which it grows, and as long to be copied. So the records lie in
-`SHARDS` dicts. A checksum of the resource's id says in which; its hash would not do, because it differs between
-processes, and with it the order of everything listed. To share all records, the table only notes that every dict is
-shared, and copies a dict before it next writes to it.
+A dict of a million items takes 40 ms to resize, and as long to copy, so the records are spread over `SHARDS` dicts. The
+shard is chosen by a checksum of the resource id; `hash` is unsuitable because it differs between processes, and so
+would the iteration order. Sharing is copy-on-write: the table marks every shard as shared, and copies a shard before
+the next write to it.
 
-Python's collector looks at each record of a dict that may hold a collectable object, such as a key that is a tuple. So
-these dicts hold only untracked records under plain strings, and the slot of an assignment is a part of its dict's
-number.
+The garbage collector scans every dict that may hold a collectable object, such as a tuple key. The shards therefore
+only map plain strings to untracked records, and an assignment's slot is encoded in the shard number.
 """
 
 from __future__ import annotations
@@ -29,10 +28,10 @@ R = TypeVar("R", bound=Digestible)
 
 class ShardedTable(ABC, Generic[K, R]):
     """
-    A table whose records lie in many dicts. Read and write it like a `Table`.
+    A table whose records are spread over many dicts. It is used like a `Table`.
 
-    Single reads and whole copies (`keys`, `values`, `items`) are safe from any thread: CPython does each of them under
-    one hold of the GIL. Only one thread may write.
+    Single reads and whole copies (`keys`, `values`, `items`) are thread-safe, because CPython performs each of them
+    without releasing the GIL. Only one thread may write.
     """
 
     __slots__ = ("_shards", "_shared", "digest")
@@ -42,15 +41,15 @@ class ShardedTable(ABC, Generic[K, R]):
         self._shards: dict[int, dict[str, R]] = {}
         self._shared: set[int] = set()
 
-    # --- how a key is kept
+    # --- key mapping
 
     @abstractmethod
     def _where(self, key: K) -> tuple[int, str]:
-        """The number of the dict that *key* belongs to, and the name under which it lies there."""
+        """Return the shard number for *key* and its name within that shard."""
 
     @abstractmethod
     def _key(self, name: str, record: R) -> K:
-        """The key of *record*, which lies under *name*."""
+        """Return the key of *record*, which is stored under *name*."""
 
     # --- reading
 
@@ -85,19 +84,19 @@ class ShardedTable(ABC, Generic[K, R]):
         return [(self._key(name, record), record) for name, record in rows]
 
     def _copies(self) -> Iterator[dict[str, R]]:
-        # Iterating over a dict makes objects. That may run the collector, and then another thread, which may write to
-        # the dict. Copying it does not.
+        # Iterating over a dict allocates objects, which may trigger garbage collection and a switch to a thread that
+        # modifies the dict. Copying does not.
         return map(dict.copy, list(self._shards.values()))
 
     def share(self) -> list[ValuesView[R]]:
-        """All records as they are now, in pieces that do not change any more. For the thread that writes."""
+        """Return a copy-on-write snapshot of all records, as one view per shard. For the writer thread only."""
         self._shared = set(self._shards)
         return [shard.values() for shard in self._shards.values()]
 
     # --- writing
 
     def put(self, key: K, record: R) -> R | None:
-        """Keep *record* under *key*; returns the one that it replaces."""
+        """Store *record* under *key* and return the record that it replaces, if any."""
         number, name = self._where(key)
         shard = self._to_write(number)
         old = shard.get(name)
@@ -108,7 +107,7 @@ class ShardedTable(ABC, Generic[K, R]):
         return old
 
     def drop(self, key: K) -> R | None:
-        """Drop the record under *key*, if there is one; returns it."""
+        """Remove and return the record under *key*, if any."""
         number, name = self._where(key)
         old = self._to_write(number).pop(name, None)
         if old is not None:
@@ -117,9 +116,9 @@ class ShardedTable(ABC, Generic[K, R]):
 
     def load(self, key: K, record: R) -> bool:
         """
-        Keep *record* if there is none under *key* yet; returns whether that was so.
+        Store *record* unless *key* exists, and return whether it was stored.
 
-        The digest stays as it is, because hashing is most of what `put` costs. The caller sets it in the end.
+        The digest is not updated, because hashing dominates the cost of `put`. The caller must set it afterwards.
         """
         number, name = self._where(key)
         shard = self._to_write(number)
@@ -129,7 +128,7 @@ class ShardedTable(ABC, Generic[K, R]):
         return True
 
     def empty(self) -> Iterator[None]:
-        """Drop all records, in steps."""
+        """Drop all records incrementally."""
         while self._shards:
             self._shards.popitem()
             yield

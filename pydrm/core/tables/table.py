@@ -1,9 +1,9 @@
 """
-`Table`: a dict of frozen records that keeps a digest of its content as it changes.
+`Table` and its variants: dicts of frozen records that maintain a digest of their contents.
 
-The digest is the sum, modulo 2**128, of a hash of each record. So it does not depend on the order in which the records
-came, and a change costs only the hashes of the old and the new record (Clarke et al., "Incremental Multiset Hash
-Functions", ASIACRYPT 2003: AdHash). It finds replicas that differ by mistake, not by malice.
+The digest is the sum of the record hashes modulo 2**128. It is therefore independent of insertion order, and an update
+only hashes the old and the new record (Clarke et al., "Incremental Multiset Hash Functions", ASIACRYPT 2003: AdHash).
+It detects accidental divergence between replicas, not tampering.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ MODULUS = 2**128
 
 _encode = msgspec.msgpack.Encoder().encode
 
-# Copying it takes less than making one, and each change of a record costs two hashes.
+# Copying a hash object is faster than creating one, and each update needs two.
 _new_hash = blake2b(digest_size=16).copy
 
 
 class Digestible(Protocol):
     def parts(self) -> tuple[object, ...]:
-        """Strings, numbers, bytes, enums of these, None and tuples of them, in a fixed order."""
+        """Return the values to hash, in a fixed order: strings, numbers, bytes, enums, None and tuples of these."""
 
 
 G = TypeVar("G", bound=Hashable)
@@ -34,10 +34,10 @@ R = TypeVar("R", bound=Digestible)
 
 class Table(dict[K, R]):
     """
-    A dict of records, with a digest of them. Write it through `put` and `drop` only.
+    A dict of records with a digest. Modify it only through `put` and `drop`.
 
-    Single reads and whole copies (`dict(table)`) are safe from any thread: CPython does each under one hold of the GIL.
-    Only the thread that writes may iterate.
+    Single reads and whole copies (`dict(table)`) are thread-safe, because CPython performs each of them without
+    releasing the GIL. Only the writer thread may iterate.
     """
 
     __slots__ = ("digest",)
@@ -47,7 +47,7 @@ class Table(dict[K, R]):
         self.digest = 0
 
     def put(self, key: K, record: R) -> R | None:
-        """Keep *record* under *key*; returns the one that it replaces."""
+        """Store *record* under *key* and return the record that it replaces, if any."""
         old = self.get(key)
         if old is not None:
             self.digest -= fingerprint(old)
@@ -56,19 +56,19 @@ class Table(dict[K, R]):
         return old
 
     def drop(self, key: K) -> R | None:
-        """Drop the record under *key*, if there is one; returns it."""
+        """Remove and return the record under *key*, if any."""
         old = self.pop(key, None)
         if old is not None:
             self.digest = (self.digest - fingerprint(old)) % MODULUS
         return old
 
     def share(self) -> list[list[R]]:
-        """All records as they are now, in lists that do not change any more."""
+        """Return a snapshot of all records, as a list of lists."""
         return [list(self.values())]
 
 
 class ShortTable(Table[K, R]):
-    """A table of few records that change often. It keeps their hashes, so that each record is hashed once."""
+    """A small table of frequently changing records. It caches their hashes, so each record is hashed once."""
 
     __slots__ = ("_fingerprints",)
 
@@ -92,7 +92,7 @@ class ShortTable(Table[K, R]):
 
 
 def fingerprint(record: Digestible) -> int:
-    # msgpack has one shortest form for each of these values, and no two values have the same form.
+    # msgpack encodes each of these values canonically, and distinct values have distinct encodings.
     hashed = _new_hash()
     hashed.update(_encode(record.parts()))
     return int.from_bytes(hashed.digest(), "big")
@@ -100,13 +100,14 @@ def fingerprint(record: Digestible) -> int:
 
 class GroupedTable(Generic[G, K, R]):
     """
-    A table of records for each group, with one digest of all. Write it through `put`, `drop` and `drop_group` only.
+    One table per group, with a combined digest. Modify it only through `put`, `drop` and `drop_group`.
 
-    As with `Table`, single reads and whole copies are safe from any thread.
+    A group, such as the deliveries of one subscription, is dropped in one step regardless of its size. As with `Table`,
+    single reads and whole copies are thread-safe.
 
     Attributes:
-        groups: The table of each group; a group without records is left out.
-        digest: As that of one table with all records.
+        groups: The table of each group; empty groups are omitted.
+        digest: Equal to the digest of a single table with all the records.
     """
 
     __slots__ = ("_count", "_new_table", "digest", "groups")
@@ -125,7 +126,7 @@ class GroupedTable(Generic[G, K, R]):
         return table.get(key) if table is not None else None
 
     def of(self, group: G) -> list[R]:
-        """The records of one group, in a list of its own."""
+        """Return the records of one group as a new list."""
         table = self.groups.get(group)
         return list(table.values()) if table is not None else []
 
@@ -133,11 +134,11 @@ class GroupedTable(Generic[G, K, R]):
         return [record for table in list(self.groups.values()) for record in list(table.values())]
 
     def share(self) -> list[list[R]]:
-        """All records as they are now, in lists that do not change any more."""
+        """Return a snapshot of all records, as one list per group."""
         return [list(table.values()) for table in self.groups.values()]
 
     def put(self, group: G, key: K, record: R) -> R | None:
-        """Keep *record*; returns the one that it replaces."""
+        """Store *record* and return the record that it replaces, if any."""
         table = self.groups.get(group)
         if table is None:
             table = self.groups[group] = self._new_table()
@@ -149,7 +150,7 @@ class GroupedTable(Generic[G, K, R]):
         return old
 
     def drop(self, group: G, key: K) -> R | None:
-        """Drop the record under *key*, if there is one; returns it."""
+        """Remove and return the record under *key*, if any."""
         table = self.groups.get(group)
         if table is None:
             return None
@@ -163,7 +164,7 @@ class GroupedTable(Generic[G, K, R]):
         return old
 
     def drop_group(self, group: G) -> Table[K, R] | None:
-        """Drop a group with all its records; returns its table."""
+        """Remove a group and return its table."""
         table = self.groups.pop(group, None)
         if table is not None:
             self.digest = (self.digest - table.digest) % MODULUS

@@ -1,4 +1,4 @@
-"""`decode_json`: decodes JSON of any length, and lets other threads run meanwhile."""
+"""`decode_json`: decodes large JSON documents without blocking other threads."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import msgspec
 
 from pydrm.text.parsing import as_utf8
 
-# The decoder keeps all other threads waiting until it returns: with so many bytes, for about a millisecond.
+# The decoder holds the GIL until it returns, which takes about a millisecond for this many bytes.
 AT_ONCE_BYTES_MAX = 256 * 1024
 
 _object = msgspec.json.Decoder(dict[str, msgspec.Raw])
@@ -17,11 +17,11 @@ _array = msgspec.json.Decoder(list[msgspec.Raw])
 
 def decode_json(data: bytes) -> Any:
     """
-    Return the value in *data*, as `msgspec.json.decode` does. Long ones belong in a thread.
+    Decode *data* like `msgspec.json.decode`. Call it in a thread for large documents.
 
     Raises:
         ValueError: *data* is not JSON.
-        RecursionError: It is nested too deep.
+        RecursionError: *data* is nested too deeply.
     """
     return _decoded(as_utf8(data))
 
@@ -41,5 +41,5 @@ def _inside(part: msgspec.Raw) -> Any:
     try:
         return _decoded(part)
     except msgspec.DecodeError as error:
-        # The place in it is that in the part, which nobody knows.
+        # Drop the byte offset, which is relative to the part and would mislead.
         raise ValueError(str(error).partition(" (byte")[0]) from None

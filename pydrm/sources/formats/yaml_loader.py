@@ -1,8 +1,13 @@
 """
-`load_yaml`: reads YAML, and keeps how each number, true and false was written.
+Loads YAML lists, preserving the source text of numbers and booleans.
 
-For YAML 1.1, `00123` is the number 83, `12:30` is 750 and `NO` is false. An account number must stay as it is written,
-and `weight: 10` must stay a number: only `SourceEntries` knows which is which. So the loader returns both readings.
+In YAML 1.1, `00123` is the number 83, `12:30` is 750 and `NO` is false. An account number must keep its text, while
+`weight: 10` must stay a number. So `load_yaml` returns both forms, and `Readings` chooses between them:
+
+    Rule 1.  Ids, and fields used in a template of their entry, keep their source text.
+    Rule 2.  Other fields are numbers or booleans, unless the kind rejects that; then they keep their source text.
+    Rule 3.  A resource that is already held with the parsed value keeps it, because changing the definition would close
+             the resource. Such values are listed in `kept`.
 """
 
 from __future__ import annotations
@@ -23,7 +28,7 @@ _PLAIN = {*_NUMBERS, *(f"{_PREFIX}{name}" for name in ("null", "str", "timestamp
 
 
 class WrittenDict(dict[Any, Any]):
-    """A mapping; `written` has, by key, the text of each number, true and false in it."""
+    """A mapping whose `written` attribute has the source text of its numbers and booleans, by key."""
 
     __slots__ = ("written",)
 
@@ -32,7 +37,7 @@ class WrittenDict(dict[Any, Any]):
 
 
 class WrittenList(list[Any]):
-    """A sequence; `written` has, by index, the text of each number, true and false in it."""
+    """A sequence whose `written` attribute has the source text of its numbers and booleans, by index."""
 
     __slots__ = ("written",)
 
@@ -44,11 +49,11 @@ def load_yaml(data: bytes) -> Any:
     """
     Return the first document in *data*; each mapping is a `WrittenDict`, each sequence a `WrittenList`.
 
-    Keys are text, and so are dates, because a definition holds JSON values.
+    Keys and dates are loaded as strings, because definitions only contain JSON values.
 
     Raises:
         ImportError: PyYAML is not installed.
-        Exception: *data* cannot be read. PyYAML lets out all that its constructors raise, such as IndexError.
+        Exception: *data* is invalid. PyYAML propagates any error from its constructors, such as IndexError.
     """
     import yaml
 
@@ -59,12 +64,12 @@ def load_yaml(data: bytes) -> Any:
 
 
 def written_in(value: object) -> Mapping[Any, str]:
-    """Return the texts of the numbers, true and false directly in *value*; nothing if it does not come from YAML."""
+    """Return the source text of the numbers and booleans directly in *value*; empty unless it came from YAML."""
     return value.written if isinstance(value, (WrittenDict, WrittenList)) else {}
 
 
 def as_written(value: Any) -> Any:
-    """Return *value* with the text of each number, true and false in its place, at every depth."""
+    """Return *value* with all numbers and booleans recursively replaced by their source text."""
     written = written_in(value)
     if isinstance(value, dict):
         return {name: written.get(name) or as_written(item) for name, item in value.items()}
@@ -74,15 +79,15 @@ def as_written(value: Any) -> Any:
 
 
 class _NotPlain(Exception):
-    """The document has an anchor, an alias, a tag, a merge key, a key that is no text, or a second document."""
+    """The document has an anchor, an alias, a tag, a merge key, a non-string key, or a second document."""
 
 
 def _load_plain(data: bytes) -> Any:
     """
-    Return what the loader of `_loader` returns, in a third of its time, because no tree of nodes is built first.
+    Load *data* like `_loader`, but three times as fast, by not building a node tree.
 
     Raises:
-        _NotPlain: *data* needs that loader.
+        _NotPlain: *data* needs the full loader.
         Exception: *data* cannot be read.
     """
     import yaml
@@ -104,7 +109,7 @@ def _load_plain(data: bytes) -> Any:
 
 
 class _PlainReader:
-    """Makes values of the events of *loader*. Each comes with whether its text is another one."""
+    """Builds values from the events of *loader*, each with a flag for whether to keep its source text."""
 
     def __init__(self, loader: Any) -> None:
         import yaml
@@ -170,7 +175,7 @@ def _loader() -> Any:
     keys = {*_NUMBERS, f"{_PREFIX}null"}
 
     def is_reread(node: Any, value: object) -> bool:
-        # Infinity and NaN are no JSON values, so they are left to be refused.
+        # Infinity and NaN are not JSON values; leave them to be rejected later.
         return isinstance(node, yaml.ScalarNode) and node.tag in _NUMBERS and not node.style and isfinite(value)  # type: ignore[arg-type]
 
     def mapping(loader: Any, node: Any) -> Iterator[WrittenDict]:
@@ -208,12 +213,14 @@ _NAME_IN_TEMPLATE = re.compile(r"\{(?:field:)?(\w+)\}")
 
 class Readings:
     """
+    Chooses between the parsed value and the source text of YAML scalars, by the rules of this module.
+
     Args:
         entries: The whole list.
         held: Returns the definition that the source holds under an id, or None.
 
     Attributes:
-        kept: A text for each value that is held under its old reading; it names both.
+        kept: A message for each value that keeps its old, parsed form. It shows both forms.
     """
 
     def __init__(self, entries: Sequence[Any] = (), held: Callable[[str], Definition | None] = lambda id: None) -> None:
@@ -222,7 +229,7 @@ class Readings:
         self._held = held
 
     def id_of(self, entry: object) -> str | None:
-        """Return the id of *entry*; None if it has none that could be one."""
+        """Return the id of *entry*, or None if it has no valid id."""
         read, written = _id_as_read(entry), _id_as_written(entry)
         if read is None or written is None or read == written:
             return written or read
@@ -235,10 +242,10 @@ class Readings:
         self, id: str, flat: dict[str, Any], entry: Mapping[Any, Any], define: Callable[[dict[str, Any]], Definition]
     ) -> Definition:
         """
-        Return the definition that *define* makes of *flat*, with the fields of *entry* read by the rules.
+        Call *define* on *flat*, with the fields of *entry* interpreted by the rules, and return the definition.
 
         Raises:
-            InvalidResource: A field cannot be used in either reading.
+            InvalidResource: A field is invalid in both forms.
         """
         if not isinstance(entry, WrittenDict):
             return define(flat)
@@ -255,7 +262,7 @@ class Readings:
                 flat = {**flat, name: written_in(entry).get(name) or as_written(entry[name])}
 
     def _texts(self, id: str, flat: Mapping[str, Any], entry: Mapping[Any, Any]) -> dict[str, str]:
-        """Return the fields that stand in templates, as they are written."""
+        """Return the source text of the fields that are used in templates."""
         texts: dict[str, str] = {}
         written = written_in(entry)
         if not written:
@@ -273,12 +280,12 @@ class Readings:
 
     @cached_property
     def _ids(self) -> frozenset[str | None]:
-        """The ids in the list, as they are written."""
+        """The source text of all ids in the list."""
         return frozenset(map(_id_as_written, self._entries))
 
 
 def _id_as_read(entry: object) -> str | None:
-    """Return the id in *entry*. Many APIs number what they have; here every id is a string."""
+    """Return the parsed id of *entry* as a string. Many APIs use numeric ids."""
     id = entry.get("id") if isinstance(entry, Mapping) else None
     if isinstance(id, int) and not isinstance(id, bool):
         return str(id)
@@ -302,5 +309,5 @@ def _in_template(value: object) -> str:
 
 
 def _is_same(one: object, other: object) -> bool:
-    """Whether both are equal and of one type. To Python alone, 1, 1.0 and True are equal."""
+    """Return whether the values are equal and of the same type, so that 1, 1.0 and True differ."""
     return type(one) is type(other) and one == other

@@ -1,8 +1,8 @@
 """
-`HttpOrigin`: the kind "source.http", a list that a web server has.
+`HttpOrigin`: the kind "source.http", a list fetched from a web server.
 
-Requests are conditional (RFC 9110, section 13): the ETag and Last-Modified of the last response are sent back as they
-were received, also by the next holder. So a list that has not changed is not sent again.
+Requests are conditional (RFC 9110, section 13): the ETag and Last-Modified of the last response are sent back verbatim,
+even by the next holder, so an unchanged list is not downloaded again.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class _HttpFetcher:
         self._route = DIRECT
 
     async def open(self, api: Api) -> None:
-        """There is nothing to prepare: `fetch` makes the client."""
+        """Do nothing; `fetch` creates the client."""
 
     async def fetch(self, known: Mapping[str, Json]) -> FetchedList | None:
         found: dict[str, str] = {}
@@ -79,38 +79,38 @@ class _HttpFetcher:
         try:
             return await self._fetch(known, url, headers, body)
         except FetchFailed as error:
-            # The url may have a secret in its path, and a response may repeat one.
+            # The URL path may contain a secret, and a response may echo one.
             failure = FetchFailed(Secrets(found).redact(str(error)), delay_s=error.delay_s, refused=error.refused)
-        # Raised outside of `except`: there the original error, which may show a secret, would be its context.
+        # Raise outside `except`, so that the original error, which may contain a secret, isn't chained.
         raise failure
 
     async def _fetch(
         self, known: Mapping[str, Json], url: str, headers: dict[str, str], body: Json
     ) -> FetchedList | None:
-        first = await self._ask(url, headers | self._conditions(known), body, self._request.bytes_max)
+        first = await self._send(url, headers | self._conditions(known), body, self._request.bytes_max)
         if first.status == 304 and known:
             return None
         entries: list[Any] = []
-        answer, at, seen = first, url, {url: None}
+        response, at, seen = first, url, {url: None}
         left = self._request.bytes_max
         while True:
-            content = await self._content(answer, at)
+            content = await self._content(response, at)
             entries += self._list(content, at)
-            left -= len(answer.body)
-            following = self._next(url, at, answer, content)
+            left -= len(response.body)
+            following = self._next(url, at, response, content)
             if following is None:
-                if len(seen) == 1 and _is_part(answer):
+                if len(seen) == 1 and _is_partial(response):
                     raise FetchFailed(
-                        f"{without_query(at)} answered with a part of the list (status {answer.status}, Content-Range "
-                        f"{answer.headers.get('Content-Range', '')!r}) and named no next page"
+                        f"{without_query(at)} returned a partial list (status {response.status}, Content-Range "
+                        f"{response.headers.get('Content-Range', '')!r}) without a link to the next page"
                     )
                 break
             if following in seen or len(seen) == self._request.pages_max:
-                why = "is one that was fetched already" if following in seen else "is past max_pages"
-                raise FetchFailed(f"the page after number {len(seen)} {why}; an incomplete list is not used")
+                why = "was already fetched" if following in seen else "exceeds max_pages"
+                raise FetchFailed(f"the page after page {len(seen)} {why}; an incomplete list is not used")
             seen[following] = None
             at = following
-            answer = await self._ask(at, headers, body, left)
+            response = await self._send(at, headers, body, left)
         # The validators of the first page do not cover the others.
         etag, modified = (len(seen) == 1 and self._request.conditional and validators(first.headers)) or ("", "")
         known = {"etag": etag, "last_modified": modified}
@@ -125,14 +125,14 @@ class _HttpFetcher:
             await client.close()
 
     async def _use(self, route: Route) -> None:
-        """Make the HTTP client for *route*, unless the present one is for it."""
-        # Only here, so that an app without such a source does not load aiohttp.
+        """Create the HTTP client for *route*, unless the current client already uses it."""
+        # Imported lazily, so that applications without an HTTP source don't load aiohttp.
         from pydrm.handlers.http.client import HttpClient
 
         if self._client is not None and route != self._route:
             await self.close()
         if self._client is None:
-            # Between two fetches a connection would be idle for a minute, so each request has its own.
+            # Disable keep-alive, since a connection would be idle for a minute between fetches.
             self._client, self._route = HttpClient(owner=self._hold, route=route, keepalive_s=None), route
 
     async def _current_route(self) -> Route:
@@ -148,10 +148,10 @@ class _HttpFetcher:
             raise FetchFailed(f"{error} on this node") from None
 
     def _reveal(self, found: dict[str, str]) -> tuple[str, dict[str, str], Json]:
-        """Fill in url, headers and body, and add the secrets in them to *found*. Reads files, so it may block."""
+        """Expand the URL, headers and body, adding the secrets used to *found*. May block on file reads."""
         request, hold = self._request, self._hold
         assignment = {"id": hold.resource.id, "node": hold.node, "token": str(hold.token)}
-        # An id may contain "/" or "?", which would change the parts of the url.
+        # An id may contain "/" or "?", which would change the structure of the URL.
         quoted = {name: quote(value, safe="") for name, value in assignment.items()}
         url = revealed(request.url, quoted, found=found, in_url=True)
         headers = {name: str(revealed(value, assignment, found=found)) for name, value in request.headers.items()}
@@ -161,7 +161,7 @@ class _HttpFetcher:
         conditions = {"If-None-Match": known.get("etag"), "If-Modified-Since": known.get("last_modified")}
         return {name: value for name, value in conditions.items() if isinstance(value, str)}
 
-    async def _ask(self, url: str, headers: Mapping[str, str], body: Json, bytes_max: int) -> HttpResponse:
+    async def _send(self, url: str, headers: Mapping[str, str], body: Json, bytes_max: int) -> HttpResponse:
         assert self._client is not None, "`_use` comes first"
         await self._hold.may_request()
         content = body if body is None or isinstance(body, str) else json.dumps(body).encode()
@@ -169,7 +169,7 @@ class _HttpFetcher:
             headers = {**headers, "Content-Type": "application/json"}
         request = self._request
         try:
-            answer = await self._client.send(
+            response = await self._client.send(
                 self._hold, request.method, url, headers, content, timeout_s=request.timeout_s, bytes_max=bytes_max
             )
         except RequestFailed as error:
@@ -178,52 +178,52 @@ class _HttpFetcher:
             raise self._refused(error.by_proxy, str(error)) from None
         except BodyTooLong as error:
             raise FetchFailed(f"{error} (max_bytes)") from None
-        if answer.status == 304 or 200 <= answer.status < 300:
-            return answer
-        where = f"{without_query(url)} answered with status {answer.status}"
-        if "Location" in answer.headers:
-            where += f" and leads to {without_query(answer.headers['Location'])}, which is not followed"
-        raise self._refused(answer, where)
+        if response.status == 304 or 200 <= response.status < 300:
+            return response
+        where = f"{without_query(url)} answered with status {response.status}"
+        if "Location" in response.headers:
+            where += f" and redirects to {without_query(response.headers['Location'])}, which is not followed"
+        raise self._refused(response, where)
 
-    def _refused(self, answer: HttpResponse, problem: str) -> FetchFailed:
-        """Return the error for an unusable status. Hold the server back if it asked for that."""
-        asked_s = asked_wait_s(answer.status, lambda name: answer.headers.get(name, ""), wall=self._clock.wall())
-        refused = asked_s is not None or not may_soon_pass(answer.status)
-        # Without the url, which may have a secret in its path.
-        reason = f"answered with status {answer.status}"
+    def _refused(self, response: HttpResponse, problem: str) -> FetchFailed:
+        """Return the error for an unsuccessful status, and start a cooldown if the server requested one."""
+        asked_s = asked_wait_s(response.status, lambda name: response.headers.get(name, ""), wall=self._clock.wall())
+        refused = asked_s is not None or not may_soon_pass(response.status)
+        # Omit the URL, whose path may contain a secret.
+        reason = f"answered with status {response.status}"
         if asked_s:
             self._hold.hold_back(asked_s, reason)
         elif asked_s is not None:
-            asked_s = self._hold.refused(reason, spares_others=answer.status in OVERLOADED)
+            asked_s = self._hold.refused(reason, spares_others=response.status in OVERLOADED)
         return FetchFailed(problem, delay_s=asked_s or 0.0, refused=refused)
 
-    async def _content(self, answer: HttpResponse, url: str) -> object:
-        if answer.status == 304:
-            raise FetchFailed(f"{without_query(url)} answered 304 to a request without conditions")
+    async def _content(self, response: HttpResponse, url: str) -> object:
+        if response.status == 304:
+            raise FetchFailed(f"{without_query(url)} returned 304 for an unconditional request")
         try:
-            read = partial(json_of, answer.body, answer.headers.get("Content-Type", ""), decode_json)
-            return read() if len(answer.body) <= AT_ONCE_BYTES_MAX else await asyncio.to_thread(read)
+            read = partial(json_of, response.body, response.headers.get("Content-Type", ""), decode_json)
+            return read() if len(response.body) <= AT_ONCE_BYTES_MAX else await asyncio.to_thread(read)
         except UNREADABLE as error:
-            raise FetchFailed(f"{without_query(url)} answered with invalid JSON: {error}") from None
+            raise FetchFailed(f"{without_query(url)} returned invalid JSON: {error}") from None
 
     def _list(self, content: object, url: str) -> list[Any]:
         try:
             return list_at(content, self._request.list)
         except ValueError as error:
-            raise FetchFailed(f"in the answer of {without_query(url)}: {error}") from None
+            raise FetchFailed(f"in the response from {without_query(url)}: {error}") from None
 
-    def _next(self, first: str, current: str, answer: HttpResponse, content: object) -> str | None:
+    def _next(self, first: str, current: str, response: HttpResponse, content: object) -> str | None:
         try:
-            # The header does not matter where the definition says that the content names the next page.
-            link = "" if self._request.next else next_link(all_lines(answer.headers, "Link"), current)
+            # Ignore the Link header if the definition takes the next page from the body.
+            link = "" if self._request.next else next_link(all_lines(response.headers, "Link"), current)
             return next_url(self._request, first, current, link, content)
         except (NoNextPage, ValueError) as error:
             raise FetchFailed(f"{error}; an incomplete list is not used") from None
 
 
-def _is_part(answer: HttpResponse) -> bool:
-    """Whether *answer* has a part of its list only, by its Content-Range (RFC 9110, section 14.4) or its status."""
-    covered = _CONTENT_RANGE.search(answer.headers.get("Content-Range", ""))
+def _is_partial(response: HttpResponse) -> bool:
+    """Return whether the status or Content-Range (RFC 9110, section 14.4) indicates a partial list."""
+    covered = _CONTENT_RANGE.search(response.headers.get("Content-Range", ""))
     if covered is None:
-        return answer.status == 206
+        return response.status == 206
     return int(covered[2]) - int(covered[1]) + 1 < int(covered[3])

@@ -1,5 +1,5 @@
 """
-`HttpRequest`: the fields of an http source that say how to fetch the list; `next_url` finds the next page. Pure.
+The request fields of an HTTP source (`HttpRequest`) and pagination (`next_url`, `next_link`). Performs no I/O.
 """
 
 from __future__ import annotations
@@ -29,18 +29,18 @@ from pydrm.sources.http.secret import names_secret
 
 
 class NoNextPage(Exception):
-    """A response names a next page that must not or cannot be fetched."""
+    """A response links to a next page that is invalid or must not be fetched."""
 
 
 @attrs.frozen
 class HttpRequest:
     """
     Attributes:
-        url, headers, body: With references to secrets. A body that is not a string is sent as JSON.
-        list: The path to the list in a response: names of members, one inside the other.
-        next: The path to the url or cursor of the next page; empty: the header `Link` has it (RFC 8288).
-        cursor: The query parameter that the value at `next` is sent in; "": the value is a url.
-        pages_max, bytes_max: Limits for a whole list. A longer list is not used.
+        url, headers, body: May contain references to secrets. A body that is not a string is sent as JSON.
+        list: The path to the list in a response, as a sequence of nested member names.
+        next: The path to the URL or cursor of the next page. If empty, the `Link` header is used (RFC 8288).
+        cursor: The query parameter in which to send the value at `next`. If empty, that value is a URL.
+        pages_max, bytes_max: Limits for the complete list. A longer list is rejected.
         timeout_s: The timeout of each page.
     """
 
@@ -58,10 +58,10 @@ class HttpRequest:
     @classmethod
     def read(cls, read: FieldReader) -> HttpRequest:
         """
-        Read the fields that say how to fetch the list.
+        Read the request fields of a source.
 
         Raises:
-            InvalidResource: A field cannot be used; it is named.
+            InvalidResource: A field is invalid; the error names it.
         """
         request = cls(
             url=read.field("url", _url),
@@ -76,9 +76,9 @@ class HttpRequest:
             timeout_s=read.field("timeout", number(10.0, 0.01, 300.0)),
         )
         if not TOKEN.fullmatch(request.method):
-            raise read.wrong("method", f"cannot be one: {request.method!r}")
+            raise read.wrong("method", f"is not a valid HTTP method: {request.method!r}")
         if request.cursor and not request.next:
-            raise read.wrong("next", "is missing: it says where the cursor is")
+            raise read.wrong("next", "is required with cursor, to locate the cursor in the response")
         return request
 
     @property
@@ -89,17 +89,17 @@ class HttpRequest:
 
 def next_url(request: HttpRequest, first: str, current: str, link: str, content: object) -> str | None:
     """
-    Return the url of the next page; None after the last.
+    Return the URL of the next page, or None after the last page.
 
     Args:
         first: The url of the first page.
         current: The url of the page that was fetched last.
-        link: The next page according to the header Link, or "".
+        link: The next page according to the Link header, or "".
         content: The content of the page that was fetched last.
 
     Raises:
-        NoNextPage: The next page is on another server, which must not get the headers of this source; or its url is
-            malformed.
+        NoNextPage: The URL of the next page is malformed, or is on another server, which must not receive this source's
+            headers.
     """
     named: object = link
     if request.next:
@@ -109,14 +109,14 @@ def next_url(request: HttpRequest, first: str, current: str, link: str, content:
     if named in (None, "", False):
         return None
     if isinstance(named, bool) or not isinstance(named, (str, int)):
-        raise NoNextPage(f"the next page is named by {named!r}")
+        raise NoNextPage(f"invalid reference to the next page: {named!r}")
     if request.cursor:
         return with_parameters(first, {request.cursor: str(named)})
     try:
         url = linked_url(current, str(named))
         elsewhere = server_of(url) != server_of(first)
     except ValueError:
-        raise NoNextPage("the next page's url cannot be read") from None
+        raise NoNextPage("the URL of the next page is malformed") from None
     if elsewhere:
         raise NoNextPage(f"the next page is on another server, at {without_query(url)}")
     return _same_user(url, first)
@@ -130,18 +130,18 @@ def without_query(url: str) -> str:
         host = f"[{host}]" if ":" in host else host
         return urlunsplit((parts.scheme, host + (f":{parts.port}" if parts.port else ""), parts.path, "", ""))
     except ValueError:
-        return "a url that cannot be read"
+        return "a malformed URL"
 
 
 def _same_user(url: str, first: str) -> str:
-    """Return *url* with the user and password of *first*, unless it has some. Both are on the same server."""
+    """Add the credentials of *first* to *url*, unless it has its own. Both must be on the same server."""
     parts, user = urlsplit(url), urlsplit(first).netloc.rpartition("@")[0]
     return url if "@" in parts.netloc or not user else urlunsplit(parts._replace(netloc=f"{user}@{parts.netloc}"))
 
 
 def _url(value: Json, values: Values) -> str:
     address = text()(value, values)
-    # A secret is known on the holder only, and may be the whole url.
+    # Secrets are only available on the holder, and a secret may be the entire URL.
     if names_secret(address):
         if not address.isprintable() or " " in address:
             raise InvalidField(f"must not contain spaces or control characters: {address!r}")
@@ -154,8 +154,8 @@ _RELATIONS = re.compile(r"[^\s,]+")
 
 _SEPARATORS = re.compile(r"[\s,]*")
 _TARGET = re.compile(r"<([^>]*)>\s*")
-# A value is a token or in quotes. Single quotes, and spaces and commas in a value without quotes, are not allowed, but
-# some servers send them. There a comma ends the link only before the "<" of another one.
+# A value is a token or a quoted string. Single quotes, and spaces or commas in unquoted values, are invalid, but some
+# servers send them. In that case a comma only ends the link if the "<" of another link follows.
 _PARAMETER = re.compile(
     r""";\s*(?:([^\s=;,"]+)\s*(?:=\s*("(?:[^"\\]|\\.)*"|'[^']*'(?=\s*(?:[;,]|$))|(?:[^;,"]|,(?!\s*(?:<|$)))*))?)?\s*"""
 )
@@ -163,26 +163,26 @@ _PARAMETER = re.compile(
 
 def next_link(header: str, page: str) -> str:
     """
-    Return the reference to the page after *page*, whose response has this *header*; "" if it names none.
+    Return the next-page link in the Link *header* (RFC 8288) of the response for *page*, or "".
 
     Raises:
-        ValueError: *header* is malformed, so it may name one.
+        ValueError: *header* is malformed, so a next page cannot be ruled out.
     """
     following, at = "", _end(_SEPARATORS.match(header))
     while at < len(header):
         target = _TARGET.match(header, at)
         if target is None:
-            raise ValueError(f"the header Link cannot be read from {header[at : at + 40]!r} on")
+            raise ValueError(f"malformed Link header at {header[at : at + 40]!r}")
         at, values = target.end(), dict[str, str]()
         while parameter := _PARAMETER.match(header, at):
             at = parameter.end()
             if parameter[1]:
-                # Names have no case, and of equal ones the first counts (sections 2.2 and 3.3).
+                # Names are case-insensitive, and the first occurrence wins (sections 2.2 and 3.3).
                 values.setdefault(parameter[1].lower(), _unquoted(parameter[2] or ""))
         if at < len(header) and header[at] != ",":
-            raise ValueError(f"the header Link cannot be read from {header[at : at + 40]!r} on")
+            raise ValueError(f"malformed Link header at {header[at : at + 40]!r}")
         at = _end(_SEPARATORS.match(header, at))
-        # One link may have several relations, which have no case either. With an anchor it may be another page's link.
+        # A link may have several case-insensitive relations. With an anchor, it may belong to another page.
         about = urldefrag(urljoin(page, values.get("anchor", "")))[0]
         if "next" in _RELATIONS.findall(values.get("rel", "").lower()) and about == urldefrag(page)[0]:
             following = following or target[1].strip()
@@ -190,7 +190,7 @@ def next_link(header: str, page: str) -> str:
 
 
 def _end(found: re.Match[str] | None) -> int:
-    assert found is not None, "the pattern matches an empty text"
+    assert found is not None, "the pattern matches the empty string"
     return found.end()
 
 

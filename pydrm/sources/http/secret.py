@@ -1,9 +1,9 @@
 """
-`revealed`: fills in the url, headers and body of a source's requests.
+`revealed`: expands the placeholders in the URL, headers and body of a source's requests.
 
-References to secrets, `{env:NAME}` and `{file:PATH}`, are read on the holder for each fetch, so a changed secret is
-used from the next fetch on. `{id}`, `{node}` and `{token}` come from the assignment. Other text in braces stays as it
-is, unlike in templates of other kinds, because the body may be JSON.
+References to secrets, `{env:NAME}` and `{file:PATH}`, are read on the holder for each fetch, so a rotated secret takes
+effect on the next fetch. `{id}`, `{node}` and `{token}` come from the assignment. Unlike in the templates of other
+kinds, any other text in braces is left unchanged, because the body may be JSON.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from pydrm.core.state.records.resource import Json
 from pydrm.handlers.fields.secrets import read_reference
 from pydrm.handlers.fields.template import as_parameter
 
-# In one pattern, so that nothing is filled into the value of a secret.
+# A single pattern, so that placeholders inside a secret's value are not expanded.
 _FILLED_IN = re.compile(rf"{REFERENCE.pattern}|\{{(id|node|token)\}}")
 
 _MARKS = tuple(f"{{{source}:" for source in SECRET_SOURCES)
 
 
 def names_secret(value: Json) -> bool:
-    """Whether any string in *value* contains the beginning of a reference."""
+    """Return whether any string in *value* contains the start of a secret reference."""
     return any(mark in text for text in _texts(value) for mark in _MARKS)
 
 
@@ -37,13 +37,13 @@ def revealed(
     in_url: bool = False,
 ) -> Json:
     """
-    Return *value* with all references filled in. Reads files, so it may block.
+    Return *value* with all references expanded. May block on file reads.
 
     Args:
-        assignment: The values of `id`, `node` and `token`. A name that is missing here stays as it is.
-        found: Gets the value of each secret, so that it can be removed from messages.
-        in_url: Whether *value* is a url. A secret right after "=" is percent-encoded then, apart from each "%XX" in it.
-            Elsewhere a secret stays as it is, because it may be a part of the url, or all of it.
+        assignment: The values of `id`, `node` and `token`. Placeholders without a value are left unchanged.
+        found: Receives the value of each secret, for redacting messages.
+        in_url: Whether *value* is a URL. If so, a secret directly after "=" is percent-encoded, preserving existing
+            "%XX" escapes. Other secrets are inserted verbatim, because they may be part or all of the URL.
 
     Raises:
         SecretMissing: This node does not have a secret.

@@ -121,7 +121,7 @@ def test_a_source_logs_the_ids_that_keep_their_old_reading(tmp_path: Path, caplo
 
     with caplog.at_level(logging.WARNING):
         play(scene)
-    assert "in quotes it is taken as written" in caplog.text
+    assert "quote the value to use it as written" in caplog.text
 
 
 def test_a_plain_list_is_read_as_the_loader_for_any_document_reads_it() -> None:

@@ -164,7 +164,7 @@ def test_an_empty_list_changes_nothing_and_is_reported() -> None:
                 nginx.put({"data": []})
                 await until(lambda: state(drm) == "retrying")
 
-                assert "the list is empty, and 2 resources came from it" in detail(drm)
+                assert "the list is empty, but the source owns 2 resources" in detail(drm)
                 assert ids(drm) == ["r1", "r2"]
                 nginx.put({"data": [entry("r1"), entry("r3")]})
                 await until(lambda: ids(drm) == ["r1", "r3"])
@@ -204,7 +204,7 @@ def test_a_list_that_shrinks_by_more_than_allowed_changes_nothing(max_shrink: fl
                     return
                 await until(lambda: state(drm) == "retrying")
                 assert detail(drm) == (
-                    "nothing is changed: the list would take away 7 of 10 resources; max_shrink allows 50%"
+                    "no changes applied: the list would remove 7 of 10 resources; max_shrink allows 50%"
                 )
                 assert len(ids(drm)) == 10
 
@@ -325,7 +325,7 @@ def test_an_entry_that_cannot_be_used_costs_itself_only() -> None:
                 nginx.put({"data": [entry("r1"), entry("r2", color=7), entry("r3")]})
 
                 await until(lambda: ids(drm) == ["r1", "r2", "r3"])
-                await until(lambda: "1 entries are left out" in detail(drm))
+                await until(lambda: "1 entries were skipped" in detail(drm))
                 assert "resource 'r2', field 'color': must be a string" in detail(drm)
                 assert (drm.get("r2") or {})["color"] == "red"
                 assert state(drm) == "open"
@@ -460,8 +460,8 @@ def test_pages_are_followed_by_the_header_link() -> None:
 @pytest.mark.parametrize(
     ("headers", "problem"),
     [
-        ("add_header Link 'page2; rel=next';", "the header Link cannot be read"),
-        ("add_header Content-Range 'items 0-0/2';", "answered with a part of the list"),
+        ("add_header Link 'page2; rel=next';", "malformed Link header"),
+        ("add_header Content-Range 'items 0-0/2';", "returned a partial list"),
     ],
 )
 def test_a_list_that_may_be_a_part_changes_nothing(headers: str, problem: str) -> None:
@@ -501,9 +501,9 @@ def test_pages_are_followed_by_a_cursor_in_the_answer() -> None:
 @pytest.mark.parametrize(
     ("following", "problem"),
     [
-        ("/list.json", "is one that was fetched already"),
+        ("/list.json", "was already fetched"),
         ("http://127.0.0.2/list", "the next page is on another server, at http://127.0.0.2/list"),
-        ({"page": 2}, "the next page is named by {'page': 2}"),
+        ({"page": 2}, "invalid reference to the next page: {'page': 2}"),
     ],
 )
 def test_pages_that_lead_in_a_circle_or_elsewhere_are_no_list(following: Any, problem: str) -> None:
@@ -529,7 +529,7 @@ def test_redirects_are_not_followed_and_it_is_said_where_they_lead() -> None:
             async with manager() as drm:
                 await drm.add(source(nginx, "old"))
 
-                await until(lambda: "status 302 and leads to http://127.0.0.2/new, which" in detail(drm))
+                await until(lambda: "status 302 and redirects to http://127.0.0.2/new, which" in detail(drm))
                 assert "s3cret" not in detail(drm)
 
     play(scene)
@@ -614,7 +614,7 @@ def test_a_redirect_in_no_known_encoding_is_shown_as_it_came() -> None:
             await drm.add(Resource("other", kind="idle"))
             await drm.add(Resource("feed", kind="source.http", url=address(server)))
 
-            await until(lambda: "and leads to /caf\\udce9, which is not followed" in detail(drm))
+            await until(lambda: "and redirects to /caf\\udce9, which is not followed" in detail(drm))
             assert state(drm, "other") == "open"
 
     play(scene)

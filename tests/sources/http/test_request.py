@@ -27,7 +27,7 @@ def request(**fields: Any) -> HttpRequest:
         ("http", {"url": "ws://a.example"}, "url", "must begin with http:// or https:// and a host"),
         ("http", {"url": "http://a.example/ x"}, "url", "must not contain spaces"),
         ("http", {"url": "http://a.example:x"}, "url", "cannot be read"),
-        ("http", {"method": "GET /"}, "method", "cannot be one"),
+        ("http", {"method": "GET /"}, "method", "is not a valid HTTP method"),
         ("http", {"headers": {"X Y": "1"}}, "headers", "'X Y' cannot be the name of a header"),
         ("http", {"headers": {"X": "1\r\nY: 2"}}, "headers", "X must be printable ASCII"),
         ("http", {"headers": {"X": 7}}, "headers", "X must be printable ASCII"),
@@ -35,7 +35,7 @@ def request(**fields: Any) -> HttpRequest:
         ("http", {"max_bytes": 1.5}, "max_bytes", "must be a whole number from"),
         ("http", {"max_pages": 0}, "max_pages", "must be a whole number from"),
         ("http", {"list": ["data"]}, "list", "must be a string such as 'result.items'"),
-        ("http", {"cursor": "after"}, "next", "is missing: it says where the cursor is"),
+        ("http", {"cursor": "after"}, "next", "is required with cursor"),
         ("http", {"max_shrnk": 1}, "max_shrnk", "is unknown; did you mean 'max_shrink'?"),
         ("http", {"path": "/x"}, "path", "is unknown"),
         ("file", {"path": "list.json"}, "path", "must be absolute"),
@@ -152,5 +152,5 @@ def test_another_relation_is_no_next_page(header: str) -> None:
     "header", ["/2; rel=next", "</2; rel=next", '</2>; rel="next', "</2> rel=next", '</1>; rel="prev", x']
 )
 def test_a_malformed_header_may_have_named_one(header: str) -> None:
-    with pytest.raises(ValueError, match="cannot be read from"):
+    with pytest.raises(ValueError, match="malformed Link header at"):
         next_link(header, PAGE)

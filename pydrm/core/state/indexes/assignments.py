@@ -1,12 +1,12 @@
 """
 `Index`: the assignments by incarnation, node, lot and group, as placement needs them.
 
-Assignments of one lot are alike for placement: they have the same weight, and need the same of a node. Where resources
-are to be apart there may be thousands of lots. So those that are alike but for that are in one pool as well.
+Assignments in the same lot are interchangeable for placement: they have the same weight and requirements. With
+anti-affinity there may be thousands of lots, so lots that differ only in `apart` are also grouped into a pool.
 
-The index follows from the assignments and their definitions, and is never stored. So each order in it must follow from
-the records, too: handles are in the order of their tokens and waiting assignments in the order of their tickets, which
-both come from one counter. Therefore a replica that read a snapshot decides like one that replayed the log.
+The index is derived from the assignments and their definitions, and is never stored. Its ordering must therefore be
+derived from the records too: handles are ordered by token and waiting assignments by ticket, both from one counter.
+This way, a replica restored from a snapshot makes the same decisions as one that replayed the log.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from pydrm.core.tables.queue import Queue
 K = TypeVar("K", bound=Hashable)
 T = TypeVar("T")
 
-Lot = tuple[int, Requirements]  # (weight, needs)
+Lot = tuple[int, Requirements]  # (weight, requirements)
 
 
 class Index:
@@ -37,20 +37,20 @@ class Index:
     Attributes:
         handles: For each incarnation, the assignments that it may have a handle for, by token.
         settled: For each node and lot, the resources that stay there unless they are moved, by token.
-        movable: For each node and lot, how many of these may be moved to any other node; zeros are left out.
-        pools, movable_pools: As `settled` and `movable`, for the resources that are to be apart from some. Each key is
-            a lot without `apart`.
-        load: The summed weight of the settled assignments of each node; nodes without any are left out.
+        movable: For each node and lot, how many of these may be moved to any other node; zeros are omitted.
+        pools, movable_pools: Like `settled` and `movable`, for resources with anti-affinity. Each key is a lot without
+            `apart`.
+        load: The total weight of each node's settled assignments; nodes without any are omitted.
         moving: For each lot without `apart`, the number of assignments that are being released and have no target yet.
-        waiting: The assignments that wait for a holder, by their needs, and then by ticket.
+        waiting: The assignments that wait for a holder, by requirements, then by ticket.
         dead: Incarnations that ended while they had handles.
         groups: For each group, how many handles each node may have for its resources; nodes without any are left out.
         permits: For each group, how many of its connections are granted.
         permits_at: The same for each (group, node).
-        companions: Which resources are to be apart, and where they are.
-        placeable: Finds the needs in `waiting` that some node has; see `Candidates.placeable`.
-        misplaced: Finds the (node, lot) in `settled` whose needs the node lacks; see `evening_out`.
-        touched: Groups whose numbers in `groups` may have changed. The reader empties it.
+        companions: The anti-affinity groups and their locations.
+        placeable: Finds the requirements in `waiting` that some node meets; see `Candidates.placeable`.
+        misplaced: Finds the (node, lot) in `settled` whose requirements the node doesn't meet; see `rebalance`.
+        touched: Groups whose counts in `groups` may have changed. The reader clears it.
     """
 
     def __init__(self) -> None:
@@ -73,21 +73,21 @@ class Index:
 
     @property
     def numbers_count(self) -> int:
-        """How many tokens and tickets there are. Each belongs to one holder or to one waiting assignment."""
+        """The number of tokens and tickets. Each belongs to one holder or one waiting assignment."""
         return sum(map(len, self.waiting.values())) + sum(map(len, self.handles.values()))
 
     def lines(self, node: str) -> list[tuple[Lot, Queue[str]]]:
-        """The resources that stay on *node*, in few queues: by their lot, or by their pool."""
+        """Return the queues of resources settled on *node*, one per lot or pool."""
         lots = [(lot, queue) for lot, queue in self.settled.get(node, {}).items() if not lot[1].apart]
         return [*lots, *self.pools.get(node, {}).items()]
 
     def movable_lines(self, node: str) -> list[tuple[Lot, Queue[str], bool]]:
-        """Those of `lines` in which some may be moved to any other node, and whether it is a pool."""
+        """Return the `lines` that contain movable resources, each with a flag for whether it is a pool."""
         lots = [(lot, self.settled[node][lot], False) for lot in self.movable.get(node, ()) if not lot[1].apart]
         return [*lots, *((pool, self.pools[node][pool], True) for pool in self.movable_pools.get(node, ()))]
 
     def newest_first(self, lines: Iterable[tuple[Lot, Queue[str]]]) -> Iterator[str]:
-        """The resources of *lines*: the lightest first, and of equals the newest token first."""
+        """Yield the resources of *lines*, lightest first, breaking ties by newest token."""
         by_weight: defaultdict[int, list[Queue[str]]] = defaultdict(list)
         for lot, queue in lines:
             by_weight[lot[0]].append(queue)
@@ -99,18 +99,18 @@ class Index:
                 yield from (resource for _, resource in newest_first)
 
     def refresh(self, old: Assignment, new: Assignment) -> bool:
-        """Put *new* in the place of *old* if they differ in nothing that is counted; return whether that was so."""
-        if not _differ_in_nothing_counted(old, new):
+        """Replace *old* with *new* if no indexed field differs, and return whether it was replaced."""
+        if not _same_indexed_fields(old, new):
             return False
         self._put_handles(new)
         return True
 
     def update(self, old: Assignment | None, new: Assignment | None, needs: Requirements) -> None:
         """
-        Follow one assignment from *old* to *new*; None is an assignment that does not exist.
+        Update the index for an assignment that changed from *old* to *new*. None means it doesn't exist.
 
         Args:
-            needs: Those of its definition. If they change, call `sort_anew` before.
+            needs: The requirements of its definition. If they change, call `sort_anew` first.
         """
         if old is not None and new is not None and _have_same_holders(old, new):
             self._put_handles(new)
@@ -122,14 +122,14 @@ class Index:
         else:
             self._update_lots(old, new, needs)
 
-        # Most are of no group.
-        if old is not None and _has_part(old):
-            self._count_part(old, -1)
-        if new is not None and _has_part(new):
-            self._count_part(new, +1)
+        # Most assignments have no group.
+        if old is not None and _affects_group(old):
+            self._count_in_group(old, -1)
+        if new is not None and _affects_group(new):
+            self._count_in_group(new, +1)
 
     def sort_anew(self, assignment: Assignment, before: Requirements, needs: Requirements) -> None:
-        """Note that the definition of *assignment* has other needs than *before*."""
+        """Reindex *assignment* after its requirements changed from *before* to *needs*."""
         self._update_lots(assignment, None, before)
         self._update_lots(None, assignment, needs)
 
@@ -138,12 +138,12 @@ class Index:
         return [*self.waiting.values(), *self.handles.values(), *settled]
 
     def ended(self, incarnation: Incarnation) -> None:
-        """Note that the incarnation is dead, if it had handles: `placement.reclaim` takes those assignments from it."""
+        """Mark the incarnation as dead if it has handles, so that `placement.reclaim` takes its assignments."""
         if incarnation in self.handles:
             self.dead[incarnation] = None
 
     def _put_handles(self, new: Assignment) -> None:
-        """Put *new* in the place of an assignment with the same tokens."""
+        """Store *new* in place of the assignment with the same tokens."""
         for holder in new.holders():
             self.handles[holder.node, holder.incarnation].put(holder.token, new)
 
@@ -172,7 +172,7 @@ class Index:
             del self.handles[incarnation]
             self.dead.pop(incarnation, None)
 
-    def _count_part(self, assignment: Assignment, difference: int) -> None:
+    def _count_in_group(self, assignment: Assignment, difference: int) -> None:
         for holder in assignment.holders():
             if assignment.group:
                 nodes = self.groups.setdefault(assignment.group, {})
@@ -246,17 +246,17 @@ class Index:
 
 
 def _have_same_holders(old: Assignment, new: Assignment) -> bool:
-    """Whether the same handles count for the same group, as when a move begins."""
+    """Return whether the handles and the group are unchanged, as when a move begins."""
     return (
         old.holder is new.holder and old.target is new.target and (old.excluded, old.group) == (new.excluded, new.group)
     )
 
 
-def _differ_in_nothing_counted(old: Assignment, new: Assignment) -> bool:
+def _same_indexed_fields(old: Assignment, new: Assignment) -> bool:
     """
-    Whether only fields differ that the index does not count.
+    Return whether the assignments differ only in fields that are not indexed.
 
-    That is so when a holder reports its condition, which happens each time a resource is opened.
+    This is the case when a holder reports its condition, which happens each time a resource is opened.
     """
     before, after = old.holder, new.holder
     return (
@@ -276,13 +276,13 @@ def _differ_in_nothing_counted(old: Assignment, new: Assignment) -> bool:
 
 
 def is_movable(assignment: Assignment) -> bool:
-    """Whether any node may get it: it is held, nobody took it by force or moved it by hand, and no node gave it up."""
+    """Return whether the assignment can move to any node: it is held, and was not forced, moved or given up."""
     held = assignment.phase is Phase.HELD and assignment.holder is not None
     return held and not assignment.excluded and not assignment.failed and not assignment.previous
 
 
 def settled_on(assignment: Assignment) -> Holder | None:
-    """The holder that will keep the assignment if nothing more is decided."""
+    """Return the holder that will have the assignment once any move in progress completes."""
     if assignment.phase is Phase.HELD:
         return assignment.holder
     if assignment.phase in (Phase.OPENING, Phase.RELEASING):
@@ -290,11 +290,11 @@ def settled_on(assignment: Assignment) -> Holder | None:
     return None
 
 
-def _has_part(assignment: Assignment) -> bool:
+def _affects_group(assignment: Assignment) -> bool:
     """
-    Whether the numbers of a group may depend on it.
+    Return whether the assignment may affect the counts of a group.
 
-    An assignment without a group may still have a permit, of the group that its former definition named.
+    An assignment without a group may still have a permit from the group of its previous definition.
     """
     if assignment.group or assignment.excluded or assignment.target is not None:
         return True
@@ -310,7 +310,7 @@ def _number(item: tuple[int, object]) -> int:
 
 
 def _put(queues: dict[K, Queue[T]], key: K, number: int, item: T) -> bool:
-    """Put *item* into the queue of *key*; returns whether that is a new one."""
+    """Add *item* to the queue for *key*, and return whether the queue was created."""
     queue = queues.get(key)
     is_new = queue is None
     if queue is None:
@@ -320,7 +320,7 @@ def _put(queues: dict[K, Queue[T]], key: K, number: int, item: T) -> bool:
 
 
 def _drop(queues: dict[K, Queue[T]], key: K, number: int) -> bool:
-    """Drop an item from the queue of *key*; returns whether it was the last one, with which the queue goes."""
+    """Remove an item from the queue for *key*, and return whether the queue became empty and was deleted."""
     queue = queues[key]
     queue.drop(number)
     if queue:
@@ -348,10 +348,10 @@ def _count_at(nodes: dict[str, dict[Lot, int]], node: str, lot: Lot, difference:
 
 class AntiAffinity:
     """
-    Belongs to the index, and follows from the assignments. For the thread that writes the state.
+    Per-node counts of each anti-affinity group, derived from the assignments. For the writer thread only.
 
     Attributes:
-        counts: For each name in `apart`, how many resources stay on each node; zeros are left out.
+        counts: For each `apart` name, the number of settled resources on each node; zeros are omitted.
     """
 
     def __init__(self) -> None:
@@ -381,7 +381,7 @@ class AntiAffinity:
 
     def crowded(self, places: Mapping[str, str]) -> list[str]:
         """
-        The names of `apart` of which one place has at least two more resources than another, sorted.
+        Return the sorted `apart` names for which one place has at least two more resources than another.
 
         Args:
             places: The place of each node that may be given resources.
@@ -394,7 +394,7 @@ class AntiAffinity:
         return sorted(self._crowded.passing(self.counts, is_crowded, dict(places)))
 
     def by_place(self, name: str, places: Mapping[str, str]) -> Counter[str]:
-        """How many each place has, also those that have none. Call it on any thread."""
+        """Return the number of resources in each place, including empty places. Thread-safe."""
         counts = Counter(dict.fromkeys(places.values(), 0))
         for node, count in dict(self.counts.get(name, {})).items():
             if node in places:

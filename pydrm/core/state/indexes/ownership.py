@@ -1,8 +1,8 @@
 """
-`Ownership`: which resources each source owns. It follows from the records alone.
+`Ownership`: an index of the resources owned by each source, derived from the records.
 
-The resources of a source are in the order of their revisions, which come from one counter. So once the source is gone,
-a replica that read a snapshot removes them in the same order as one that replayed the log.
+A source's resources are ordered by revision, which comes from a single counter. When the source is removed, a replica
+restored from a snapshot therefore removes them in the same order as one that replayed the log.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ class Ownership:
 
     Attributes:
         by_source: For each source that owns resources, their ids, by revision.
-        gone: The owners among them that are no longer under management, or no longer as a source.
+        gone: The owners in `by_source` that were removed or are no longer sources.
     """
 
     def __init__(self) -> None:
@@ -26,17 +26,17 @@ class Ownership:
         self.gone: dict[str, None] = {}
 
     def owned_by(self, source: str) -> list[str]:
-        """The ids of the resources that *source* owns. Call it on any thread."""
+        """Return the ids of the resources that *source* owns. Thread-safe."""
         queue = self.by_source.get(source)
         return queue.copy() if queue is not None else []
 
     def count(self, source: str) -> int:
-        """The number of resources that *source* owns. Call it on any thread."""
+        """Return the number of resources that *source* owns. Thread-safe."""
         queue = self.by_source.get(source)
         return len(queue) if queue is not None else 0
 
     def update(self, old: Record | None, new: Record | None) -> None:
-        """Follow one record from *old* to *new*; None is a record that does not exist."""
+        """Update the index for a record that changed from *old* to *new*. None means it doesn't exist."""
         left = (old.owner, old.revision) if old is not None and old.owner else None
         taken = (new.owner, new.revision) if new is not None and new.owner else None
         if left is not None and left != taken:
@@ -53,7 +53,7 @@ class Ownership:
             self.gone.pop(new.definition.id, None)
 
     def restored(self, records: RecordTable) -> None:
-        """Find the owners that are gone, once all *records* were given to `update`, in any order."""
+        """Compute `gone` after all *records* have been passed to `update`, in any order."""
         for source in self.by_source:
             record = records.get(source)
             if record is None or not record.definition.is_source:
@@ -69,4 +69,4 @@ class Ownership:
             self.gone.pop(source, None)
 
     def __repr__(self) -> str:
-        return f"Brought({self.by_source}, gone={list(self.gone)})"
+        return f"Ownership({self.by_source}, gone={list(self.gone)})"

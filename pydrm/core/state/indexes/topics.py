@@ -1,9 +1,9 @@
 """
-Topics and their patterns; and `TopicIndex`, which finds the subscriptions that match a topic.
+Topic validation, and `TopicIndex`, which finds the subscriptions that match a topic.
 
-A topic is words with dots between them. In a pattern `*` stands for one word, and `#` for any number of words, also
-none (AMQP 0-9-1, section 3.1.3.3, "The Topic Exchange Type"). Patterns lie in a tree by their words. So a look-up costs
-in proportion to the matches and to the length of the topic, not to the number of subscriptions.
+A topic is a sequence of dot-separated words. In a pattern, `*` matches one word and `#` matches zero or more (AMQP
+0-9-1, section 3.1.3.3, "The Topic Exchange Type"). Patterns are stored in a trie, so the cost of a lookup depends on
+the number of matches and the length of the topic, not on the number of subscriptions.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ _ANY = "#"
 
 
 def topic_problem(topic: str) -> str:
-    """The reason why no event can have *topic*, in words; "" if one can."""
+    """Return an error message if *topic* is invalid, otherwise ""."""
     return _problem(topic, wild=False)
 
 
 def pattern_problem(pattern: str) -> str:
-    """The reason why no subscription can have *pattern*, in words; "" if one can."""
+    """Return an error message if *pattern* is invalid, otherwise ""."""
     return _problem(pattern, wild=True)
 
 
@@ -44,7 +44,7 @@ def _problem(text: str, *, wild: bool) -> str:
 class _Branch:
     """
     Attributes:
-        any: Whether this branch stands for `#`, and so for any number of words.
+        any: Whether this branch represents `#`, which matches any number of words.
         branches: The next branches, by the pattern's next word.
         subscriptions: The subscriptions with a pattern that ends here.
     """
@@ -71,7 +71,7 @@ class TopicIndex:
         self._root = _Branch()
 
     def put(self, resource: str, patterns: Sequence[str]) -> None:
-        """Subscribe *resource* to these patterns, in place of its former ones."""
+        """Subscribe *resource* to *patterns*, replacing its previous patterns."""
         if self.patterns.get(resource, ()) == tuple(patterns):
             return
         self.drop(resource)
@@ -94,7 +94,7 @@ class TopicIndex:
 
     def match(self, topic: str, most: int) -> list[str] | None:
         """
-        The resources whose subscriptions match *topic*, sorted; None if there are more than *most*.
+        Return the sorted resources whose subscriptions match *topic*, or None if there are more than *most*.
 
         The search stops as soon as it has found too many.
         """
@@ -103,7 +103,7 @@ class TopicIndex:
             return None
         found = dict(exact)
         words = topic.split(".")
-        # With several `#` there are many ways to the same place; each place is visited once.
+        # With several `#`, many paths lead to the same position; visit each only once.
         seen = set()
         places = [(self._root, 0)] if self._root.branches else []
         while places:
@@ -129,7 +129,7 @@ class TopicIndex:
         return sorted(found)
 
     def _path(self, pattern: str) -> list[_Branch]:
-        """The branches from the root to the end of *pattern*. Missing ones are added."""
+        """Return the branches from the root to the end of *pattern*, creating missing ones."""
         path = [self._root]
         for word in pattern.split("."):
             branches = path[-1].branches

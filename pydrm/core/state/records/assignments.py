@@ -12,14 +12,14 @@ AssignmentKey = tuple[str, int]  # (resource id, slot)
 
 
 class Phase(enum.Enum):
-    """How far an assignment is on its way from one holder to the next."""
+    """The stage of an assignment in its handoff from one holder to the next."""
 
     WAITING = "waiting"  # no holder
     HELD = "held"
     OPENING = "opening"  # the holder keeps it open until the target has opened it too, or is ready to
     RELEASING = "releasing"  # the holder must close it; never cancelled
-    REMOVING = "removing"  # the same, and then the record goes
-    PARKED = "parked"  # no holder, and it is to have none
+    REMOVING = "removing"  # like RELEASING, then the record is deleted
+    PARKED = "parked"  # intentionally without a holder
 
 
 class Condition(enum.Enum):
@@ -34,7 +34,7 @@ class Condition(enum.Enum):
 
     @property
     def settled(self) -> bool:
-        """Whether the first try to open is over, with success or not."""
+        """Whether the first attempt to open has finished, successfully or not."""
         return self not in (Condition.OPENING, Condition.READY)
 
 
@@ -44,10 +44,11 @@ class Holder(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     Attributes:
         revision: The revision of the definition that the handle is for.
-        condition, detail: As the node last reported them; the detail is for people.
-        next_try_ms: When the node tries again, in milliseconds since the epoch by its own clock; for people. 0: soon.
-        permit: The group that has granted it one of its connections; "": none.
-        permitted: How many times it was granted one, for compare and set.
+        condition, detail: As last reported by the node. The detail is human-readable.
+        next_try_ms: The time of the next attempt by the node's clock, in milliseconds since the epoch; for display
+            only. 0 means soon.
+        permit: The group that granted it a connection permit, or "".
+        permitted: The number of permits granted so far, for compare-and-set.
     """
 
     node: str
@@ -72,20 +73,20 @@ class Holder(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 class Assignment(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
-    Which node holds a slot of a resource.
+    The assignment of a resource slot to a node.
 
     Attributes:
         slot: Always 0.
-        weight: How much it counts for its present holder. If a new definition needs a new handle, its weight counts
-            from when that is placed; otherwise at once.
-        target: OPENING: the node that is to open it next. RELEASING, REMOVING: a node that has it open besides the
-            holder, or is ready to open it.
-        excluded: Nodes that it was taken from by force, until their handle is known to be gone.
+        weight: The load on the current holder. If a new definition needs a new handle, its weight applies once that
+            handle is placed; otherwise it applies immediately.
+        target: OPENING: the node that will open it next. RELEASING, REMOVING: another node that has it open or is ready
+            to open it.
+        excluded: Holders that were forcibly released, until their handle is known to be closed.
         ticket: WAITING only: its place in the queue, from the same counter as the tokens.
-        previous: WAITING: the node that held it last; wins a tie in placement. In other phases: the node from which an
-            operator has moved it to another one, or does so; then it is not moved for the sake of the load.
-        failed: Incarnations that gave it up since it was last open for good, the newest last.
-        group: The group whose budget its present holder uses. A new one counts as a new weight does.
+        previous: WAITING: the last holder, which wins ties in placement. In other phases: the node that an operator
+            moved or is moving it from, which exempts it from rebalancing.
+        failed: Incarnations that gave up on it since it was last stably open, newest last.
+        group: The group whose budget the current holder uses. Changes take effect like changes of the weight.
     """
 
     resource: str
@@ -105,14 +106,14 @@ class Assignment(msgspec.Struct, frozen=True, gc=False, array_like=True):
         return (self.resource, self.slot)
 
     def holders(self) -> tuple[Holder, ...]:
-        """Every node that may have a handle for it."""
+        """Return every holder that may have a handle for this assignment."""
         holder, target = self.holder, self.target
         if target is None:
             return (holder, *self.excluded) if holder is not None else self.excluded
         return (holder, target, *self.excluded) if holder is not None else (target, *self.excluded)
 
     def holder_under(self, token: int) -> Holder | None:
-        """The holder under *token*; None if there is none. A token is given to one holder only, for ever."""
+        """Return the holder with *token*, or None. Tokens are never reused."""
         for holder in self.holders():
             if holder.token == token:
                 return holder

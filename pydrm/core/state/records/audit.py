@@ -1,4 +1,4 @@
-"""`AuditEntry`: the record of a release by force."""
+"""`AuditEntry`: the record of a forced release."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import msgspec
 
 
 class AuditEntry(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A release by force: which node lost which resource, and the reason that was given."""
+    """A forced release: the node, the resource and the stated reason."""
 
     number: int
     resource: str

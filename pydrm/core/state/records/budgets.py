@@ -1,21 +1,21 @@
-"""`Budget`: the limits of a group of resources at its third party, and how much of that is used."""
+"""`Budget`: the third-party limits of a resource group, and their current usage."""
 
 from __future__ import annotations
 
 import msgspec
 
-# As `Budget.connections` it is no limit: connections are only counted, because each node has a limit of its own.
+# As `Budget.connections`, this means unlimited: connections are only counted, to enforce a per-node limit.
 CONNECTIONS_MAX = 1_000_000
 
 
 class Holdback(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
-    A time in which no node connects or sends requests for a group, because its third party has asked for that.
+    A cooldown requested by a third party, during which no node connects or sends requests for the group.
 
     Attributes:
-        number: Names this holdback, for compare and set; from the same counter as the tokens.
+        number: Identifies this cooldown, for compare-and-set; from the same counter as the tokens.
         duration_ms: How long it lasts, in milliseconds from when it was applied.
-        reason: For people.
+        reason: A human-readable explanation.
     """
 
     number: int
@@ -28,12 +28,12 @@ class Holdback(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 class Budget(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
-    What all nodes together may do to the third party of a group of resources. 0 is no limit.
+    The cluster-wide limits of a resource group. 0 means no limit.
 
     Attributes:
-        sessions: How many sessions were begun in this hour, in the hour before, and so on, for as many hours as count.
-        hour: Names this hour, for compare and set; from the same counter as the tokens.
-        holdbacks: The holdbacks in force, oldest first; each has a longer duration than the next.
+        sessions: The number of sessions started in each hour of the window, most recent first.
+        hour: Identifies the current hour, for compare-and-set; from the same counter as the tokens.
+        holdbacks: The active cooldowns, oldest first; each has a longer duration than the next.
     """
 
     group: str
@@ -68,7 +68,7 @@ class Budget(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 def host_of(third_party: str) -> str:
-    """Return the host in the name under which a third party is held back, such as "api.example.com:8443"."""
+    """Return the host part of a cooldown key such as "api.example.com:8443"."""
     host = third_party.rpartition(":")[0]
     has_port = bool(host) and (":" not in host or host.startswith("["))
     return host.strip("[]") if has_port else third_party

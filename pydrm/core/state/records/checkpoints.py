@@ -1,4 +1,4 @@
-"""`Checkpoint` and `Watermark`: how far holders have got, for those that come after them."""
+"""`Checkpoint` and `Watermark`: progress that holders save for their successors."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ CHECKPOINT_BYTES_MAX = 4096
 
 class Checkpoint(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
-    How far the handler of a resource has got, for the next holder.
+    The progress of a resource's handler, saved for the next holder.
 
     Attributes:
         token: The token that it was saved under.
@@ -39,8 +39,8 @@ class Watermark(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
     The time up to which an incarnation may have acted on due work, for each resource that it saved a checkpoint for.
 
-    So one record is enough for all resources. It is kept until the node joins anew, and for as long as that incarnation
-    may have handles, because the next holder of each of those resources has to know the watermark.
+    One record therefore covers all resources. It is kept until the node rejoins, and for as long as that incarnation
+    may have handles, because the next holder of each resource needs the watermark.
 
     Attributes:
         until_us: Microseconds since the epoch, by the clock that the due times come from. No decision depends on it.

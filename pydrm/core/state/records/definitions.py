@@ -1,7 +1,7 @@
 """
-`Record`: a resource under management, with its `Definition`.
+`Record`: a managed resource, with its `Definition`.
 
-The rules for all records of the state are in the docstring of this package.
+See `pydrm.core.state` for the rules that apply to all records.
 """
 
 from __future__ import annotations
@@ -12,30 +12,30 @@ from sys import intern
 import msgspec
 from msgspec.structs import force_setattr
 
-# For every text that is kept for people: why a resource is paused, failed or held back, or a delivery dead.
+# The limit for all stored human-readable reasons: for pauses, failures, cooldowns and dead letters.
 REASON_CHARACTERS_MAX = 200
 
-# The kinds of sources begin with this. Only a source can own other resources.
+# The prefix of source kinds. Only a source can own other resources.
 SOURCE_PREFIX = "source."
 
-# The id of the source that owns what `pydrm apply` has added.
+# The id of the source that owns resources added by `pydrm apply`.
 APPLIED = "pydrm.apply"
 
 
 class Definition(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """
-    A resource as the cluster keeps it.
+    A resource as stored by the cluster.
 
-    The log's commands carry it, so it is a map by names where the records are arrays.
+    It is part of Raft log commands, so it is encoded as a map, unlike the records, which are arrays.
 
     Attributes:
         fields: The resource's free fields as canonical msgpack. The state machine compares them and never reads them.
-        source: The id of the source that owns it; "" if the app does. The deciders write it.
-        topics: The patterns of the events that it subscribes to: see `topics`. They are in *fields* too, where only the
-            kind can read them.
+        source: The id of the owning source, or "" if the application owns it. Set by the deciders.
+        topics: The topic patterns that it subscribes to; see `topics`. They are also in *fields*, which only the kind
+            can read.
         group: The group whose budget it uses; "": none.
-        configured: A node added it from its configuration, and nobody has added it since. The deciders write it, from
-            protocol 3 on.
+        configured: Whether a node added it from its configuration and it has not been added again since. Set by the
+            deciders, from protocol 3 on.
     """
 
     id: str
@@ -49,7 +49,7 @@ class Definition(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     configured: bool = False
 
     def __post_init__(self) -> None:
-        # There are few kinds and groups, and msgspec makes new strings for each definition that it reads.
+        # There are few kinds and groups, but msgspec creates new strings for each decoded definition.
         force_setattr(self, "kind", intern(self.kind))
         force_setattr(self, "group", intern(self.group))
 
@@ -60,7 +60,7 @@ class Definition(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
     def parts(self) -> tuple[object, ...]:
         parts: tuple[object, ...] = (self.id, self.kind, self.fields, self.weight, self.overlap)
-        # With their names, so that no two definitions can have the same parts.
+        # Tag optional parts with their names, so that different definitions never have the same parts.
         parts += (("source", self.source),) if self.source else ()
         parts += (("topics", *self.topics),) if self.topics else ()
         parts += (("group", self.group),) if self.group else ()
@@ -69,19 +69,19 @@ class Definition(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 
 class ParkedCause(enum.Enum):
-    """Why a resource is to have no holder."""
+    """The reason why a resource is left without a holder."""
 
-    PAUSED = "paused"  # by a call of the app; ends by another
-    QUARANTINED = "quarantined"  # every node gave it up; also ends when its time is over
+    PAUSED = "paused"  # paused and resumed by the application
+    QUARANTINED = "quarantined"  # every node gave up on it; also ends on expiry
 
 
 class Parked(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
-    A pause or a quarantine: the resource is to have no holder for now.
+    A pause or quarantine, during which the resource has no holder.
 
     Attributes:
-        reason: For people.
-        number: Names this pause or quarantine, for compare and set. From the same counter as the tokens.
+        reason: A human-readable explanation.
+        number: Identifies this pause or quarantine, for compare-and-set; from the same counter as the tokens.
         duration_ms: QUARANTINED: how long it lasts, in milliseconds from when it was applied.
     """
 
@@ -96,12 +96,12 @@ class Parked(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 class Record(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
-    A resource under management.
+    A managed resource.
 
     Attributes:
-        revision: Grows with each change of the definition that needs a new handle. A handle is opened for one revision.
-        following: The definition that was added while the old one was still being removed.
-        parked: Set while the resource is to have no holder.
+        revision: Increases with each definition change that needs a new handle. A handle belongs to one revision.
+        following: The pending definition, added while the old one was still being removed.
+        parked: Set while the resource is paused or quarantined.
     """
 
     definition: Definition
@@ -111,7 +111,7 @@ class Record(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     @property
     def owner(self) -> str:
-        """The source that owns it, by its definition or the one that follows; "" if the app does."""
+        """The owning source, taken from the pending definition if there is one; "" for the application."""
         return (self.following or self.definition).source
 
     def parts(self) -> tuple[object, ...]:

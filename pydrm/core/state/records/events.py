@@ -1,5 +1,5 @@
 """
-The ledger's records: published events, their deliveries to each subscription, and the ids that were published.
+The records of the event store: published events, their deliveries to each subscription, and published ids.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ DeliveryKey = tuple[str, int]  # (subscription's resource id, event number)
 
 class Event(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
-    A published event, kept until the last of its deliveries is over.
+    A published event, stored until its last delivery has finished.
 
     Attributes:
         number: From the same counter as the tokens; a later event has a higher one.
-        id: Sent to the receiver, the same at every attempt.
+        id: Sent to the receiver; identical for every attempt.
         content_type: The media type of *payload*.
     """
 
@@ -46,7 +46,7 @@ class Event(msgspec.Struct, frozen=True, gc=False, array_like=True):
 class DeliveryState(enum.Enum):
     DUE = "due"
     CLAIMED = "claimed"  # a holder may be sending it, or has sent it
-    DEAD = "dead"  # not tried any more; kept for people to look at
+    DEAD = "dead"  # dead letter: no longer retried, kept for inspection
 
 
 class Delivery(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -54,13 +54,13 @@ class Delivery(msgspec.Struct, frozen=True, gc=False, array_like=True):
     The delivery of one event to one subscription. Once it is delivered, the record is dropped.
 
     Attributes:
-        attempt: The number of the newest claim, which grows by one with each. 0: there was none yet.
+        attempt: The number of the latest claim, incremented with each claim; 0 before the first.
         node, incarnation, token: CLAIMED: the holder that claimed it.
         once: CLAIMED: if this claim is never settled, the delivery must not be tried again.
         delay_ms: DUE: how long to wait before the next attempt, in milliseconds from when this was applied.
-        reason: The last error, in words.
-        number: From the same counter as the tokens. DEAD: a later death has a higher one. DUE: it dates the delay, from
-            protocol 3 on; see `decide.timeline`.
+        reason: The last error message.
+        number: From the same counter as the tokens. DEAD: orders the dead letters. DUE: marks the start of the delay,
+            from protocol 3 on; see `decide.timeline`.
         series: The last attempt before the delivery was replayed, or 0; plus one for each early attempt.
     """
 
@@ -83,7 +83,7 @@ class Delivery(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     @property
     def died(self) -> int:
-        """The number of a dead delivery; 0 for any other."""
+        """The sequence number of a dead letter, or 0 for other deliveries."""
         return self.number if self.state is DeliveryState.DEAD else 0
 
     def parts(self) -> tuple[object, ...]:
@@ -105,7 +105,7 @@ class Delivery(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 class Published(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
-    The id of a published event, kept so that it is not published again.
+    The id of a published event, stored for deduplication.
 
     Attributes:
         number: The number of the event. It has one even if no subscription matched.

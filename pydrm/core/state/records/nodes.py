@@ -1,4 +1,4 @@
-"""`Node`: the newest incarnation of a node, with its lease."""
+"""`Node`: the latest incarnation of a node, with its lease; and `Cordon`, which keeps new resources off a node."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ Incarnation = tuple[str, int]  # (node name, incarnation number)
 class NodeState(enum.Enum):
     ALIVE = "alive"
     DRAINING = "draining"
-    LEFT = "left"  # its lease has ended; this incarnation is dead for ever
+    LEFT = "left"  # its lease has ended; this incarnation never returns
 
 
 class Role(enum.Enum):
-    """Whether a node votes. Voters and workers hold resources alike."""
+    """Whether a node votes. Both voters and workers hold resources."""
 
     VOTER = "voter"
     WORKER = "worker"  # follows the log without a vote
@@ -31,7 +31,7 @@ class Node(msgspec.Struct, frozen=True, gc=False, array_like=True):
         nonce: Random, chosen by the process for this Join.
         count: The number of the newest renewal applied; the Join is renewal 0.
         ttl_ms: The time to live, in milliseconds, that came with that renewal.
-        directory: Names the locked data directory on its host; "" if its lock cannot be relied on.
+        directory: Identifies the locked data directory on its host; "" if the lock is unreliable.
         address: Where peers reach it.
         protocol: The highest protocol that its version of pydrm can apply; see `decide.protocol`.
     """
@@ -49,7 +49,7 @@ class Node(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     @property
     def lives(self) -> bool:
-        """Whether its lease has not ended. Only then may it hold resources."""
+        """Whether the lease is still active. Only then may the node hold resources."""
         return self.state is not NodeState.LEFT
 
     def parts(self) -> tuple[object, ...]:
@@ -69,11 +69,11 @@ class Node(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 class Cordon(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
-    A node that is to get nothing new; `decide.cordons` has the rules.
+    Marks a node that gets no new resources; see `decide.cordons` for the rules.
 
     Attributes:
-        drains: It is to hand over its resources, too.
-        since_ms: When an operator asked for it, by `State.wall_ms`.
+        drains: Whether the node must also hand over its resources.
+        since_ms: When an operator requested it, by `State.wall_ms`.
     """
 
     node: str

@@ -1,6 +1,5 @@
 """
-`Evenness`: which nodes wait for their share of the resources; `Unstable`, a node that lost its lease; `Suspect`, a
-resource that may have ended it; and `Impairment`, why a node cannot open resources.
+Records for rebalancing and fault isolation: `Evenness`, `Unstable`, `Suspect` and `Impairment`.
 """
 
 from __future__ import annotations
@@ -10,12 +9,12 @@ import msgspec
 
 class Unstable(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
-    A node that ended without handing over.
+    A node that lost its lease without handing over its resources.
 
     Attributes:
-        losses_ms: When it did so of late, by `State.wall_ms`; the oldest first.
-        passed_over: It gets nothing that another node can hold.
-        number: Counts all losses of the cluster, and names this node's newest one.
+        losses_ms: The times of its recent lease losses, by `State.wall_ms`, oldest first.
+        passed_over: Whether it only gets resources that no other node can hold.
+        number: The cluster-wide sequence number of its latest loss.
     """
 
     node: str
@@ -29,7 +28,7 @@ class Unstable(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 class Suspect(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
-    A resource whose holders ended without handing over.
+    A resource whose holders died without handing over, and which may have caused that.
 
     Attributes:
         times: How often that happened.
@@ -48,12 +47,12 @@ class Suspect(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 class Impairment(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
-    Why a node has given resources up; `decide.impairments` has the rules.
+    The reason why a node has given up on resources; see `decide.impairments` for the rules.
 
     Attributes:
-        resource: One that failed there and works on another node.
-        reason: Its error, in words. "": the node has yet to find out whether the fault is its own.
-        failures: How many such resources there were.
+        resource: A resource that failed on this node and works on another.
+        reason: Its error message, or "" until the node knows whether the fault is local.
+        failures: The number of such resources.
     """
 
     resource: str = ""
@@ -66,14 +65,14 @@ class Impairment(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 class Evenness(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
-    Which nodes wait for their share; `decide.evenness` has the rules.
+    The state of delayed rebalancing; see `decide.placement.rebalance_delay` for the rules.
 
     Attributes:
-        counted: The newest incarnation that has been given its share. 0: each gets it as soon as it joins.
-        uncordoned: Nodes whose cordon has ended since.
-        nodes, losses: How many nodes lived when `counted` was set, and the number of the newest loss then.
+        counted: The newest incarnation included in rebalancing. 0 includes each node as soon as it joins.
+        uncordoned: The nodes uncordoned since `counted` was set.
+        nodes, losses: The number of live nodes and the number of the latest loss when `counted` was set.
         unstable: By name.
-        suspects: The resources that may end their holders, by id; `decide.isolation` has the rules.
+        suspects: The resources that may be crashing their holders, by id; see `decide.placement.isolation`.
     """
 
     counted: int = 0

@@ -1,11 +1,11 @@
 """
 `Requirements` of a resource: its kind, the callbacks that it names, and the labels that it requires of a node.
 
-They are in the free fields of a definition, as the first version kept them. So they are read from there, each time:
-that takes less than a microsecond, and a definition keeps its bytes.
+They are stored in the free fields of a definition, as in the first release, and decoded on each use. That takes less
+than a microsecond and keeps the definition's bytes unchanged.
 
-An app may have had fields of these names for a purpose of its own. A `requires` that is no table of texts requires
-nothing.
+An application may already use these field names for its own purposes, so a `requires` that is not a mapping of strings
+is ignored.
 """
 
 from __future__ import annotations
@@ -22,12 +22,13 @@ LABEL_CHARACTERS_MAX = 64
 
 class Requirements(msgspec.Struct, frozen=True, gc=False, order=True, cache_hash=True):
     """
-    A node must have all of this to hold a resource. Many resources have equal needs.
+    The requirements that a node must meet to hold a resource. Many resources share the same requirements.
 
     Attributes:
-        callbacks, hooks: By name, sorted. Hooks are those for connections, which have names of their own.
+        callbacks, hooks: Sorted names. Hooks are the `on_connect` hooks, which have their own namespace.
         labels: (label, value), sorted.
-        apart: Resources with the same name are to be on different nodes; "": with none. It is a wish, no need.
+        apart: The anti-affinity group, or "". Its members are placed on different nodes if possible; this is a
+            preference, not a constraint.
     """
 
     kind: str
@@ -38,7 +39,7 @@ class Requirements(msgspec.Struct, frozen=True, gc=False, order=True, cache_hash
 
 
 class _Fields(msgspec.Struct, frozen=True, gc=False):
-    """The fields that any resource may have. Each class below adds those in which its kind names callbacks."""
+    """The fields common to all resources. Each subclass adds the callback fields of its kind."""
 
     requires: Any = None
     apart: Any = None
@@ -65,7 +66,7 @@ _READERS = {
     "redis_stream": msgspec.msgpack.Decoder(_OnMessage).decode,
 }
 
-# Most resources have the needs of others. Those with labels are not here.
+# A cache, since most resources share their requirements. Requirements with labels are not cached.
 _known: dict[tuple[str, _Fields], Requirements] = {}
 _KNOWN_MAX = 10_000
 
@@ -83,12 +84,12 @@ def requirements_of(definition: Definition) -> Requirements:
             _known.clear()
         needs = _known[kind, fields] = _made(kind, fields)
         return needs
-    except TypeError:  # a table or a list has no hash
+    except TypeError:  # dicts and lists are unhashable
         return _made(kind, fields)
 
 
 def labels_of(value: object) -> tuple[tuple[str, str], ...] | None:
-    """*value* as sorted labels; None if it is no table of names with values."""
+    """Return *value* as sorted (label, value) pairs, or None if it is not a valid mapping of labels."""
     if not isinstance(value, dict) or len(value) > LABELS_MAX:
         return None
     for name, text in value.items():

@@ -1,8 +1,8 @@
 """
-`Resource`: a resource as an app writes it.
+`Resource`: the application's description of a resource.
 
-The state machine keeps a `Definition` instead, which has the free fields as bytes: it compares them and passes them on,
-and must not interpret them.
+The state machine stores a `Definition` instead, in which the free fields are opaque bytes: it compares and forwards
+them, but must not interpret them.
 """
 
 from __future__ import annotations
@@ -28,19 +28,21 @@ WEIGHT_MAX = 1_000_000
 @attrs.frozen(init=False, eq=False)
 class Resource:
     """
-    Something that exactly one node holds. `pydrm.kinds` has a class for each built-in kind; their instances equal plain
-    resources with the same fields.
+    A resource that is held by exactly one node.
+
+    `pydrm.kinds` has a subclass for each built-in kind. Its instances compare equal to plain resources with the same
+    fields.
 
     Attributes:
-        id: Unique in the cluster; 1 to 256 bytes of UTF-8, any text that people see as one line.
-        kind: Names the handler, such as "websocket".
-        weight: How much it counts in placement; a whole number from 1 to 1,000,000.
-        overlap: Whether a planned move opens at the new holder before it closes at the old one
-            (then it is held twice for that moment). Off by default.
-        fields: Any further fields, read-only; JSON values. Kept and handed to the handler.
+        id: Unique in the cluster; 1 to 256 bytes of UTF-8, without line breaks or invisible characters.
+        kind: The name of the handler, such as "websocket".
+        weight: The relative load, used for placement; an integer from 1 to 1,000,000.
+        overlap: Whether a planned move opens the resource on the new holder before closing it on the old one, so that
+            it is briefly held twice. Off by default.
+        fields: Additional read-only fields with JSON values. They are stored and passed to the handler.
 
     Raises:
-        InvalidResource: A field has a type or a size that cannot be kept; it is named.
+        InvalidResource: A field has an unsupported type or size; the error names it.
     """
 
     id: str
@@ -52,7 +54,7 @@ class Resource:
     def __init__(self, /, id: str, *, kind: str, weight: int = 1, overlap: bool = False, **fields: Any) -> None:
         given: Any = weight
         if isinstance(given, float) and given.is_integer():
-            # Spreadsheets and some languages write whole numbers so.
+            # Spreadsheets and some languages write integers as floats.
             weight = int(given)
         shown = id if isinstance(id, str) else repr(id)
         if isinstance(id, str) and (hidden := invisible_in(id)):
@@ -74,14 +76,14 @@ class Resource:
 
     @classmethod
     def as_kept(cls, id: str, kind: str, weight: int, overlap: bool, fields: dict[str, Json]) -> Resource:
-        """Make a resource of values that were checked when it was added. It takes *fields* over, without a copy."""
+        """Create a resource from already validated values. Takes ownership of *fields* without copying it."""
         resource = cls.__new__(cls)
         resource.__attrs_init__(id, kind, weight, overlap, MappingProxyType(fields))
         return resource
 
     @classmethod
     def from_dict(cls, flat: object) -> Resource:
-        """Read the flat form, `{"id": ..., "kind": ..., "url": ...}`, as JSON and TOML have it."""
+        """Create a resource from its flat form, `{"id": ..., "kind": ..., "url": ...}`, as used in JSON and TOML."""
         if not isinstance(flat, Mapping):
             raise InvalidResource(
                 f"must be an object with fields, not {type(flat).__name__}", resource=repr(flat)[:40], field="id"
@@ -97,7 +99,7 @@ class Resource:
         return cls(flat["id"], **rest)
 
     def to_dict(self) -> dict[str, Json]:
-        """The flat form; `Resource.from_dict` reads it back equal."""
+        """Return the flat form, which `Resource.from_dict` converts back to an equal resource."""
         flat: dict[str, Json] = {"id": self.id, "kind": self.kind}
         if self.weight != 1:
             flat["weight"] = self.weight
@@ -106,7 +108,7 @@ class Resource:
         return flat | {name: _json(value, self.id, name) for name, value in self.fields.items()}
 
     def get(self, name: str, default: Json = None) -> Json:
-        """A free field's value, or *default*."""
+        """Return the value of the additional field *name*, or *default* if it is missing."""
         return self.fields.get(name, default)
 
     def __getitem__(self, name: str) -> Json:
@@ -133,7 +135,7 @@ def flatten(resources: Iterable[Resource | Iterable[Resource]]) -> list[Resource
     for item in resources:
         if isinstance(item, Resource):
             flat.append(item)
-        # Strings and mappings are iterable too. Kept whole, they are refused later by an error that shows them.
+        # Strings and mappings are iterable too. Keep them whole, so that the later error shows them.
         elif isinstance(item, (str, Mapping)) or not isinstance(item, Iterable):
             flat.append(cast(Resource, item))
         else:
@@ -143,7 +145,7 @@ def flatten(resources: Iterable[Resource | Iterable[Resource]]) -> list[Resource
 
 def _check_name(value: object, shown: str, field: str, bytes_max: int) -> None:
     if not isinstance(value, str) or not value:
-        raise InvalidResource(f"must be a string that is not empty, not {value!r}", resource=shown, field=field)
+        raise InvalidResource(f"must be a non-empty string, not {value!r}", resource=shown, field=field)
     try:
         size = len(value.encode())
     except UnicodeEncodeError:
@@ -185,6 +187,6 @@ def _json(value: Any, shown: str, name: str, depth: int = 0) -> Json:
 
 
 def changed_fields(before: Resource, after: Resource) -> list[str]:
-    """Return the names of the fields that *before* and *after* have with different values, or only one of them has."""
+    """Return the names of the fields that differ between *before* and *after*, or exist in only one of them."""
     old, new = before.to_dict(), after.to_dict()
     return sorted(name for name in {**old, **new} if name not in old or name not in new or old[name] != new[name])

@@ -10,11 +10,10 @@ class Voter(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     A node that votes.
 
     Attributes:
-        replica_id: Made together with its data directory. So a node that lost its data is another replica, without a
-            vote.
+        replica_id: Generated with the data directory, so a node that lost its data is a new replica without a vote.
         address: Where peers reached it when it became a voter.
-        confirmed: Its disk has every entry up to this one, and they are committed; 0 if it has confirmed none.
-        process: The process of the voter that confirmed that.
+        confirmed: The log index up to which all entries are on its disk and committed; 0 if none is confirmed.
+        process: The voter's process that confirmed this index.
     """
 
     name: str
@@ -30,14 +29,14 @@ class Voter(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
 class Settings(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
-    The values that all nodes must agree on. It is set when the cluster is formed, and changed by commands.
+    The values that all nodes must agree on. They are set when the cluster is formed and changed by commands.
 
     Attributes:
-        voters: In the order of their names.
-        protocol: The protocol in force; see `decide.protocol`.
-        voters_revision: Grows by one with each change of the voters.
-        recovering: The cluster was made from the state of one replica, after a majority was lost for good, and assigns
-            nothing yet; see `decide.recovery`.
+        voters: Sorted by name.
+        protocol: The active protocol; see `decide.protocol`.
+        voters_revision: Incremented with each change of the voters.
+        recovering: Whether the cluster was rebuilt from one replica after permanently losing quorum, and doesn't assign
+            resources yet; see `decide.recovery`.
     """
 
     cluster_id: str

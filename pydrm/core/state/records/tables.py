@@ -1,4 +1,4 @@
-"""The tables of the records that there may be a million of: `RecordTable`, `AssignmentTable` and `CheckpointTable`."""
+"""The sharded tables for up to a million records: `RecordTable`, `AssignmentTable` and `CheckpointTable`."""
 
 from __future__ import annotations
 

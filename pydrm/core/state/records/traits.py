@@ -1,4 +1,4 @@
-"""`Traits` of a node: its kinds, callbacks, labels and capacity; `TraitsTable` finds the nodes that lack some needs."""
+"""`Traits`: a node's kinds, callbacks, labels and capacity; `TraitsTable` matches them against requirements."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from msgspec.structs import replace
 from pydrm.core.state.records.requirements import Requirements
 from pydrm.core.tables.table import Table
 
-# The capacity of a node that says none.
+# The default capacity.
 CAPACITY_ONE = 1000
 
 
 class Traits(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
-    A node as it has described itself.
+    The capabilities that a node has reported.
 
     Attributes:
-        incarnation: The one that has said it. A later one has the same traits until it says others.
-        kinds, callbacks, hooks: The names that its app has registered, sorted. Hooks are those for connections.
+        incarnation: The incarnation that reported them. Later ones inherit the traits until they report their own.
+        kinds, callbacks, hooks: The names registered by its application, sorted. Hooks are the `on_connect` hooks.
         labels: (label, value), sorted.
         capacity: Its share of the load in proportion to other nodes, in thousandths.
     """
@@ -32,7 +32,7 @@ class Traits(msgspec.Struct, frozen=True, gc=False, array_like=True):
     capacity: int = CAPACITY_ONE
 
     def lacks(self, needs: Requirements) -> str:
-        """Say in words which of *needs* the node lacks; "" if none."""
+        """Describe the first requirement in *needs* that the node doesn't meet, or return ""."""
         if needs.kind not in self.kinds:
             return f"no handler for {needs.kind!r}"
         for name in needs.callbacks:
@@ -53,16 +53,16 @@ class Traits(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 class TraitsTable(Table[str, Traits]):
     """
-    The traits of nodes by name. Nodes that have said nothing are not there.
+    The traits of each node, by name. Nodes that have not reported any are omitted.
 
     Attributes:
-        was_older: Whether nodes of the first version may have run. In their time `requires` was a field like any other.
-            So labels do not count before a node has one: otherwise the upgrade would take resources from their holders.
-        counts_labels: Whether a resource that requires labels needs them, by that rule.
-        are_alike: Whether all nodes that are there can hold the same.
-        capacities_differ: Whether some have another capacity than the usual one.
+        was_older: Whether protocol 1 nodes may have run, for which `requires` was an ordinary field. If so, labels are
+            ignored until some node has one; otherwise the upgrade would take resources from their holders.
+        counts_labels: Whether label requirements are enforced, according to that rule.
+        are_alike: Whether all nodes in the table can hold the same resources.
+        capacities_differ: Whether any node has a non-default capacity.
         zones: The label "zone" of each node that has one.
-        revision: Another number after each change.
+        revision: Incremented with each change.
     """
 
     __slots__ = ("_lacking", "_was_older", "are_alike", "capacities_differ", "counts_labels", "revision", "zones")
@@ -83,8 +83,8 @@ class TraitsTable(Table[str, Traits]):
         self._follow()
 
     def lacking(self, needs: Requirements) -> tuple[str, ...]:
-        """The nodes that lack some of *needs*. Call it on any thread."""
-        # Another thread may have read the table before a change. Then it notes its answer where nobody reads any more.
+        """Return the nodes that don't meet *needs*. Thread-safe."""
+        # Use a local reference: after a concurrent change, a stale result goes into the discarded cache.
         known = self._lacking
         names = known.get(needs)
         if names is None:
@@ -92,7 +92,7 @@ class TraitsTable(Table[str, Traits]):
         return names
 
     def lacks(self, name: str, needs: Requirements) -> str:
-        """Say in words which of *needs* a node lacks; "" if none, or if it has told no traits."""
+        """Describe a requirement in *needs* that a node doesn't meet; return "" if none, or if it has no traits."""
         traits = self.get(name)
         if traits is None:
             return ""
