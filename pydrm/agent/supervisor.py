@@ -9,7 +9,8 @@ cuts the connections; the warden reports it.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from itertools import chain
+from contextlib import suppress
+from itertools import chain, islice
 from typing import Protocol
 
 from msgspec.structs import replace
@@ -17,15 +18,12 @@ from msgspec.structs import replace
 from pydrm.agent.budgets.shares import Shares
 from pydrm.agent.events.due import DueDeliveries
 from pydrm.agent.handles.kind import Kinds
-from pydrm.agent.handles.preload import KindPreloader
 from pydrm.agent.leader.duties import LeaderDuties
-from pydrm.agent.leader.timer_recovery import TimerRecovery
+from pydrm.agent.leader.timers import TimerRecovery
 from pydrm.agent.leader.upgrade import UpgradeWait
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease, LeaseKeeper, Step
-from pydrm.agent.move_log.move_log import MoveLog
-from pydrm.agent.move_log.suspects import warn_of_suspects
-from pydrm.agent.move_log.tracker import MoveTracker
+from pydrm.agent.move_log.move_log import MoveLog, MoveTracker, warn_of_suspects
 from pydrm.agent.pacing.staggering import Staggering
 from pydrm.core.commands.handles import Report
 from pydrm.core.commands.nodes import Expire, Join, Renew
@@ -48,8 +46,9 @@ from pydrm.core.state.records.assignments import Assignment, AssignmentKey
 from pydrm.core.state.records.definitions import ParkedCause
 from pydrm.core.state.records.events import Delivery
 from pydrm.core.state.records.nodes import Role
+from pydrm.core.state.state import State
 from pydrm.engine import Mailbox, Membership, Port, RaftStatus
-from pydrm.errors import DrmError
+from pydrm.errors import ConfigurationError, DrmError
 from pydrm.monitoring.instruments import Histogram
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
@@ -57,6 +56,9 @@ from pydrm.system.log import event, get_logger
 _log = get_logger("pydrm.agent.warden")
 
 _ASK_APP_S = 0.5
+
+# The kinds of more resources than these are not looked up.
+_LOOKED_AT_MAX = 1000
 
 
 class Listener(Protocol):
@@ -406,3 +408,38 @@ class Supervisor:
         if self._asked_at is not None:
             self.loop_lag.note(self._answered_at - self._asked_at)
         self._asked_at = None
+
+
+class KindPreloader:
+    """
+    Imports the kinds of the cluster's resources before this node joins. Runs on the engine's thread.
+
+    Otherwise the first resources assigned to the node would have to wait for the imports.
+    """
+
+    def __init__(self, kinds: Kinds, app: Mailbox) -> None:
+        self._kinds = kinds
+        self._app = app
+        self._tried: set[str] = set()
+        self._under_way = False
+
+    def load(self, state: State) -> bool:
+        """Have the app's loop import the kinds that *state* has; return whether it still does."""
+        if not self._under_way:
+            few = islice(state.records.values(), _LOOKED_AT_MAX)
+            names = self._kinds.unmade({record.definition.kind for record in few}) - self._tried
+            if names:
+                self._under_way = True
+                self._app.post(self._make, names)
+        return self._under_way
+
+    def _make(self, names: set[str]) -> None:
+        """Runs on the app's loop."""
+        try:
+            for name in sorted(names):
+                # The resource that cannot be opened reports the error.
+                with suppress(ConfigurationError):
+                    self._kinds.get(name)
+        finally:  # whatever an import raises, the node must join
+            self._tried |= names
+            self._under_way = False

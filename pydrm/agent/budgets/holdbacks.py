@@ -17,9 +17,8 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from pydrm.agent.cluster import Proposer
+from pydrm.agent.cluster import Proposer, Retrier
 from pydrm.agent.reports.backoff import Backoff
-from pydrm.agent.reports.retrier import Retrier
 from pydrm.agent.reports.truncation import shown
 from pydrm.core.commands.budgets import HoldBack
 from pydrm.core.decide.budgets import HOLDBACK_MS_MAX

@@ -24,33 +24,156 @@ from functools import partial
 from itertools import count
 from math import inf
 
-from pydrm.agent.budgets.gate import Gate
-from pydrm.agent.budgets.group_queue import GroupQueue, PermitSource, QueuedHandle, poll_s
+import msgspec
+
 from pydrm.agent.budgets.holdbacks import Holdbacks, default_backoff_s
-from pydrm.agent.budgets.holdbacks_only import HoldbacksOnly
-from pydrm.agent.budgets.host_health import HostHealth
-from pydrm.agent.budgets.outages import Outages
+from pydrm.agent.budgets.outages import HostHealth, Outages
 from pydrm.agent.budgets.permits import Permits
+from pydrm.agent.budgets.queues import GroupQueue, GroupState, QueuedHandle, RequestQueues, StateOf, poll_s
 from pydrm.agent.budgets.reconnect_spread import ReconnectSpread
-from pydrm.agent.budgets.request_queues import RequestQueues
-from pydrm.agent.budgets.shares import Shares
-from pydrm.agent.budgets.token_bucket import TokenBucket
+from pydrm.agent.budgets.shares import Shares, TokenBucket
 from pydrm.agent.cluster import Cluster
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.commands.budgets import Take
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey
-from pydrm.core.state.records.budgets import host_of
+from pydrm.core.state.records.budgets import Budget, host_of
 from pydrm.core.state.records.definitions import Definition
 from pydrm.errors import DrmError
 from pydrm.monitoring.instruments import Tally
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import get_logger
 
+# A handle whose next try is no further away keeps its permit.
+PERMIT_KEPT_S = 1.0
+
 logger = get_logger("pydrm.agent.budgets")
 
 # Handles that were refused come back this long before the end of the holdback, and wait in the queue. So they do not
 # all connect when it ends.
 _BEFORE_THE_END_S = 0.2
+
+
+class Gate(msgspec.Struct, eq=False):
+    """
+    One handle's access to the budget of its group.
+
+    Attributes:
+        group: The group; "" for none.
+        priority: Of the handles that wait on this node, the one with the highest priority goes first.
+        held_back_as: The name under which the third party is held back; that of the group if the kind knows no other.
+        own_group: The group that the resource itself names, which is held back too; "" if it names none.
+        works: Whether the resource is open.
+        answers: Whether the third party certainly works while the resource is open.
+        pause_s: The least time before the next try, if the third party has lost many connections at once.
+        refused: Whether the third party has said "not now" to this resource since it was last open.
+        refusals: How often the third party has refused in a row without naming a time, while others were open.
+        inside: Whether the handle may have a connection open.
+        gives_back: Whether the handle waits too long for its next try to keep its permit.
+        overlaps: Whether the handle may connect while the former holder is still connected.
+        former: Done when the former holder has closed the resource; None if there is none that has to.
+    """
+
+    _limiter: Limiter
+    key: AssignmentKey
+    token: int
+    group: str
+    priority: int
+    held_back_as: str
+    own_group: str = ""
+    works: bool = False
+    answers: bool = False
+    pause_s: float = 0.0
+    refused: bool = False
+    refusals: int = 0
+    inside: bool = False
+    gives_back: bool = False
+    overlaps: bool = False
+    former: asyncio.Future[None] | None = None
+
+    def follow(self, *, overlaps: bool) -> None:
+        """Wait for the former holder too. Call `is_holder` when that has closed the resource."""
+        self.overlaps = overlaps
+        self.former = asyncio.get_running_loop().create_future()
+
+    def is_holder(self) -> None:
+        if self.former is not None and not self.former.done():
+            self.former.set_result(None)
+        self.former = None
+
+    async def enter(self, on_wait: Callable[[str], None], *, on_ready: Callable[[], None]) -> None:
+        """
+        Return when the handle may connect.
+
+        Args:
+            on_wait: Called with a text for people if that takes long.
+            on_ready: Called when only the former holder is in the way.
+        """
+        self.gives_back = False
+        await self._limiter.enter(self, on_wait, on_ready)
+        self.inside = True
+        self._limiter.permits.count_if_open(self)
+
+    def answered(self) -> None:
+        """Note that the third party certainly works, before the resource is reported as open."""
+        self.answers = True
+
+    def lost(self) -> None:
+        """Note that the connection was open, and that this node has not closed it."""
+        self.pause_s = self._limiter.lost(self)
+
+    def leave(self, delay: float | None) -> float | None:
+        """
+        Note that the handle has nothing open, and would try again in *delay* seconds; None: never.
+
+        Return after how many seconds it may.
+        """
+        if delay is not None:
+            delay, self.pause_s = max(delay, self.pause_s), 0.0
+            if self.held_back_as:
+                self._limiter.reconnects.note(self.held_back_as)
+        self.inside = False
+        self.gives_back = delay is None or delay > PERMIT_KEPT_S
+        self._limiter.left(self)
+        return delay
+
+    def works_again(self) -> asyncio.Future[None] | None:
+        """
+        Return a future for the handle, which has failed. It is done when the third party works again.
+
+        Return None if other resources at the third party work now: then the fault is the resource's own.
+        """
+        return self._limiter.works_again(self)
+
+    @property
+    def limits(self) -> bool:
+        return self._limiter.limits(self.group) or self._limiter.held_back(self.held_back_as)
+
+    async def may_request(self) -> None:
+        await self._limiter.may_request(self)
+
+    @property
+    def held_back(self) -> bool:
+        return self._limiter.held_back(self.group) or self._limiter.held_back(self.held_back_as)
+
+    def hold_back(self, seconds: float | None, reason: str, *, spares_others: bool = False) -> float:
+        """
+        Hold the third party back for *seconds* on all nodes; return after how many seconds to try again.
+
+        Args:
+            seconds: None: the third party named no time. Then the time doubles with each refusal.
+            spares_others: With None, hold back only this resource if another one is open at the same third party.
+        """
+        return self._limiter.hold_back(self, seconds, reason, spares_others=spares_others)
+
+    def note(self, *, works: bool) -> None:
+        """Note whether the resource is open."""
+        if works != self.works:
+            self.works = works
+            self._limiter.count_working(self)
+        if works:
+            self.refused, self.refusals = False, 0
+        else:
+            self.answers = False
 
 
 class Limiter:
@@ -224,7 +347,7 @@ class Limiter:
         """Return when *gate* has had its turn in each queue that it has to pass."""
         line_up = partial(self._line_up, gate, on_wait=on_wait, takes_permit=takes_permit)
         if gate.held_back_as == gate.group:
-            await line_up(gate.group, self._queues, self.permits)
+            await line_up(gate.group, self._queues, self.permits.state_of)
             return
         may_connect = False
         while not may_connect:
@@ -232,17 +355,25 @@ class Limiter:
                 # Others of the group may use its permit meanwhile.
                 gate.gives_back = True
                 self.left(gate)
-            await line_up(gate.held_back_as, self._held_back_queues, HoldbacksOnly(self.held_back, self.permits))
+            await line_up(gate.held_back_as, self._held_back_queues, self._holdback_state)
             gate.gives_back = False
-            may_connect = not gate.group or await line_up(gate.group, self._queues, self.permits)
+            may_connect = not gate.group or await line_up(gate.group, self._queues, self.permits.state_of)
             may_connect = may_connect and not self.held_back(gate.held_back_as)
+
+    def _holdback_state(self, name: str) -> GroupState | None:
+        """Return the state of third party *name* without the limits of a group that has the same name (rule 5)."""
+        if not self.held_back(name):
+            return None
+        budget = self._cluster.state.budgets.get(name)
+        holdbacks = budget.holdbacks if budget is not None else ()
+        return GroupState(Budget(name, holdbacks=holdbacks), 1.0, None, held_back=True)
 
     async def _line_up(
         self,
         gate: Gate,
         group: str,
         queues: dict[str, GroupQueue],
-        permits: PermitSource,
+        state_of: StateOf,
         *,
         on_wait: Callable[[str], None],
         takes_permit: bool,
@@ -253,10 +384,10 @@ class Limiter:
         Return False if its third party is held back by now, under a name that is not *group*.
         """
         queue = queues.get(group)
-        if (queue is None or queue.task is None) and permits.state_of(group) is None:
+        if (queue is None or queue.task is None) and state_of(group) is None:
             return True
         if queue is None:
-            queue = queues[group] = GroupQueue(group, permits, clock=self._clock, random=self._random)
+            queue = queues[group] = GroupQueue(group, state_of, self.permits, clock=self._clock, random=self._random)
         done: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         number, since = next(self._numbers), self._clock.now()
 
@@ -265,7 +396,7 @@ class Limiter:
 
         order = (-gate.priority, gate.refused, number)
         waiter = QueuedHandle(gate.key, gate.token, *order, since, done, on_wait, held_back, takes_permit)
-        queue.put(waiter, permitted=not takes_permit or permits.has_permit(gate.key, gate.token, group))
+        queue.put(waiter, permitted=not takes_permit or self.permits.has_permit(gate.key, gate.token, group))
         if queue.task is None:
             assert self._tasks is not None
             queue.task = self._tasks.create_task(self._serve(group, queues), name=f"pydrm budget {group}")

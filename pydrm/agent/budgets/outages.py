@@ -1,9 +1,9 @@
 """
-`Outages`: has everything at a third party tried again soon after its outage.
+Tells an outage of a third party from the failure of one resource, and retries its resources when the outage ends.
 
-While a third party is away, each of its resources waits longer and longer between two tries, at last half a minute. A
-resource that every node has given up is quarantined for a minute. So a node on which one of them is open again tries
-its others, and ends the quarantines. It does so at once if the kind knows that the third party works.
+During an outage, each resource backs off for up to 30 seconds, and a resource that failed on every node is quarantined
+for a minute. When one of them opens again, its node therefore retries the others and ends their quarantines. This
+happens immediately if the kind reports that the third party is healthy.
 """
 
 from __future__ import annotations
@@ -11,10 +11,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterable
+from itertools import islice
 
-from pydrm.agent.cluster import Cluster
-from pydrm.agent.reports.retrier import ask
+from pydrm.agent.cluster import Cluster, ask
 from pydrm.core.commands.resources import EndQuarantine
+from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.budgets import host_of
 from pydrm.core.state.records.definitions import Definition
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
@@ -35,6 +37,18 @@ _STEP_S = 0.05
 _THIRD_PARTIES_MAX = 10_000
 _RECORDS_A_TURN = 100
 _QUARANTINES_A_TURN = 16
+
+# An answer counts for this long, because thousands of resources may be refused at once.
+_KNOWN_S = 1.0
+_KNOWN_MAX = 1000
+
+# Some 20 ms on the app's loop.
+_LOOKED_AT_MAX = 20_000
+
+# When a large provider is down, thousands of hosts refuse at once, and a loop that did nothing but look would cost the
+# node its lease. So looks take a tenth of its time, and a twentieth of a second at once.
+_SCAN_SHARE = 0.1
+_AHEAD_S = 0.5
 
 
 class Outages:
@@ -134,3 +148,53 @@ class Outages:
             for begin in range(0, len(ends), _QUARANTINES_A_TURN):
                 batch = ends[begin : begin + _QUARANTINES_A_TURN]
                 await asyncio.gather(*(ask(self._cluster, end) for end in batch))
+
+
+class HostHealth:
+    """
+    Checks whether any other resource at a third party is open, on any node.
+
+    One host may run many services. A 503 from one of them must not stop the others, whichever nodes hold them.
+
+    Args:
+        third_party_of: Returns the name of the third party of a definition; "" if it has none.
+    """
+
+    def __init__(self, cluster: Cluster, clock: Clock, third_party_of: Callable[[Definition], str]) -> None:
+        self._cluster = cluster
+        self._clock = clock
+        self._third_party_of = third_party_of
+        self._known: dict[str, tuple[float, str]] = {}
+        self._earned_at = float("-inf")  # when the looks so far have taken no more than their part of the time
+
+    def work(self, third_party: str, refused: str) -> bool:
+        """
+        Whether a resource at *third_party* is open that is not *refused*, as far as there is time to look.
+
+        Of very many resources, only some are looked at.
+        """
+        now = self._clock.now()
+        until, found = self._known.get(third_party, (now, ""))
+        if self._earned_at < now + _AHEAD_S and (now >= until or found == refused):
+            found = self._open_at(third_party, refused)
+            self._earned_at = max(self._earned_at, now) + (self._clock.now() - now) / _SCAN_SHARE
+            if len(self._known) >= _KNOWN_MAX:
+                self._known.clear()
+            self._known[third_party] = (now + _KNOWN_S, found)
+        return found not in ("", refused)
+
+    def _open_at(self, third_party: str, refused: str) -> str:
+        """Return the id of a resource other than *refused* that is open at *third_party*; "" if there is none."""
+        state = self._cluster.state
+        # To look for the name of the host takes a hundredth of the time that it takes to read a definition.
+        host = host_of(third_party).encode()
+        for assignment in list(islice(state.assignments.values(), _LOOKED_AT_MAX)):
+            holder = assignment.holder
+            if holder is None or holder.condition is not Condition.OPEN or assignment.resource == refused:
+                continue
+            record = state.records.get(assignment.resource)
+            if record is None or host not in record.definition.fields:
+                continue
+            if self._third_party_of(record.definition) == third_party:
+                return assignment.resource
+        return ""

@@ -8,17 +8,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
+from typing import Protocol
 
 from msgspec.structs import replace
 
-from pydrm.agent.budgets.gate import Gate
-from pydrm.agent.budgets.group_queue import GroupState
 from pydrm.agent.budgets.holdbacks import Holdbacks
+from pydrm.agent.budgets.queues import GroupState
 from pydrm.agent.budgets.shares import Shares
-from pydrm.agent.cluster import Cluster
+from pydrm.agent.cluster import Cluster, ask
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.report_queue import ReportQueue
-from pydrm.agent.reports.retrier import ask
 from pydrm.core.commands.budgets import Return, ReturnPermits, Take, TakePermits
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.state.answers import Done
@@ -31,6 +30,16 @@ logger = get_logger("pydrm.agent.budgets")
 
 # A node that has no room for a resource, and found no other node for it, asks again after so long.
 _ASK_AGAIN_S = 5.0
+
+
+class PermitUser(Protocol):
+    """The state of a handle that determines whether it needs a permit. Implemented by `limiter.Gate`."""
+
+    key: AssignmentKey
+    token: int
+    group: str
+    inside: bool
+    gives_back: bool
 
 
 class Permits:
@@ -50,7 +59,7 @@ class Permits:
         cluster: Cluster,
         shares: Shares,
         holdbacks: Holdbacks,
-        gates: Mapping[int, Gate],
+        gates: Mapping[int, PermitUser],
         *,
         clock: Clock,
         backoff: Callable[[], Backoff],
@@ -100,7 +109,7 @@ class Permits:
                 if gate is None or gate.gives_back:
                     self._returns.put(Return(*assignment.key, claim.token, claim.permitted))
 
-    def count_if_open(self, gate: Gate) -> None:
+    def count_if_open(self, gate: PermitUser) -> None:
         """Take a permit for a handle that may be open already, if connections are counted and it has none."""
         budget = self._cluster.state.budgets.get(gate.group)
         counts = budget is not None and budget.connections > 0

@@ -29,6 +29,8 @@ _FOR_EVER = float("inf")
 # Of two shares that together were in force for less than this part of a lease_ttl, only the smaller one is kept.
 _SHORTEST = 0.05
 
+_NEARLY = 1 - 1e-9
+
 
 class Shares:
     def __init__(self, node: str) -> None:
@@ -87,3 +89,35 @@ class Shares:
     def _share(self, state: State, group: str) -> float:
         nodes = state.index.groups.get(group)
         return nodes.get(self._node, 0) / sum(nodes.values()) if nodes else 1.0
+
+
+class TokenBucket:
+    """
+    A token bucket with a capacity of one, for a rate that may change at any time. It starts out full.
+
+    Every node has its own bucket. With a capacity of one, the cluster exceeds the shared rate by at most one token per
+    node in any interval.
+    """
+
+    __slots__ = ("_filled_at", "_level")
+
+    def __init__(self) -> None:
+        self._level = 1.0
+        self._filled_at: float | None = None
+
+    def wait_s(self, now: float, rate_per_s: float) -> float:
+        """
+        Return how many seconds until the bucket is full at *rate_per_s*: 0 if it is full, infinity at a rate of 0.
+
+        The time since the last call counts at *rate_per_s*. So call this often if the rate changes.
+        """
+        if self._filled_at is not None:
+            self._level = min(1.0, self._level + max(now - self._filled_at, 0.0) * rate_per_s)
+        self._filled_at = now
+        if self._level >= _NEARLY:
+            return 0.0
+        return (1.0 - self._level) / rate_per_s if rate_per_s > 0 else float("inf")
+
+    def take(self) -> None:
+        """Empty the bucket. Call it only after `wait_s` has returned 0."""
+        self._level = max(self._level - 1.0, 0.0)

@@ -20,10 +20,9 @@ import msgspec
 
 from pydrm.agent.checkpoints.waiters import Waiter, fail, resolve
 from pydrm.agent.checkpoints.watermark import RisingWatermark
-from pydrm.agent.cluster import Proposer
+from pydrm.agent.cluster import Proposer, Retrier, ask
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.report_queue import fitting
-from pydrm.agent.reports.retrier import Retrier, ask
 from pydrm.core.commands.handles import Save, SaveCheckpoints
 from pydrm.core.state.answers import Answer, Done
 from pydrm.core.state.records.assignments import AssignmentKey

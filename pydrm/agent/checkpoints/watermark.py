@@ -14,9 +14,8 @@ from collections.abc import Callable
 from math import ceil
 
 from pydrm.agent.checkpoints.waiters import Waiter, fail, resolve
-from pydrm.agent.cluster import Proposer
+from pydrm.agent.cluster import Proposer, Retrier
 from pydrm.agent.reports.backoff import Backoff
-from pydrm.agent.reports.retrier import Retrier
 from pydrm.core.commands.handles import RaiseWatermark
 from pydrm.core.state.answers import Done
 from pydrm.errors import DrmError

@@ -12,11 +12,10 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Generic, TypeVar
 
-from pydrm.agent.cluster import Cluster, Proposer
+from pydrm.agent.cluster import ANSWER_TIMEOUT_S, Cluster, Proposer
 from pydrm.agent.events.due import DueDeliveries
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.report_queue import fitting
-from pydrm.agent.reports.retrier import ANSWER_TIMEOUT_S
 from pydrm.agent.reports.truncation import shown
 from pydrm.core.commands.ledger import Claim, ClaimDeliveries, SettleDeliveries, Settlement, Verdict
 from pydrm.core.commands.request import Command

@@ -13,7 +13,7 @@ import logging
 from collections.abc import Callable
 from math import isnan
 
-from pydrm.agent.budgets.gate import Gate
+from pydrm.agent.budgets.limiter import Gate
 from pydrm.agent.checkpoints.waiters import Waiter
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.hooks import HoldHooks
@@ -22,8 +22,7 @@ from pydrm.agent.handles.reconcile import HandleStage
 from pydrm.agent.handles.services import CheckpointStore
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.reports.backoff import Backoff
-from pydrm.agent.reports.errors import Errors
-from pydrm.agent.reports.truncation import message_of, shown
+from pydrm.agent.reports.truncation import Errors, message_of, shown
 from pydrm.core.state.records.assignments import AssignmentKey, Condition
 from pydrm.errors import ConfigurationError, Elsewhere, Fenced, Permanent, Reconnect, Temporary
 from pydrm.system.clock import Clock

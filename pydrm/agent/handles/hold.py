@@ -64,8 +64,6 @@ class Hold:
         node: This node's name.
         stays: Set it while another node could do no better, such as while the third party has asked for a pause. The
             resource is then not moved because of how long it has been retrying. Call `retrying` after clearing it.
-        probe: For the kinds of pydrm: repeats the last attempt to connect, unless that succeeded.
-        untested: For the kinds of pydrm: whether `ready` was called before any response of the third party.
     """
 
     __slots__ = (
@@ -106,7 +104,9 @@ class Hold:
         self.node = node
         self.incarnation = incarnation
         self.stays = False
+        # Internal. Repeats the last connection attempt, unless it succeeded.
         self.probe: Probe | None = None
+        # Internal. Whether `ready` was called before any response from the third party.
         self.untested = False
         self._lease = lease
         self._fence = fence
@@ -273,8 +273,9 @@ class Hold:
 
     def deliveries(self) -> DeliveryAccess:
         """
-        Return the access to this subscription's deliveries, for kinds that deliver events. Close it when the handler
-        ends.
+        Return an object for accessing this subscription's deliveries. Close it when the handler exits.
+
+        :meta private:
         """
         assert self._ledger is not None, "this hold has no ledger"
         return self._ledger.deliveries.access(self.resource.id, self.token)
@@ -320,28 +321,34 @@ class Hold:
 
     def lost(self) -> None:
         """
-        For the kinds of pydrm: note that the third party has lost a connection that was open.
+        Record that the third party dropped an open connection.
 
-        If it loses many at once, they are opened again over some seconds.
+        If it drops many at once, the reconnects are spread over a few seconds.
+
+        :meta private:
         """
         if self._budget is not None:
             self._budget.lost()
 
     def answered(self) -> None:
         """
-        For the kinds of pydrm: note that the third party certainly works, right before `ready`.
+        Record that the third party is known to be healthy. Call this right before `ready`.
 
-        After an outage everything else at the third party is tried at once then, and not after some seconds.
+        After an outage, its other resources are then retried immediately instead of a few seconds later.
+
+        :meta private:
         """
         if self._budget is not None:
             self._budget.answered()
 
     def refused(self, reason: str, *, spares_others: bool = False) -> float | None:
         """
-        For the kinds of pydrm: hold the third party back although it names no time; return after how long to try again.
+        Start a cooldown for a third party that didn't specify a delay, and return the seconds until the next attempt.
 
-        Return None for a resource that cannot be held back. With *spares_others*, only this resource is, if another one
-        is open at the same third party: behind one host there may be many services.
+        Return None if cooldowns don't apply to the resource. With *spares_others*, only this resource backs off if
+        another one is open at the same third party, because one host may run many services.
+
+        :meta private:
         """
         return self._budget.hold_back(None, reason, spares_others=spares_others) if self._budget is not None else None
 
@@ -392,12 +399,20 @@ class Hold:
         self.connected(_Replaceable(reconnector))
 
     def connected(self, connection: Connection | None) -> None:
-        """For the kinds of pydrm: note the connection of this run; None: it has none any more."""
+        """
+        Set the handler's current connection, or clear it with None.
+
+        :meta private:
+        """
         self._connection = connection
 
     @property
     def is_connected(self) -> bool:
-        """Whether no connection is known to be lost. The handler may not have noticed yet, if a callback runs."""
+        """
+        False if the connection is known to be lost. The handler may not notice while a callback is running.
+
+        :meta private:
+        """
         return self._connection is None or self._connection.is_open
 
     @property
@@ -417,15 +432,21 @@ class Hold:
         self._connection.reconnect(why)
 
     def call_begins(self) -> None:
-        """Note that a callback of the app runs for this resource, for kinds that call some. `call_ends` follows."""
+        """
+        Record that an application callback is running for this resource. Call `call_ends` when it returns.
+
+        :meta private:
+        """
         self._fence.called(self.token, self.resource.id)
 
     def may_call(self) -> None:
         """
-        For the agent and the kinds of pydrm: do the same as `call_begins`, right before the app's code is called.
+        Call `call_begins` and check that the hold is valid. Use this right before calling application code.
 
         Raises:
-            Fenced: This hold is over; call nothing.
+            Fenced: The hold has ended; don't run the callback.
+
+        :meta private:
         """
         self.call_begins()
         # What ran before may have blocked the loop until the lease was over. Then nothing could cancel this task.
@@ -434,7 +455,11 @@ class Hold:
             raise self._fenced()
 
     def call_ends(self) -> None:
-        """Note that the callback has returned."""
+        """
+        Record that the callback has returned.
+
+        :meta private:
+        """
         self._fence.returned(self.token)
 
     def guard(self, sock: socket.socket, *, shared: bool = False) -> None:
@@ -458,11 +483,19 @@ class Hold:
             raise self._fenced()
 
     def revoke(self) -> None:
-        """For the agent: end this hold for good, and shut its guarded sockets."""
+        """
+        End this hold permanently and shut down its guarded sockets.
+
+        :meta private:
+        """
         self._revoked = True
         self.cut()
 
     def cut(self) -> None:
-        """For the agent: shut the guarded sockets, and forget the connection. The hold may still be valid."""
+        """
+        Shut down the guarded sockets and clear the connection. The hold may remain valid.
+
+        :meta private:
+        """
         self._fence.cut(self.token)
         self._sender = self._connection = None

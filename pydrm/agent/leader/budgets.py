@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from math import ceil
 
-from pydrm.agent.leader.timetable import Timetable
+from pydrm.agent.leader.timers import Timetable
 from pydrm.core.commands.budgets import EndHoldback, EndHour, HoldBack
 from pydrm.core.decide.timeline import Ages
 from pydrm.core.state.changes import BudgetChanged, BudgetDropped, Change

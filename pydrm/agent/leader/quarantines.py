@@ -7,7 +7,7 @@ After a restart `resume` deducts the time that has passed.
 
 from __future__ import annotations
 
-from pydrm.agent.leader.timetable import Timetable
+from pydrm.agent.leader.timers import Timetable
 from pydrm.core.commands.resources import EndQuarantine
 from pydrm.core.decide.timeline import Ages
 from pydrm.core.state.changes import Change, Defined, Undefined

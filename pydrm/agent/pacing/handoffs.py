@@ -14,10 +14,11 @@ them: each entry of the log costs every node much more than a resource in it.
 
 from __future__ import annotations
 
-from pydrm.agent.pacing.window import Window
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Phase
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.state import State
+
+QUEUED = 6
 
 
 class Handoffs:
@@ -110,3 +111,45 @@ def is_over(assignment: Assignment | None, token: int, *, takers: bool) -> bool:
         # This node still closes it, however long that takes: the patience is for the receiver.
         return assignment.phase is Phase.REMOVING
     return holder.condition.settled
+
+
+class Window:
+    """
+    The number of handoffs that may be in flight at once. Sans I/O.
+
+    Once the nodes and the third party are saturated, a larger window only leaves resources without a holder for longer.
+    The window therefore adapts to the handoff latency, as TCP Vegas and FAST TCP adapt to the round-trip time: it is
+    the size that the lowest latency allows without queueing, plus `QUEUED`. A third party that takes half a second to
+    accept a connection gets a large window, and a busy machine gets a small one.
+
+    A stopping node must finish by a deadline and drops the remaining resources. Its window is also large enough to meet
+    that deadline, and it queues twice as many handoffs because several nodes receive them.
+
+    Attributes:
+        size: How many handoffs may be under way.
+        pace_per_s: How many have to be over each second.
+    """
+
+    def __init__(self, least: int, most: int) -> None:
+        self.size = least
+        self.pace_per_s = 0.0
+        self._least = least
+        self._most = most
+        self._quickest_s = float("inf")
+        self._round_began = float("-inf")
+        self._took_s: list[float] = []
+
+    def note(self, began: float, now: float) -> None:
+        """Note that a handoff which began at *began* is over."""
+        took_s = max(now - began, 1e-6)
+        self._quickest_s = min(self._quickest_s, took_s)
+        self._took_s.append(took_s)
+        if began < self._round_began:
+            return
+        # The first one that began after the last change of the size: now its effect can be seen.
+        mean_s = sum(self._took_s) / len(self._took_s)
+        queued = 2 * QUEUED if self.pace_per_s else QUEUED
+        aim = max(self.size * self._quickest_s / mean_s + queued, self.pace_per_s * mean_s)
+        self.size = round(min(max((self.size + aim) / 2, self._least), self._most))
+        self._round_began = now
+        self._took_s.clear()

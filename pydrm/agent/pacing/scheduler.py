@@ -38,6 +38,13 @@ Turn = tuple[AssignmentKey, int]
 # Not a dict: finding its first key means passing all keys deleted before, which takes seconds for a hundred thousand.
 _Queue = OrderedDict[int, AssignmentKey]
 
+# Leases that are lost so soon after each other are lost in a row.
+IN_A_ROW_S = 30.0
+FIRST_PER_S = 8.0
+GROWTH_PER_S = 1.5
+# With so many it has recovered.
+MOST_PER_S = 500.0
+
 
 class HandleScheduler:
     def __init__(
@@ -182,3 +189,40 @@ class HandleScheduler:
         self._opening.pop(token, None)
         self._closing.discard(token)
         self.unqueue((token,))
+
+
+class Reopening:
+    """
+    Limits the rate at which handles are opened after repeated lease losses. Sans I/O.
+
+    Opening all handles at once can keep a busy machine from renewing its lease. It then loses them all again, and the
+    cycle continues even after the original load is gone. After the second consecutive loss, a node therefore starts
+    slowly. The rate grows by 50% per second, and is reset whenever the lease runs low.
+    """
+
+    def __init__(self) -> None:
+        self._lost_at = -math.inf
+        self._per_s = math.inf
+        self._room = 0.0
+        self._looked_at = 0.0
+
+    def lease_lost(self, now: float) -> None:
+        if now - self._lost_at < IN_A_ROW_S:
+            self._per_s = FIRST_PER_S
+            self._room = 0.0
+        self._lost_at = self._looked_at = now
+
+    def room(self, now: float, *, short: bool) -> float:
+        """Return how many handles may be opened now; *short* tells that the lease runs short."""
+        if self._per_s > MOST_PER_S or now - self._lost_at > 2 * IN_A_ROW_S:
+            self._per_s = math.inf
+            return math.inf
+        # While there was no lease, nothing got better.
+        passed_s = min(now - self._looked_at, 0.1)
+        self._looked_at = now
+        self._per_s = FIRST_PER_S if short else self._per_s * GROWTH_PER_S**passed_s
+        self._room = min(self._room + self._per_s * passed_s, max(1.0, self._per_s / 10))
+        return self._room
+
+    def opened(self, count: int) -> None:
+        self._room -= count

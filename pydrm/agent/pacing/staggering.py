@@ -17,7 +17,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 
-from pydrm.agent.leader.timetable import Timetable
+from pydrm.agent.leader.timers import Timetable
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.records.assignments import Assignment, Condition, Phase
 from pydrm.core.state.records.definitions import Record

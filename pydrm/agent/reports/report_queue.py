@@ -13,9 +13,8 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Generic, Protocol, TypeVar
 
-from pydrm.agent.cluster import Proposer
+from pydrm.agent.cluster import Proposer, Retrier
 from pydrm.agent.reports.backoff import Backoff
-from pydrm.agent.reports.retrier import Retrier
 from pydrm.core.codec import encoded_bytes
 from pydrm.core.commands.request import Command
 from pydrm.core.state.answers import Done

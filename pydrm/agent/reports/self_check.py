@@ -1,18 +1,17 @@
 """
-`SelfCheck`: finds out whether this node is the reason why it gave resources up, and when it has recovered.
+Detects whether this node itself is the cause of its failures, and when it has recovered.
 
-`core.decide.placement.impairments` has the consequences. A resource that this node gave up is evidence against the node
-once it
-works on another one, unless the third party has recovered meanwhile:
+See `core.decide.placement.impairments` for the consequences. A resource that this node gave up is evidence against the
+node once it works on another node, unless the third party has recovered in the meantime:
 
-- If the node could not connect, it probes the same address again. The evidence counts only if the probe fails, too.
-- Otherwise, such as after HTTP 403, the evidence does not count if the third party was failing for other nodes as well,
-  or if this node has opened something there since.
+- If the node couldn't connect, it probes the same address again. The evidence only counts if the probe fails too.
+- Otherwise, such as after HTTP 403, the evidence doesn't count if the third party was also failing for other nodes, or
+  if this node has since opened another resource there.
 
-One customer must not take a node out of service, so a node on which other resources work needs more evidence.
+One tenant must not take a node out of service, so more evidence is needed if other resources work on the node.
 
-An impaired node recovers by a trial: it takes one resource, and that works. A trial interrupts the resource. So there
-is none while the probe fails, and the time between trials doubles.
+An impaired node recovers through a trial, in which it takes over one resource successfully. Because a trial interrupts
+the resource, none is started while the probe fails, and the interval between trials doubles.
 """
 
 from __future__ import annotations
@@ -24,10 +23,9 @@ from itertools import islice
 
 import attrs
 
-from pydrm.agent.cluster import Cluster
+from pydrm.agent.cluster import Cluster, ask
 from pydrm.agent.handles.handle import STABLE_S, Handle
 from pydrm.agent.handles.hold import Probe
-from pydrm.agent.reports.retrier import ask
 from pydrm.core.command_table import speaks
 from pydrm.core.commands.nodes import Assess
 from pydrm.core.decide.placement.candidates import Candidates
@@ -46,11 +44,11 @@ PROBE_TIMEOUT_S = 5.0
 PROBE_INTERVAL_S = 10.0
 TRIAL_INTERVAL_MAX_S = 3600.0
 
-# How long a failure is evidence, and the least time for which rebalancing waits for the evidence.
+# How long a failure counts as evidence, and the minimum time that rebalancing waits for evidence.
 EVIDENCE_S = 300.0
 ASSESS_MIN_S = 20.0
 
-# A node on which other resources work is impaired if it fails at this many, and at this part of all.
+# A node on which other resources work is impaired once its failures reach both this count and this fraction.
 FAILURES_MIN = 3
 FAILURES_PART = 0.1
 
@@ -66,7 +64,7 @@ class _Case:
     A resource that this node gave up.
 
     Attributes:
-        works_since: Since when it has been open on another node; None if it is not.
+        works_since: When it was opened on another node, or None if it isn't open.
         is_pending: Whether its next holder has yet to show that it works or fails.
     """
 
@@ -81,7 +79,7 @@ class _Case:
 
 class SelfCheck:
     """
-    On the app's loop. It is idle unless this node has given something up lately, or is impaired.
+    Runs on the application's event loop. It is idle unless this node recently gave a resource up or is impaired.
 
     Args:
         handles: Returns the handles of this node, the newest first.
@@ -124,12 +122,12 @@ class SelfCheck:
         self._probed_at = float("-inf")
 
     def gave_up(self, handle: Handle) -> None:
-        """Note that this node gives the resource of *handle* up."""
+        """Record that this node is giving up the resource of *handle*."""
         state, resource = self._cluster.state, handle.key[0]
         record, assignment = state.records.get(resource), state.assignments.get(handle.key)
         if record is None or assignment is None or handle.hold is None or not speaks(state.settings, Assess):
             return
-        # A resource that has been on all nodes is no news, unless it has worked in between.
+        # A resource that has already failed on every node is no new evidence, unless it has worked since.
         if resource == self.trial or (self._node, self._incarnation()) not in assignment.failed:
             third_party = self._third_party_of(record.definition)
             self._cases.pop(resource, None)
@@ -143,7 +141,7 @@ class SelfCheck:
             self.trial, self._waits_since = "", self._clock.now()
 
     def wake(self) -> None:
-        """Look at the state again: this node has joined, or has released a resource."""
+        """Recheck the state, because this node has joined or released a resource."""
         if self._node in self._cluster.state.impairments:
             self._woken.set()
 
@@ -165,7 +163,7 @@ class SelfCheck:
     # --- evidence
 
     def _follow_cases(self, now: float) -> None:
-        """Note how the resources that this node gave up fare elsewhere."""
+        """Update the status, on other nodes, of the resources that this node gave up."""
         state = self._cluster.state
         probes = {case.third_party: case.probe for case in self._cases.values() if case.probe is not None}
         is_new = any(case.at >= self._checked_at for case in self._cases.values())
@@ -215,7 +213,7 @@ class SelfCheck:
         return opened
 
     async def _assess(self, now: float) -> None:
-        """Report this node as impaired if the evidence is enough, and as healthy if no more is to be expected."""
+        """Report this node as impaired if there is enough evidence, or as healthy if no more is expected."""
         self._cases = {name: case for name, case in self._cases.items() if now - case.at < EVIDENCE_S}
         evidence = [case for case in self._cases.values() if _is_evidence(case, now)]
         working = self._working_here() if evidence else {}
@@ -266,7 +264,7 @@ class SelfCheck:
     # --- recovery
 
     async def _recover(self, impairment: Impairment, now: float) -> None:
-        """End the impairment if the trial works, and begin a trial if it is time."""
+        """End the impairment if the trial succeeded, or start a trial if one is due."""
         handle = next((one for one in islice(self._handles(), _SAMPLE) if one.key[0] == self.trial), None)
         if handle is not None and handle.stable and (self._trial_is_probed or handle.works_since is not None):
             if await self._propose(Assess(self._node, self._incarnation())):
@@ -281,7 +279,7 @@ class SelfCheck:
         resource, is_probed = await self._choose_trial(impairment, now, is_due=now - self._waits_since >= wait_s)
         if not resource:
             return
-        # Set first, because the handle may be opened before the response is here.
+        # Set this first, because the handle may be opened before the response arrives.
         self.trial, self._trial_is_probed = resource, is_probed
         report = (impairment.resource, impairment.reason, impairment.failures)
         if await self._propose(Assess(self._node, self._incarnation(), *report, trial=resource)):
@@ -297,7 +295,7 @@ class SelfCheck:
             return resource, True
         if not is_due:
             return "", False
-        # Webhooks come last: one shows nothing until it has an event.
+        # Webhooks come last, because a webhook proves nothing until it has an event to deliver.
         others = sorted((one for one, _ in self._recently_changed()), key=lambda definition: bool(definition.topics))
         if cases and max(impairment.failures, len(cases)) < FAILURES_MIN:
             # So few failures may be due to one customer, whose firewall will never let this node in.
@@ -310,7 +308,7 @@ class SelfCheck:
         return self._movable(names), False
 
     def _movable(self, resources: Iterable[str]) -> str:
-        """Return the first of *resources* that works on another node and may come here; "" if there is none."""
+        """Return the first of *resources* that works on another node and may move to this one, or ""."""
         state = self._cluster.state
         for resource in resources:
             record, assignment = state.records.get(resource), state.assignments.get((resource, 0))

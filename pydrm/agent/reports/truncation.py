@@ -1,14 +1,17 @@
 """
-`shown` and `message_of`: make texts of people, errors and third parties fit for the log and for the screen.
+Sanitizes and truncates text from users, exceptions and third parties for the Raft log and for display.
 
-All such texts pass here. A text may be a whole page of HTML. It may contain half a character that cannot be encoded, as
-names of files do that are not UTF-8 (PEP 383). And an error may fail to give its text at all.
+All such text passes through this module. It may be a whole HTML page, or contain lone surrogates, as file names that
+aren't UTF-8 do (PEP 383). Converting an exception to a string may also fail.
 """
 
 from __future__ import annotations
 
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
 from pydrm.text.escaping import one_line
+
+# Of different errors, so many are told, the newest.
+_TOLD = 4
 
 
 def shown(text: str) -> str:
@@ -27,3 +30,29 @@ def message_of(error: BaseException) -> str:
         return one_line(encodable(str(error)))
     except Exception as failure:  # noqa: BLE001 (the border to code that is not ours: its `__str__` may do anything)
         return f"(its text cannot be read: {type(failure).__name__})"
+
+
+class Errors:
+    """
+    Summarizes consecutive failures in one line for the history.
+
+    `str()` returns at most `REASON_CHARACTERS_MAX` characters, such as "3 failures: connection refused, HTTP 503".
+    """
+
+    __slots__ = ("_count", "_texts")
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._texts: tuple[str, ...] = ()
+
+    def note(self, text: str) -> None:
+        """Note one more failure. *text* is one line."""
+        self._count += 1
+        if text not in self._texts:
+            self._texts = (*self._texts, text)[-_TOLD:]
+
+    def __str__(self) -> str:
+        begin = f"{self._count} failure{'s' if self._count != 1 else ''}: "
+        # Each text has the same room, so that a long one does not hide the others.
+        room = (REASON_CHARACTERS_MAX - len(begin)) // max(len(self._texts), 1) - len(", ")
+        return begin + ", ".join(text if len(text) <= room else f"{text[: room - 1]}…" for text in self._texts)

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from pydrm.agent.budgets.shares import Shares
-from pydrm.agent.budgets.token_bucket import TokenBucket
+from pydrm.agent.budgets.shares import Shares, TokenBucket
 from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.commands.nodes import Expire
 from pydrm.core.commands.request import Command, Request

@@ -1,18 +1,19 @@
 """
-`GroupQueue`: the handles of one group on this node that wait to connect, and which of them goes next.
+Queues for the handles that are waiting to connect, and for the requests that are waiting for a cooldown to end.
 
-    Rule 1.  While the group is held back, no handle connects.
-    Rule 2.  Handles that have a permit go first, because they cost the third party nothing new. Of the others, the
-             highest priority goes first, and of equals the one that has waited longest. Those that the third party has
-             refused go after their equals: behind one host there may be a service that works.
-    Rule 3.  Handles that will connect soon ask for permits, some at a time, and only while this node sees that any are
-             left.
-    Rule 4.  The first handle of a queue waits a random moment. Otherwise all nodes would connect at the same instant
+`GroupQueue` decides which handle connects next:
+
+    Rule 1.  No handle connects while the group is in a cooldown.
+    Rule 2.  Handles that have a permit go first, because they add no load on the third party. The others are ordered by
+             priority, then by waiting time. Within a priority, rate-limited handles go last, because another service on
+             the same host may be healthy.
+    Rule 3.  Handles that are about to connect request permits in batches, and only while this node sees free permits.
+    Rule 4.  The first handle in a queue waits for a random delay. Otherwise all nodes would connect at the same instant
              after a failover.
-    Rule 5.  When the group is no longer held back, one handle connects at first, and then more and more (see
-             `slow_start`). Otherwise each holdback would end with a rush that leads to the next one.
-    Rule 6.  A handle whose own third party is held back leaves the queue when its turn comes. It takes no permit and no
-             part of the rate from the others.
+    Rule 5.  After a cooldown, one handle connects first and the rate then ramps up (see `SlowStart`). Otherwise every
+             cooldown would end with a burst that triggers the next one.
+    Rule 6.  A handle whose own third party is in a cooldown leaves the queue when its turn comes, without using up a
+             permit or any of the rate.
 """
 
 from __future__ import annotations
@@ -27,8 +28,7 @@ from typing import Protocol
 import attrs
 import msgspec
 
-from pydrm.agent.budgets.slow_start import SlowStart
-from pydrm.agent.budgets.token_bucket import TokenBucket
+from pydrm.agent.budgets.shares import TokenBucket
 from pydrm.core.commands.budgets import Take
 from pydrm.core.state.records.assignments import AssignmentKey
 from pydrm.core.state.records.budgets import Budget
@@ -49,10 +49,42 @@ _AT_ONCE_MAX = 64
 
 _JITTER_MAX_S = 0.5
 
+_FIRST_S = 0.5
+_STEPS = 10
+
 
 def poll_s(waited_s: float) -> float:
     """Return after how long to look again at a group for which something has waited for *waited_s* seconds."""
     return min(max(_POLL_S, waited_s / 20), _POLL_MAX_S)
+
+
+class SlowStart:
+    """
+    Ramps up traffic after a cooldown: one waiter goes first, and the others follow at a growing rate. Sans I/O.
+
+    If the third party is still rate limiting, only the first waiter hits the limit.
+    """
+
+    __slots__ = ("_step",)
+
+    def __init__(self) -> None:
+        self._step = _STEPS
+
+    @property
+    def runs(self) -> bool:
+        """Whether only one may go at a time."""
+        return self._step < _STEPS
+
+    def begin(self) -> None:
+        """Note that the third party is held back."""
+        self._step = 0
+
+    def next_pause_s(self) -> float:
+        """Return the pause after one has gone. Each is half as long as the one before; in the end there is none."""
+        if not self.runs:
+            return 0.0
+        self._step += 1
+        return _FIRST_S * 2.0 ** (1 - self._step)
 
 
 class GroupState(msgspec.Struct, frozen=True):
@@ -82,6 +114,9 @@ class GroupState(msgspec.Struct, frozen=True):
         return bool(self.budget.holdbacks) or not self.budget.sessions_left
 
 
+StateOf = Callable[[str], GroupState | None]
+
+
 @attrs.define(order=True)
 class QueuedHandle:
     """
@@ -109,9 +144,7 @@ class QueuedHandle:
 
 
 class PermitSource(Protocol):
-    """Tells a queue the state of its group, and grants it permits. The agent's `Limiter`."""
-
-    def state_of(self, group: str) -> GroupState | None: ...
+    """Grants permits to a queue. Implemented by `Permits`."""
 
     def has_permit(self, key: AssignmentKey, token: int, group: str) -> bool: ...
 
@@ -120,13 +153,19 @@ class PermitSource(Protocol):
 
 class GroupQueue:
     """
+    The handles on this node that are waiting to connect, for one group or one third party.
+
+    Args:
+        state_of: Returns the limits that apply to *group*, or None if there are none.
+
     Attributes:
         task: Runs `serve` while handles wait; None otherwise.
     """
 
-    def __init__(self, group: str, permits: PermitSource, *, clock: Clock, random: Random) -> None:
+    def __init__(self, group: str, state_of: StateOf, permits: PermitSource, *, clock: Clock, random: Random) -> None:
         self.task: asyncio.Task[None] | None = None
         self._group = group
+        self._state_of = state_of
         self._permits = permits
         self._clock = clock
         self._random = random
@@ -152,7 +191,7 @@ class GroupQueue:
         """Let handles connect until none waits."""
         await self._begin()
         while self._any_waits():
-            state = self._permits.state_of(self._group)
+            state = self._state_of(self._group)
             if not self._may_go_on(state) or not await self._let_some_through(state):
                 await self._pause()
             else:
@@ -163,7 +202,7 @@ class GroupQueue:
 
     async def _begin(self) -> None:
         """Wait a random moment; see rule 4."""
-        state = self._permits.state_of(self._group)
+        state = self._state_of(self._group)
         rate = state.budget.connects_per_s if state is not None else 0.0
         # The higher the rate, the shorter the moment: it only has to keep the nodes apart.
         await self._clock.sleep(self._random.random() * min(_JITTER_MAX_S, 1 / rate if rate else _POLL_S))
@@ -189,7 +228,7 @@ class GroupQueue:
                 queued.on_wait(text)
 
     def _what_they_wait_for(self) -> str:
-        state = self._permits.state_of(self._group)
+        state = self._state_of(self._group)
         if state is not None and state.held_back:
             reasons = [holdback.reason for holdback in state.budget.holdbacks if holdback.reason]
             return f"waits because {self._group} is held back{f': {reasons[-1]}' if reasons else ''}"
@@ -258,7 +297,7 @@ class GroupQueue:
     async def _admit(self, queued: QueuedHandle) -> None:
         """Let one handle connect when the rate has room for it and the group is not held back."""
         while not _is_over(queued):
-            state = self._permits.state_of(self._group)
+            state = self._state_of(self._group)
             if self._may_go_on(state):
                 if state is not None and state.budget.connects_per_s:
                     self._connects.take()
@@ -280,12 +319,12 @@ class GroupQueue:
             self._blocked_since = now
         most = poll_s(now - self._blocked_since)
         self._woken.clear()
-        state = self._permits.state_of(self._group)
+        state = self._state_of(self._group)
         if state is not None and state.waits_for_change:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(_WAIT_SHOWN_S if self._unreported else None):
                     await self._woken.wait()
-            state = self._permits.state_of(self._group)
+            state = self._state_of(self._group)
         wait_s = self._wait_s(state) if state is not None and not state.held_back else 0.0
         # Without a rate, the random part keeps the nodes from looking at the same instant.
         await self._clock.sleep(min(wait_s, most) if wait_s else most * (0.5 + self._random.random() / 2))
@@ -305,3 +344,55 @@ def _is_over(queued: QueuedHandle) -> bool:
     if not queued.done.done() and queued.held_back():
         queued.done.set_result(False)
     return queued.done.done()
+
+
+class _Lane(msgspec.Struct, eq=False):
+    """
+    The requests that wait until a third party is not held back.
+
+    Attributes:
+        waiting: How many there are.
+        passed: Whether one of them has gone.
+    """
+
+    lock: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
+    slow_start: SlowStart = msgspec.field(default_factory=SlowStart)
+    waiting: int = 0
+    passed: bool = False
+
+
+class RequestQueues:
+    """
+    Delays requests until the cooldown of their third party ends, with one queue per third party.
+
+    Args:
+        held_back: Returns whether the third party with this name is held back.
+    """
+
+    def __init__(self, held_back: Callable[[str], bool], clock: Clock) -> None:
+        self._held_back = held_back
+        self._clock = clock
+        self._lanes: dict[str, _Lane] = {}
+
+    async def until_not_held_back(self, name: str) -> None:
+        """Return when *name* is not held back. Of those that waited, one goes at first, and then more and more."""
+        lane = self._lanes.get(name)
+        if lane is None:
+            if not self._held_back(name):
+                return
+            lane = self._lanes[name] = _Lane()
+        lane.waiting += 1
+        try:
+            async with lane.lock:
+                since = self._clock.now()
+                while self._held_back(name):
+                    lane.slow_start.begin()
+                    await self._clock.sleep(poll_s(self._clock.now() - since))
+                # The pause comes first here, because nothing can follow the last one.
+                if lane.passed and lane.slow_start.runs:
+                    await self._clock.sleep(lane.slow_start.next_pause_s())
+                lane.passed = True
+        finally:
+            lane.waiting -= 1
+            if not lane.waiting and self._lanes.get(name) is lane:
+                del self._lanes[name]

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import random
 
-from pydrm.agent.leader.timetable import Timetable
+from pydrm.agent.leader.timers import Timetable
 
 
 def test_what_is_due_comes_first_first_some_at_a_time_and_again_until_it_is_dropped() -> None:

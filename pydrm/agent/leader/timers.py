@@ -1,8 +1,4 @@
-"""
-`Timetable`: finds what is due among very many things. Sans I/O.
-
-The cost depends on how much is due or changes, not on how much there is, because a leader asks at each tick.
-"""
+"""The leader's timer queue, and the recovery of running timers after a restart. Sans I/O."""
 
 from __future__ import annotations
 
@@ -12,12 +8,21 @@ from collections.abc import Hashable
 from itertools import count
 from typing import Generic, TypeVar
 
+from pydrm.core.decide.timeline import Ages
+from pydrm.core.state.state import State
+
 K = TypeVar("K", bound=Hashable)
 
 _ENTRIES_IDLE_MAX = 64
 
 
 class Timetable(Generic[K]):
+    """
+    A queue for a large number of timers.
+
+    The leader polls it on every tick, so the cost depends on the timers that expire or change, not on the total.
+    """
+
     def __init__(self) -> None:
         self._entries: dict[K, tuple[float, int]] = {}
         # Entries that were replaced or dropped stay here until their time, or until they outnumber the valid ones.
@@ -66,3 +71,35 @@ class Timetable(Generic[K]):
         for key in due:
             self.put(key, now + again_s)
         return due
+
+
+class TimerRecovery:
+    """
+    Detects when a node can determine how long the timers in the state have already been running.
+
+    A node runs each timer on its monotonic clock, from the moment it applied the change. After a restart or a snapshot
+    that start is too late, so the node shortens its timers once, by the ages from `core.decide.timeline`. It first
+    waits for every live node to renew its lease, because until then the clock readings in the state may be stale.
+    """
+
+    def __init__(self) -> None:
+        self._is_done = False
+        # (incarnation, count) of each lease when the wait began.
+        self._renewals: set[tuple[int, int]] | None = None
+
+    def restored(self) -> None:
+        """Note that the state was replaced by a snapshot."""
+        self._is_done, self._renewals = False, None
+
+    def due(self, state: State) -> Ages | None:
+        """Return the ages once, when they are reliable. Call it only after this process has joined."""
+        if self._is_done or not state.marks:
+            return None
+        renewals = {(node.incarnation, node.count) for node in state.nodes.values() if node.lives}
+        if self._renewals is None:
+            self._renewals = renewals
+        if not renewals.isdisjoint(self._renewals):
+            return None
+        ages = Ages(state)
+        self._is_done = bool(ages.marks)
+        return ages if self._is_done else None
