@@ -47,7 +47,9 @@ def run_why(arguments: argparse.Namespace) -> Exit:
 
 def configure_history(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("id", metavar="ID", nargs="?", help="only this resource")
-    parser.add_argument("--since", metavar="AGE", type=_age, help="maximum age: seconds, or a duration like 30m, 1h, 2d")
+    parser.add_argument(
+        "--since", metavar="AGE", type=_age, help="maximum age: seconds, or a duration like 30m, 1h, 2d"
+    )
     parser.add_argument("--follow", action="store_true", help="keep printing new entries until Ctrl-C")
     add_client_options(parser, listing=True)
 

@@ -1,3 +1,5 @@
+"""`pydrm settings` and `pydrm upgrade`."""
+
 from __future__ import annotations
 
 import json
@@ -9,6 +11,30 @@ from pydrm.cli.main import main
 from pydrm.errors import ClusterRefused
 from tests.admin.fake_manager import FakeManager, failing
 from tests.cli.served import served
+
+
+def test_a_setting_is_shown_and_changed(capsys: pytest.CaptureFixture[str]) -> None:
+    with served(FakeManager()) as url:
+        codes = [main(["settings", *words, "--admin", url]) for words in ([], ["set", "lease_ttl", "5s"], ["--json"])]
+
+    output = capsys.readouterr().out
+    assert codes == [Exit.OK] * 3
+    assert output.startswith("SETTING    VALUE\nlease_ttl  2 s\nSETTING    VALUE\nlease_ttl  5 s\n")
+    assert json.loads(output[output.index("{") :]) == {"lease_ttl": 5}
+
+
+def test_a_value_out_of_range_is_refused_with_the_range(capsys: pytest.CaptureFixture[str]) -> None:
+    with served(FakeManager()) as url:
+        assert main(["settings", "set", "lease_ttl", "0.1", "--admin", url]) == Exit.INVALID
+
+    assert "lease_ttl: must be from 0.5 to 600 seconds, not '0.1'" in capsys.readouterr().err
+
+
+def test_an_unknown_setting_is_refused_with_the_known_ones(capsys: pytest.CaptureFixture[str]) -> None:
+    with served(FakeManager()) as url:
+        assert main(["settings", "set", "lease_tll", "5", "--admin", url]) == Exit.USAGE
+
+    assert "unknown setting 'lease_tll'; valid settings: lease_ttl" in capsys.readouterr().err
 
 
 def test_upgrade_tells_what_is_waited_for_until_it_is_finished(capsys: pytest.CaptureFixture[str]) -> None:
