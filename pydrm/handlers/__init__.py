@@ -1,3 +1,3 @@
 """
-The kinds: how resources of each kind are opened, used and closed.
+Handlers: the code that opens, runs and closes the resources of each kind.
 """

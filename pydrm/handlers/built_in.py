@@ -1,7 +1,7 @@
 """
-`BuiltIn`: one manager's instances of the kinds that come with pydrm.
+`BuiltIn`: a manager's instances of the built-in kinds.
 
-Each is imported and made when the first resource of that kind appears. A node that has none does not pay for it.
+Each kind is imported and instantiated when its first resource appears, so unused kinds cost nothing.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from pydrm.handlers.websocket.transports.choice import Transport
 
 
-# No app can register a kind under one of these names.
+# Reserved: applications cannot register a kind under these names.
 BUILT_IN = frozenset({"websocket", "http_poll", "redis_pubsub", "redis_stream", "webhook"})
 
 
@@ -29,8 +29,8 @@ class BuiltIn:
     Packages such as aiohttp and redis are imported when the first resource that needs them is opened.
 
     Attributes:
-        counts: The messages that did not reach the app, for all kinds together.
-        connect_hooks: The functions that prepare the connections of websockets.
+        counts: Counters of undelivered messages, shared by all kinds.
+        connect_hooks: The registered `on_connect` hooks for websockets.
 
     Raises:
         ConfigurationError: The library of *websocket_transport* is not installed.
@@ -44,7 +44,7 @@ class BuiltIn:
         self._random = random
         self._transport = websocket_transport
         if websocket_transport != "websockets":
-            # Whether an extra is missing must be known before the node joins.
+            # Detect a missing extra before the node joins the cluster.
             self._websocket()
 
     def register(self, kinds: Kinds) -> None:
@@ -55,8 +55,8 @@ class BuiltIn:
         kinds.offer("webhook", lambda: self.webhook)
 
     def count_anew(self) -> None:
-        """Set all counts to 0."""
-        self.counts.begin_anew()
+        """Reset all counters."""
+        self.counts.reset()
 
     @cached_property
     def webhook(self) -> WebhookKind:

@@ -1,29 +1,29 @@
 """
-Kinds that an app defines: an async function, a class or object with hooks, or a `Kind`.
+Application-defined kinds: an async function, a class or object with hooks, or a `Kind`.
 
 A **function** holds the resource for as long as it runs. It calls `hold.ready()` once the resource is open; until then
 the resource shows as opening. It is cancelled when the hold ends. If it returns or raises, it is run again after a
 backoff.
 
 **Hooks** are `open(hold)` and `close(hold)`, and optionally `open_failed(hold, error)` and `close_failed(hold, error)`,
-as in the Node original. Each may be sync or async; a sync hook must not block. Of a class, each hold gets its own
-instance, made without arguments. An object is shared by all holds.
+as in the Node.js original. Each may be sync or async; a sync hook must not block. A class is instantiated once per
+hold, without arguments. An object is shared by all holds.
 
     open returns                 The resource is open.
-    open raises, or is cancelled open_failed cleans up. If open raised, it is tried again after a backoff.
+    open raises, or is cancelled open_failed cleans up. If open raised, it is retried with backoff.
     close returns                The resource is closed.
-    close raises, or is cut off  close_failed must make sure that the resource is closed, and then return.
+    close raises, or times out   close_failed must make sure that the resource is closed, and then return.
     close_failed raises, or      The resource may still be open. It shows as stuck, no other node gets it, and
-    is missing                   close is tried again until it works.
+    is missing                   close is retried until it succeeds.
 
-Two more hooks are optional: `validate(resource)` checks a definition before it is added, and `group(resource)` names
-the group whose budget the resource is held within, such as the host that it connects to.
+Two more hooks are optional: `validate(resource)` checks a definition before it is added, and `group(resource)` returns
+the budget group of the resource, such as the host that it connects to.
 
-A **`Kind`** has `validate` and `run`, and is used as it is. A class with these is called once, without arguments.
+A **`Kind`** has `validate` and `run`, and is used directly. Such a class is instantiated once, without arguments.
 
-When a node's lease ends and its event loop is blocked, pydrm shuts the sockets that were given to `hold.guard`. For a
-handler that acts through guarded sockets alone, `@drm.handler("mqtt", guarded=True)`, that is enough. If any other
-handler goes on, the process ends itself.
+When a node's lease expires while its event loop is blocked, pydrm shuts down the sockets passed to `hold.guard`. That
+is enough for a handler that only uses guarded sockets, declared with `@drm.handler("mqtt", guarded=True)`. If any other
+handler is still running, the process exits.
 """
 
 from __future__ import annotations
@@ -49,10 +49,10 @@ Function = Callable[[Hold], Awaitable[None]]
 
 def kind_of(name: str, handler: object, *, clock: Clock, random: Random, guarded: bool = False) -> Kind:
     """
-    Make a kind of *handler*.
+    Wrap *handler* in a `Kind`.
 
     Args:
-        guarded: Whether *handler* acts through guarded sockets alone. A `Kind` has an attribute instead:
+        guarded: Whether *handler* only uses guarded sockets. A `Kind` declares this with an attribute instead:
             `only_guarded_sockets = True`.
 
     Raises:
@@ -69,7 +69,7 @@ def kind_of(name: str, handler: object, *, clock: Clock, random: Random, guarded
         return FunctionKind(handler, guarded=guarded)
     if callable(handler):
         raise ConfigurationError(
-            f"the function for kind {name!r} must be async: a sync one would block the event loop", field="handler"
+            f"the function for kind {name!r} must be async: a sync function would block the event loop", field="handler"
         )
     raise ConfigurationError(
         f"kind {name!r} needs an async function, or a class or object with open and close, not {handler!r}",
@@ -83,7 +83,7 @@ class FunctionKind:
         self._function = function
 
     def validate(self, resource: Resource) -> None:
-        """Accept every definition: a function has no hook to check one with."""
+        """Accept any definition; a function handler has no validation hook."""
 
     async def run(self, hold: Hold) -> None:
         await self._function(hold)
@@ -101,7 +101,7 @@ class HookKind:
         if validate is None:
             return
         try:
-            # Called on a class, so there it must be a static or class method: no instance exists before a hold does.
+            # For a class, this must be a static or class method: instances are only created for holds.
             validate(resource)
         except InvalidResource:
             raise
@@ -109,7 +109,7 @@ class HookKind:
             raise InvalidResource(str(error), resource=resource.id, field="kind") from error
 
     def group(self, resource: Resource) -> str:
-        """Return the result of the hook `group`, or "" if there is none. Like `validate`, it gets no instance."""
+        """Return the result of the `group` hook, or "" if there is none. Like `validate`, it is called on the class."""
         group = getattr(self._hooks, "group", None)
         return group(resource) if callable(group) else ""
 
@@ -139,14 +139,14 @@ class HookKind:
         try:
             await _call(hook, hold, error)
         except Exception:
-            # The error of open is the one that is raised, so this one is only logged.
-            logger.exception("open_failed failed too", extra=event("handler.open_failed", log_fields(hold)))
+            # Only log this error, because the caller re-raises the error from `open`.
+            logger.exception("the open_failed hook also failed", extra=event("handler.open_failed", log_fields(hold)))
 
     async def _close(self, hooks: Any, hold: Hold) -> None:
         """
         Call `close` and `close_failed` until one of them returns.
 
-        Runs while the task is being cancelled. A further cancellation only cuts short the hook that runs.
+        Runs while the task is being cancelled. Another cancellation only interrupts the current hook.
         """
         backoff = Backoff(self._random)
         while True:
@@ -154,8 +154,8 @@ class HookKind:
                 await _call(hooks.close, hold)
                 return
             except asyncio.CancelledError:
-                error: Exception = TimeoutError("close took too long and was cut off")
-            except Exception as raised:  # noqa: BLE001 (the border to the app's code)
+                error: Exception = TimeoutError("close timed out and was cancelled")
+            except Exception as raised:  # noqa: BLE001 (application code may raise anything)
                 error = raised
             logger.warning(
                 "close failed: %s: %s",
@@ -171,16 +171,17 @@ class HookKind:
                 continue
 
     async def _close_failed(self, hooks: Any, hold: Hold, error: Exception) -> bool:
-        """Return whether there is a hook `close_failed` and it returned, so that the resource is closed."""
+        """Call the `close_failed` hook, if any. Return True if it succeeded, which means the resource is closed."""
         hook = getattr(hooks, "close_failed", None)
         if hook is None:
             return False
         try:
             await _call(hook, hold, error)
         except Exception:
-            # Any error of the app's code; `close` is called again.
+            # Application code may raise anything. `close` will be retried.
             logger.exception(
-                "close_failed failed too; close is tried again", extra=event("handler.close_failed", log_fields(hold))
+                "the close_failed hook also failed; retrying close",
+                extra=event("handler.close_failed", log_fields(hold)),
             )
             return False
         return True
@@ -194,5 +195,5 @@ async def _call(hook: Callable[..., object], *arguments: object) -> None:
 
 
 def _is_async(function: Callable[..., object]) -> bool:
-    # An object counts too if its class has `async def __call__`.
+    # Also accept instances of a class with `async def __call__`.
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)

@@ -1,5 +1,5 @@
 """
-Kinds of installed packages: entry points of the group "pydrm.kinds".
+Loads kinds from installed packages, through the "pydrm.kinds" entry point group.
 
     [project.entry-points."pydrm.kinds"]
     mqtt = "my_package.mqtt:Mqtt"
@@ -26,16 +26,16 @@ GROUP = "pydrm.kinds"
 
 @cache
 def installed_names() -> frozenset[str]:
-    """Return the kinds of all packages that were installed when this was called first. That takes some milliseconds."""
+    """Return the names of all installed kinds. The first call takes a few milliseconds, and its result is cached."""
     return frozenset(point.name for point in entry_points(group=GROUP))
 
 
 def installed_kind(name: str, *, clock: Clock, random: Random) -> Kind | None:
     """
-    Return the kind *name* of an installed package; None if no package has one.
+    Load the kind *name* from an installed package. Return None if no package provides it.
 
     Raises:
-        ConfigurationError: Two packages have one, or it cannot be loaded or used.
+        ConfigurationError: Several packages provide it, or it cannot be loaded or is invalid.
     """
     found = [point for point in entry_points(group=GROUP) if point.name == name]
     if not found:
@@ -45,14 +45,14 @@ def installed_kind(name: str, *, clock: Clock, random: Random) -> Kind | None:
     if len(found) > 1:
         packages = " and ".join(sorted(point.dist.name if point.dist else point.value for point in found))
         raise ConfigurationError(
-            f"{name!r} is defined by {packages}: uninstall all but one, or register one by `handler`", field="kind"
+            f"{name!r} is defined by {packages}: uninstall all but one, or register one with `handler`", field="kind"
         )
     try:
         kind = kind_of(name, found[0].load(), clock=clock, random=random)
     except ConfigurationError:
         raise
     except Exception as error:
-        # Loading runs the package's code. If that is broken, only resources of this kind may suffer.
+        # Loading runs the package's code. A broken package must only affect resources of this kind.
         message = f"{name!r} cannot be loaded from {found[0].value}: {type(error).__name__}: {error}"
         raise ConfigurationError(message, field="kind") from error
     logger.info("kind %r comes from %s", name, found[0].value, extra=event("kind.loaded"))

@@ -1,7 +1,7 @@
 """
-Resources of the built-in kinds as classes: an editor completes their fields, and a type checker checks them.
+Typed classes for resources of the built-in kinds, for autocompletion and type checking.
 
-A class is the one description of the fields of its kind. The table in the docs comes from it, and a test compares it
-with the fields that the kind reads. `Websocket("btc", url="wss://example.com")` equals
-`Resource("btc", kind="websocket", url="wss://example.com")`, and the cluster keeps the same definition for both.
+The field tables in the docs are generated from these classes, and a test compares each class with the `FieldTable` of
+its handler. `Websocket("btc", url="wss://example.com")` equals `Resource("btc", kind="websocket",
+url="wss://example.com")`, and both produce the same definition.
 """

@@ -1,4 +1,4 @@
-"""`DescribedResource`: a resource whose class describes the fields of its kind."""
+"""`DescribedResource`: the base class of the typed resource classes."""
 
 from __future__ import annotations
 
@@ -19,16 +19,17 @@ class CommonFields(TypedDict, total=False):
     The fields that resources of every kind may have.
 
     Attributes:
-        weight: How much the resource counts when the load is shared out. Default: 1.
-        overlap: Whether a planned move opens it at the next holder before the last one closes it. Then it is held twice
-            for that moment. Default: False.
-        budget: The group whose limits hold for it. Default: the host of its url, for kinds that have one.
-        priority: Of the resources that wait for a budget on one node, the one with the highest number goes first.
+        weight: The relative load of the resource, used for balancing. Default: 1.
+        overlap: Whether a planned move opens the resource on the new holder before closing it on the old one, so that
+            it is briefly held twice. Default: False.
+        budget: The group whose limits apply to it. Default: the host of its URL, for kinds that have one.
+        priority: Among resources waiting for a budget on one node, the highest number goes first.
             Default: 0.
-        give_up_after: How many failures in a row make another node try; 0: none. Default: the setting of the node.
+        give_up_after: The number of consecutive failures after which another node tries; 0 disables this. Default: the
+            node's setting.
         requires: Labels that a node must have to hold it, such as {"region": "eu"}. Default: none.
-        apart: Resources with the same name here are held by different nodes, if that can be. Default: none.
-        values: Further fields, for templates such as "{symbol}" and for callbacks.
+        apart: Anti-affinity: resources with the same value are placed on different nodes if possible. Default: none.
+        values: Additional fields, for templates such as "{symbol}" and for callbacks.
     """
 
     weight: int
@@ -43,7 +44,7 @@ class CommonFields(TypedDict, total=False):
 
 class DescribedResource(Resource):
     """
-    A resource of one kind. A field that is None is left out, and the kind's default counts.
+    A resource of a specific kind. Fields that are None are omitted, so the kind's default applies.
 
     Attributes:
         KIND: The name of the kind.
@@ -56,14 +57,14 @@ class DescribedResource(Resource):
     COMMON: ClassVar[type] = CommonFields
 
     def _describe(self, arguments: dict[str, Any]) -> None:
-        """Take *arguments*, the local variables at the beginning of `__init__`."""
+        """Initialize the resource from *arguments*, the `locals()` at the start of `__init__`."""
         common = arguments.pop("common")
         values = common.pop("values", None) or {}
         for name in common:
             if name not in self.COMMON.__annotations__:
                 known = ", ".join(sorted((*arguments.keys() - {"self", "id"}, *self.COMMON.__annotations__)))
                 raise InvalidResource(
-                    f"is no field of {self.KIND}: a value for templates goes into values (known are {known})",
+                    f"is not a field of {self.KIND}; pass template values in `values` (valid fields: {known})",
                     resource=str(arguments["id"]),
                     field=name,
                 )
@@ -72,7 +73,7 @@ class DescribedResource(Resource):
         for name in values:
             if name in (*arguments, *self.COMMON.__annotations__, "id", "kind"):
                 raise InvalidResource(
-                    f"is a field of {self.KIND}: give it as an argument, not in values", resource=str(id), field=name
+                    f"is a field of {self.KIND}: pass it as an argument, not in values", resource=str(id), field=name
                 )
         given = {name: value for name, value in {**arguments, **common}.items() if value is not None}
         Resource.__init__(self, id, kind=self.KIND, **values, **given)
@@ -83,7 +84,7 @@ class DescribedResource(Resource):
 
 
 def fields_of(described: type[DescribedResource]) -> frozenset[str]:
-    """Return the names of the fields of a kind, without those that resources of every kind may have."""
+    """Return the field names of a kind, excluding the fields common to all kinds."""
     parameters = inspect.signature(described).parameters.values()
     own = [parameter.name for parameter in parameters if parameter.kind is parameter.KEYWORD_ONLY]
     return frozenset((*own, *described.COMMON.__annotations__)).difference(CommonFields.__annotations__)

@@ -1,4 +1,4 @@
-"""`HttpPoll`: a url that one node requests at an interval."""
+"""`HttpPoll`: a URL that one node requests at an interval."""
 
 from __future__ import annotations
 
@@ -10,27 +10,27 @@ from pydrm.kinds.described import CommonFields, DescribedResource, Payload
 
 class HttpPoll(DescribedResource):
     """
-    A url that one node requests at an interval.
+    A URL that one node requests at an interval.
 
     Args:
-        url: `http://` or `https://`; a template. No user or password in it.
-        interval: Seconds from poll to poll, from 0.01 to 30 days.
+        url: An `http://` or `https://` URL template, without a username or password.
+        interval: Seconds between polls, from 0.01 to 30 days.
         method: "GET", "HEAD" or "POST". Default: "GET".
-        headers: Further headers; values are templates.
-        body: For POST: a text, or JSON values, with templates.
+        headers: Additional headers; values are templates.
+        body: The body of a POST request: a string or a JSON value, which may contain templates.
         on_change: The name of the callback for changed content.
-        on_response: The name of the callback for every usable response, also of status 304. Then `data` is None.
+        on_response: The name of the callback for every usable response, including 304, for which `data` is None.
         next_request: The name of the callback that chooses the next request: see "Pages and cursors".
         decode: "bytes", "text" or "json": the form of `data`. Default: "bytes".
-        jitter: Seconds, at most `interval`. A random time up to this is added to each due time. Default: 0.
-        timeout: Seconds for a whole request. Default: 30.
-        max_bytes: Length of a body, unpacked. A longer one is cut off. Default: 10 MiB.
-        max_wait: Seconds: the most that `Retry-After`, `max-age` and `Expires` can ask for. Default: a day for
-            `Retry-After`, and an hour for the others.
-        max_fresh: The same for `max-age` and `Expires` alone; 0: they are ignored. Default: `max_wait`, or an hour.
-        max_pages: Requests that follow one another in one poll. Default: 100.
+        jitter: The maximum random delay added to each poll, in seconds; at most `interval`. Default: 0.
+        timeout: Timeout for a whole request, in seconds. Default: 30.
+        max_bytes: The maximum size of the decompressed body. A larger body fails the poll. Default: 10 MiB.
+        max_wait: The maximum delay in seconds that `Retry-After`, `max-age` and `Expires` can impose. Default: a day
+            for `Retry-After`, and an hour for the others.
+        max_fresh: The same limit for `max-age` and `Expires` only; 0 ignores them. Default: `max_wait`, or an hour.
+        max_pages: The maximum number of requests per poll. Default: 100.
         tls_ca: A PEM file of the CAs to trust instead of the system's; an absolute path on the holder.
-        proxy: The url of a proxy, a template; or "env" for the one that the environment names. Default: none.
+        proxy: A proxy URL template, or "env" to use the proxy environment variables. Default: none.
     """
 
     __slots__ = ()

@@ -1,4 +1,4 @@
-"""`RedisStream` and `RedisPubsub`: what one node reads from a Redis server."""
+"""`RedisStream` and `RedisPubsub`: Redis streams and channels that one node reads."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ class RedisStream(DescribedResource):
         streams: One name or a list, at most 16; templates.
         username: A template. Default: from the url.
         password: A template. Default: from the url.
-        start: Where a resource without a position begins. "$": with new entries. "0": with the oldest. An entry's id:
-            after that one. Default: "$".
+        start: Where to start without a saved position: "$" for new entries, "0" for the oldest, or an entry id to start
+            after. Default: "$".
         on_message: The name of the callback. It gets an `Entry`: a `Message` with `data` (field names and values),
             `stream` and `entry_id`.
         decode: "bytes", "text" or "json": the form of the values. Default: "bytes".
@@ -58,8 +58,8 @@ class RedisPubsub(DescribedResource):
         sharded: The same, for sharded channels (Redis 7).
         on_message: The name of the callback. It gets a `ChannelMessage`: a `Message` with `channel` and `pattern`.
         decode: "bytes", "text" or "json": the form of `data`. Default: "bytes".
-        queue: How many messages may wait for the callback. Then the oldest is dropped, which is counted, and logged
-            once. Default: 1000.
+        queue: The maximum number of messages waiting for the callback. On overflow, the oldest is dropped and counted,
+            and a warning is logged once. Default: 1000.
     """
 
     __slots__ = ()

@@ -1,4 +1,4 @@
-"""`HttpSource` and `FileSource`: lists of further resources, which one node fetches."""
+"""`HttpSource` and `FileSource`: lists of resources that one node fetches."""
 
 from __future__ import annotations
 
@@ -14,16 +14,17 @@ class SourceFields(TypedDict, total=False):
     The fields that every source may have.
 
     Attributes:
-        defaults: Fields that an entry has unless it sets them itself.
-        poll: Seconds between two fetches. 0: one fetch for each holder; not for files. Default: 60; of files: 1.
-        max_retry: Seconds for which a node that cannot fetch keeps trying before that counts as one failure. After
-            `give_up_after` failures another node tries. Default: 60.
-        on_missing: "keep": resources that are missing in the list stay. Default: "remove".
-        max_shrink: The part of what it owns that one fetch may remove, 0 to 1. Default: 0.5.
-        allow_empty: Whether an empty list is believed. Default: False.
-        allow_secrets: Whether entries may refer to secrets. The author of the list could have them sent anywhere.
-            `defaults` may always refer to them, but an entry's own `url` replaces that of `defaults`, and then gets the
-            secrets in its other fields. Default: False.
+        defaults: Default values for the fields of each entry.
+        poll: Seconds between fetches; 0 fetches once per holder (not for files). Default: 60; for files, 1.
+        max_retry: How long a node retries a failed fetch, in seconds, before it counts as one failure. Another node
+            tries after `give_up_after` failures, or after 20 seconds if the server is unreachable or failing. Default:
+            60.
+        on_missing: "remove" or "keep" resources that are no longer in the list. Default: "remove".
+        max_shrink: The fraction of the source's resources that one fetch may remove, from 0 to 1. Default: 0.5.
+        allow_empty: Whether to accept an empty list. Default: False.
+        allow_secrets: Whether entries may refer to secrets. This lets the author of the list send them anywhere.
+            `defaults` may always refer to secrets, but an entry's own `url` overrides the default one, and then
+            receives the secrets in the other fields. Default: False.
         weight, budget, priority, give_up_after, requires, apart: As for every resource.
     """
 
@@ -44,23 +45,23 @@ class SourceFields(TypedDict, total=False):
 
 class HttpSource(DescribedResource):
     """
-    A list of resources that a web server has.
+    A list of resources fetched over HTTP.
 
     Args:
         url: May contain `{id}`, `{node}`, `{token}` and secrets. A secret right after `=` is percent-encoded, apart
             from each `%XX` in it.
         method: The method of the request. Default: "GET".
         headers: May contain the same as `url`.
-        body: May contain secrets. A body that is no text is sent as JSON.
-        list: Where the list is in the answer, such as "result.items". An answer that is a list needs none. Default:
-            "data".
-        next: Where the answer names the next page, such as "paging.next". Default: the header `Link`.
-        cursor: The query parameter for the value at `next`, if that is no url.
-        timeout: Seconds for each page. Default: 10.
-        max_bytes: For all pages together, unpacked. Default: 16 MiB.
-        max_pages: More is an error: a part of a list is never taken for the whole. Default: 100.
+        body: May contain secrets. A body that is not a string is sent as JSON.
+        list: The path to the list in the response, such as "result.items". Not needed if the response is a list.
+            Default: "data".
+        next: The path to the next page in the response, such as "paging.next". Default: the `Link` header.
+        cursor: The query parameter for the value at `next`, if that is not a URL.
+        timeout: Timeout for each page, in seconds. Default: 10.
+        max_bytes: The maximum decompressed size of all pages together. Default: 16 MiB.
+        max_pages: The maximum number of pages. Exceeding it is an error; a partial list is never used. Default: 100.
         tls_ca: A PEM file of the CAs to trust instead of the system's; an absolute path on the holder.
-        proxy: The url of a proxy, a template; or "env" for the one that the environment names. Default: none.
+        proxy: A proxy URL template, or "env" to use the proxy environment variables. Default: none.
     """
 
     __slots__ = ()
@@ -94,11 +95,11 @@ class FileSource(DescribedResource):
     A list of resources in a file.
 
     Args:
-        path: Absolute. Any node may get the source, so the file has to be the same on all.
-        list: Where the list is in the file. A file that is a list needs none. Default: "data".
-        format: "json", "toml" or "yaml". YAML needs `pip install 'pydrm[yaml]'`, and its aliases may stand for
-            100,000 values in all, or as many as the file has bytes. Default: by the name of the file.
-        max_bytes: The size of the file. Default: 64 MiB.
+        path: An absolute path. Any node may hold the source, so the file must be the same on all nodes.
+        list: The path to the list in the file. Not needed if the file is a list. Default: "data".
+        format: "json", "toml" or "yaml". YAML requires `pip install 'pydrm[yaml]'`, and its aliases may expand to
+            100,000 values in total, or one per byte of the file. Default: by file extension.
+        max_bytes: The maximum size of the file. Default: 64 MiB.
     """
 
     __slots__ = ()

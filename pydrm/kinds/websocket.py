@@ -1,4 +1,4 @@
-"""`Websocket`: a connection to a third party that one node keeps open."""
+"""`Websocket`: a WebSocket connection that one node keeps open."""
 
 from __future__ import annotations
 
@@ -10,42 +10,41 @@ from pydrm.kinds.described import CommonFields, DescribedResource, Payload, Seco
 
 class Websocket(DescribedResource):
     """
-    A connection to a third party that one node keeps open.
+    A WebSocket connection that one node keeps open.
 
     Args:
         url: `ws://` or `wss://`; a template. Redirects are not followed.
-        headers: Further headers of the request that opens the connection; values are templates.
-        subprotocols: In order of preference. A server may choose none of them. Those in a header
-            `Sec-WebSocket-Protocol` follow.
-        subscribe: Sent once connected: a text, an object (sent as JSON), or a list of them; templates.
-        unsubscribe: The same, sent before a polite close.
+        headers: Additional headers for the handshake request; values are templates.
+        subprotocols: Subprotocols to offer, in order of preference, before any in a `Sec-WebSocket-Protocol` header.
+            The server may choose none.
+        subscribe: Sent once connected: a string, an object (sent as JSON), or a list of them; templates.
+        unsubscribe: Like `subscribe`, but sent before a graceful close.
         on_message: The name of the callback for messages. Without it they are read and dropped.
         on_connect: The name of the function that prepares each connection.
         decode: "json": the callback gets decoded values. Messages that are not JSON are counted and dropped. Default:
             "off".
-        checkpoint_field: The position in a decoded message, such as "data.id". Needs `decode="json"`.
+        checkpoint_field: The path to the stream position in a message, such as "data.id". Requires `decode="json"`.
         checkpoint_start: The value of `{checkpoint}` while nothing is saved. Default: "".
         queue: How many messages may wait for the callback. Default: 16.
-        when_full: What happens then. "wait": the connection is not read. "drop_oldest": the oldest message is dropped.
-            "disconnect": the connection is cut. Default: "wait".
-        max_size: Bytes of a message. A longer one ends the connection with code 1009. Default: 1 MiB.
+        when_full: What to do when the queue is full: "wait" pauses reading, "drop_oldest" drops the oldest message, and
+            "disconnect" aborts the connection. Default: "wait".
+        max_size: The maximum message size in bytes. A larger one closes the connection with code 1009. Default: 1 MiB.
         ping_interval: Seconds between pings, or "off". Default: 20.
-        ping_timeout: Seconds for the answer to a ping, or "off". The time does not run while a callback keeps the
-            connection from being read. Default: 20.
+        ping_timeout: Seconds to wait for a pong, or "off". Time during which a callback blocks reading does not count.
+            Default: 20.
         idle_timeout: Seconds without a message after which the connection counts as broken, or "off". Pings do not
             count as messages. Default: "off".
-        max_age: Seconds after which another connection is opened, or up to a tenth sooner, so that not all are replaced
-            at once.
-        text_ping: A text to send every `text_ping_every` seconds, for third parties that want more than the pings of
-            the protocol.
+        max_age: Seconds after which the connection is replaced, minus up to 10% jitter to spread reconnects.
+        text_ping: A text message to send every `text_ping_every` seconds, for servers that require application-level
+            pings.
         text_ping_every: See `text_ping`. Default: 20.
-        text_pongs: The answers to texts that the third party sends to keep the connection alive, such as
-            `{"Ping": "Pong", "pong": ""}`; "" is no answer. The callback does not get these texts.
-        open_timeout: Seconds for connecting and subscribing. If the host has several addresses, the next one is tried
-            as well after 0.25 s each. Default: 10.
+        text_pongs: Replies to the server's keepalive messages, such as `{"Ping": "Pong", "pong": ""}`; "" sends no
+            reply. The callback does not receive these messages.
+        open_timeout: Timeout for connecting and subscribing, in seconds. If the host has several addresses, another is
+            tried in parallel every 0.25 s. Default: 10.
         compression: "deflate" offers permessage-deflate. Default: "off".
         tls_ca: A PEM file of the CAs to trust instead of the system's; an absolute path on the holder.
-        proxy: The url of a proxy, a template; or "env" for the one that the environment names. Default: none.
+        proxy: A proxy URL template, or "env" to use the proxy environment variables. Default: none.
     """
 
     __slots__ = ()

@@ -187,7 +187,7 @@ def test_a_callback_is_not_called_under_a_hold_that_is_over() -> None:
         raise AssertionError("it was called")
 
     counts = Counts()
-    with pytest.raises(Fenced, match="'r1' came when token 7 was over"):
+    with pytest.raises(Fenced, match="'r1' arrived after token 7 expired"):
         asyncio.run(call(callback, Message(4, _Hold(valid=False)), counts, logging.getLogger()))  # type: ignore[arg-type]
 
     assert counts == Counts(dropped_messages=1)
@@ -225,7 +225,7 @@ def test_an_error_of_a_callback_is_counted_and_logged_unless_it_is_let_through(
 
     [record] = caplog.records
     assert counts == Counts(callback_failures=1)
-    assert record.getMessage() == "a callback failed; it does not get this message again"
+    assert record.getMessage() == "a callback failed; the message is not redelivered"
     assert (record.resource, record.token, record.node) == ("r1", 7, "a")  # type: ignore[attr-defined]
 
 

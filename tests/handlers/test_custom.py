@@ -298,7 +298,7 @@ def test_a_close_that_takes_too_long_is_cut_off_and_close_failed_hears_of_it() -
 
         await held.release(close_timeout_s=0.05)
 
-        assert hooks.diary[-1] == ("close_failed", 7, "close took too long and was cut off")
+        assert hooks.diary[-1] == ("close_failed", 7, "close timed out and was cancelled")
         assert Condition.STUCK not in held.conditions
 
     play(scene)

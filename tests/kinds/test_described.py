@@ -71,7 +71,7 @@ def test_what_is_left_out_is_not_in_the_definition():
 
 
 def test_a_further_value_cannot_hide_a_field():
-    with pytest.raises(InvalidResource, match="give it as an argument") as raised:
+    with pytest.raises(InvalidResource, match="pass it as an argument") as raised:
         Websocket("a", url="wss://x.example", values={"queue": 3})
 
     assert raised.value.field == "queue"

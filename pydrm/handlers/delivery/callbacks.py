@@ -1,7 +1,7 @@
 """
-`Callbacks`: the app's functions that receive messages, by the stable names that definitions use; `call` calls one.
+`Callbacks`: the registry of the application's message callbacks, by the names used in definitions.
 
-A replicated definition holds no function, so the name must be registered on each node that may hold it.
+Functions cannot be replicated, so a callback must be registered on every node that may hold the resource.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.log_fields import log_fields
 from pydrm.system.log import event
 
-# Takes a `Message`, or the subclass of the resource's kind. Only http_poll uses a result.
+# Takes a `Message` or a kind-specific subclass. Only http_poll uses the return value.
 Callback = Callable[[Any], Awaitable[Any]]
 
 
@@ -34,21 +34,21 @@ class Callbacks:
             ConfigurationError: *callback* is not an async function, or *name* is taken.
         """
         if not isinstance(name, str) or not name:
-            raise ConfigurationError(f"must be a name that is not empty, not {name!r}", field="on_message")
+            raise ConfigurationError(f"must be a non-empty name, not {name!r}", field="on_message")
         if not inspect.iscoroutinefunction(callback):
             raise ConfigurationError(
                 f"{name!r} must be an async function, because it runs on the event loop", field="on_message"
             )
         if name in self._callbacks:
-            raise ConfigurationError(f"{name!r} is registered already", field="on_message")
+            raise ConfigurationError(f"{name!r} is already registered", field="on_message")
         self._callbacks[name] = callback
 
     def named_by(self, hold: Hold, name: str) -> Callback | None:
         """
-        Return the callback *name* of *hold*'s definition; None if *name* is "".
+        Return the callback *name* for *hold*, or None if *name* is empty.
 
         Raises:
-            Elsewhere: This node has no such callback. The node where the resource was added had one, so others may.
+            Elsewhere: The callback is not registered on this node, but other nodes may have it.
         """
         callback = self._callbacks.get(name)
         if name and callback is None:
@@ -63,7 +63,7 @@ class Callbacks:
 
 
 class CallbackFailed(Exception):
-    """A callback raised an error, which is counted and logged already."""
+    """A callback raised an exception, which has already been counted and logged."""
 
 
 async def call(
@@ -72,31 +72,31 @@ async def call(
     counts: Counts,
     logger: logging.Logger,
     *,
-    consequence: str = "it does not get this message again",
+    consequence: str = "the message is not redelivered",
     let_through: tuple[type[Exception], ...] = (),
 ) -> Any:
     """
     Call *callback* with *message* and return its result.
 
-    *message* must be decoded already: the hold is checked here, right before the call. Decoding a long message takes
-    milliseconds, and if the process is frozen meanwhile, another node may have taken the resource over.
+    *message* must already be decoded, because the hold is checked right before the call. Decoding a large message takes
+    milliseconds, and if the process is frozen during that time, another node may have taken over the resource.
 
     Args:
-        callback: None: only check the hold.
-        consequence: The effect of an error of the callback, for the log.
-        let_through: Errors of the callback that are raised as they are, and neither counted nor logged.
+        callback: If None, only the hold is checked.
+        consequence: The effect of a callback failure, for the log message.
+        let_through: Exception types that propagate unchanged, without being counted or logged.
 
     Raises:
-        Fenced: The hold is over; *callback* was not called.
+        Fenced: The hold has ended; *callback* was not called.
         CallbackFailed: *callback* raised an error.
     """
     hold = message.hold
     if callback is None:
-        refuse_late(hold, counts)
+        drop_if_fenced(hold, counts)
         return None
     hold.call_begins()
     begun = counts.now()
-    # The last thing before the call: a process that is frozen in between calls under an old token when it continues.
+    # Check as late as possible: a process frozen after this check resumes with a stale fencing token.
     if not hold.valid:
         hold.call_ends()
         raise _late(hold, counts)
@@ -105,7 +105,7 @@ async def call(
     except let_through:
         raise
     except Exception:
-        # Any error of the app's code: one message must not cost the connection.
+        # Application code may raise anything, and one message must not close the connection.
         counts.callback_failures += 1
         logger.exception("a callback failed; %s", consequence, extra=event("callback.failed", log_fields(hold)))
         raise CallbackFailed from None
@@ -114,8 +114,8 @@ async def call(
         hold.call_ends()
 
 
-def refuse_late(hold: Hold, counts: Counts) -> None:
-    """If *hold* is over, count a message as dropped and raise Fenced."""
+def drop_if_fenced(hold: Hold, counts: Counts) -> None:
+    """If *hold* has ended, count a dropped message and raise Fenced."""
     if not hold.valid:
         raise _late(hold, counts)
 
@@ -123,4 +123,4 @@ def refuse_late(hold: Hold, counts: Counts) -> None:
 def _late(hold: Hold, counts: Counts) -> Fenced:
     """Count a message as dropped, and return the error to raise."""
     counts.dropped_messages += 1
-    return Fenced(f"a message for resource {hold.resource.id!r} came when token {hold.token} was over")
+    return Fenced(f"a message for resource {hold.resource.id!r} arrived after token {hold.token} expired")

@@ -1,5 +1,5 @@
 """
-`Counts`: messages of third parties that did not reach the app, and how long its callbacks took.
+`Counts`: counters of messages that did not reach the application, and callback durations.
 """
 
 from __future__ import annotations
@@ -15,15 +15,15 @@ from pydrm.system.clock import SystemClock
 @attrs.define
 class Counts:
     """
-    Counted for all resources of a node together, of any kind.
+    Totals for all resources of a node, across all kinds.
 
     Attributes:
-        callback_failures: Messages whose callbacks raised an error, and messages of Redis that could not be decoded.
-        dropped_messages: Messages that arrived after the lease was over.
-        overflowed_messages: Messages that were dropped from a full queue for newer ones.
-        undecodable_messages: Messages of websockets that were not valid JSON, though `decode` is "json".
-        cut_off_entries: Entries that a Redis server removed from a stream before they were read, as far as it counts.
-        callback_seconds: How long callbacks took, by the clock *now*.
+        callback_failures: Messages whose callback raised an exception, and Redis messages that could not be decoded.
+        dropped_messages: Messages that arrived after the lease expired.
+        overflowed_messages: Messages dropped from a full queue.
+        undecodable_messages: WebSocket messages that were not valid JSON although `decode` is "json".
+        cut_off_entries: Entries that Redis trimmed from a stream before they were read, as far as it reports them.
+        callback_seconds: Callback durations, measured with *now*.
     """
 
     callback_failures: int = 0
@@ -34,8 +34,8 @@ class Counts:
     callback_seconds: Histogram = attrs.field(factory=Histogram, eq=False)
     now: Callable[[], float] = attrs.field(default=SystemClock().now, eq=False)
 
-    def begin_anew(self) -> None:
-        """Set all to 0."""
+    def reset(self) -> None:
+        """Reset all counters."""
         fresh = Counts()
         for field in attrs.fields(Counts):
             if field.name != "now":

@@ -1,5 +1,5 @@
 """
-`decoded`: converts received bytes as the field `decode` of a definition says. Pure.
+Decodes received bytes according to the `decode` field of a definition. Pure.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ DECODES = ("bytes", "text", "json")
 _CHARSET = re.compile(r'charset\s*=\s*"?([^\s;"]+)', re.IGNORECASE)
 
 
-# Each escape in JSON: a character in two halves, a half without the other one, and any other.
+# Matches each JSON escape: a surrogate pair, a lone surrogate (captured), or any other escape.
 _ESCAPES = re.compile(
     rb"\\u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}|(\\u[dD][89a-fA-F][0-9a-fA-F]{2})|\\.", re.DOTALL
 )
@@ -31,7 +31,7 @@ def decoded(body: bytes, decode: str, content_type: str = "") -> Any:
 
     Args:
         decode: One of `DECODES`.
-        content_type: The header of this name. Text is decoded with its charset, or else as UTF-8; see also `json_of`.
+        content_type: The Content-Type header. Text is decoded with its charset, or UTF-8; see also `json_of`.
 
     Raises:
         ValueError: *body* is not valid text or JSON.
@@ -53,10 +53,10 @@ def decoded(body: bytes, decode: str, content_type: str = "") -> Any:
 
 def json_of(body: bytes, content_type: str, decode: Callable[[bytes], Any] = msgspec.json.decode) -> Any:
     """
-    Return what *decode* makes of *body*.
+    Parse the JSON in *body* with *decode*.
 
-    JSON is UTF-8 (RFC 8259, section 8.1), whatever charset a server names. The charset of *content_type* counts only if
-    the body cannot be read as UTF-8.
+    JSON is UTF-8 regardless of the declared charset (RFC 8259, section 8.1). The charset in *content_type* is only a
+    fallback for a body that is not valid UTF-8.
 
     Raises:
         ValueError: *body* is not valid JSON. *decode* may raise RecursionError, too.
@@ -64,7 +64,7 @@ def json_of(body: bytes, content_type: str, decode: Callable[[bytes], Any] = msg
     try:
         return decode(as_utf8(body))
     except ValueError:
-        whole = _without_halves(body)
+        whole = _replace_lone_surrogates(body)
         if whole != body:
             return decode(as_utf8(whole))
         charset = _CHARSET.search(content_type)
@@ -80,21 +80,21 @@ def json_of(body: bytes, content_type: str, decode: Callable[[bytes], Any] = msg
 
 
 def json_message(data: str | bytes) -> Any:
-    """Return the value of a message in JSON. Raises ValueError or RecursionError if it is none."""
+    """Parse a JSON message. Raises ValueError or RecursionError if it is invalid."""
     try:
         return _decode_json(data)
     except msgspec.DecodeError:
         body = data.encode() if isinstance(data, str) else data
-        whole = _without_halves(body)
+        whole = _replace_lone_surrogates(body)
         if whole == body:
             raise
     return _decode_json(whole)
 
 
-def _without_halves(body: bytes) -> bytes:
+def _replace_lone_surrogates(body: bytes) -> bytes:
     """
-    Return JSON with U+FFFD for each half of a character that stands alone.
+    Replace each lone surrogate escape in the JSON *body* with U+FFFD.
 
-    Some programs cut texts in the middle of an emoji. The rest of the message is in order then (RFC 8259, section 8.2).
+    Some programs truncate strings in the middle of an emoji; the rest of the message is fine (RFC 8259, section 8.2).
     """
     return _ESCAPES.sub(lambda escape: b"\\ufffd" if escape[1] else escape[0], body)

@@ -1,5 +1,5 @@
 """
-`log_fields`: the fields of each log record about a resource that this node holds.
+Structured fields for log records about a resource held by this node.
 """
 
 from __future__ import annotations
@@ -8,5 +8,5 @@ from pydrm.agent.handles.hold import Hold
 
 
 def log_fields(hold: Hold) -> dict[str, object]:
-    """Return the resource, token and node of *hold*, for the argument `extra` of a logger."""
+    """Return the resource, fencing token and node of *hold*, for a logger's `extra` argument."""
     return {"resource": hold.resource.id, "token": hold.token, "node": hold.node}

@@ -1,8 +1,8 @@
 """
-`held_back_as`: the name under which all nodes note that a third party wants to be left alone.
+`held_back_as`: the key under which the cluster records a server's rate limit cooldown.
 
-It is the host, and the port if that is not the usual one of the web. So everything that talks to one third party waits
-together: websockets, polled urls, webhooks and sources. Services on other ports of the same machine do not wait.
+The key is the host, plus the port unless it is the default web port. So all websockets, polls, webhooks and sources
+that use one server share a cooldown. Services on other ports of the same machine are not affected.
 """
 
 from __future__ import annotations
@@ -22,24 +22,24 @@ _REDIS_PORT = 6379
 
 _SECRETS = tuple(f"{source}:" for source in SECRET_SOURCES)
 
-# A reference such as `{file:/run/secrets/feed}` counts as one letter.
+# A reference such as `{file:/run/secrets/feed}` is matched as a unit, because it may contain slashes.
 _REFERENCE = r"\{[^{}]*\}"
 _BEFORE_PATH = re.compile(rf"(?:(?:{_REFERENCE}|[^/?#])*://)?(?:{_REFERENCE}|[^/?#])*")
 
 
 def held_back_as(resource: Resource) -> str:
     """
-    Return the third party in the field `url`, such as "api.example.com" or "127.0.0.1:9001".
+    Return the rate limit key for the `url` field, such as "api.example.com" or "127.0.0.1:9001".
 
-    If the host is a secret, return the reference to it, such as "{env:FEED_URL}". So all that have the same one wait
-    together. Return "" if there is no host.
+    If the host is a secret, return its reference, such as "{env:FEED_URL}", so that resources with the same reference
+    share a cooldown. Return "" if there is no host.
     """
     url = resource.get("url")
     found = _BEFORE_PATH.match(url) if isinstance(url, str) else None
     if found is None:
         return ""
     scheme, separator, server = found[0].rpartition("://")
-    # A user and a password may be secrets too, and do not matter here.
+    # Drop the credentials, which may be secrets too.
     text = f"{scheme}{separator}{server.rpartition('@')[2]}"
     try:
         if "{" in text:
@@ -52,10 +52,10 @@ def held_back_as(resource: Resource) -> str:
         return ""
 
 
-# Asked before each opening, and thousands of connections go to a few hosts.
+# Cached because this runs before every connection, and thousands of connections share a few hosts.
 @lru_cache(maxsize=256)
 def _server(url: str) -> str:
-    """Return the host of *url* and, if it is not the usual one, the port. Raises ValueError."""
+    """Return the host of *url*, with the port unless it is the default. Raises ValueError."""
     parts = urlsplit(url)
     port = parts.port or (_REDIS_PORT if parts.scheme in ("redis", "rediss") else None)
     name = ascii_host(parts.hostname or "")

@@ -1,8 +1,8 @@
 """
-`FieldReader`: reads the fields of a definition one by one, for kinds and for sources; an error names its field.
+`FieldReader`: reads and validates the fields of a definition, for kinds and sources. Errors name the invalid field.
 
-The check of each field is a value, a `Read`: `read.field("timeout", seconds(10))`. Error messages show fields as they
-are in the definition, never filled in, because a filled-in template may hold a secret. Values of headers are not shown.
+Each field is validated by a `Read` function: `read.field("timeout", seconds(10))`. Error messages show the unrendered
+value, because a rendered template may contain a secret. Header values are never shown.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import InvalidResource, Temporary
 from pydrm.handlers.delivery.callbacks import Callbacks
-from pydrm.handlers.fields.secrets import Secrets, begun_url
+from pydrm.handlers.fields.secrets import Secrets, with_placeholder_scheme
 from pydrm.handlers.fields.template import TemplateError, TemplateValues, blame, in_url, render
 from pydrm.text.parsing import duration_s
 
@@ -27,10 +27,10 @@ T = TypeVar("T")
 
 Values = Mapping[str, str]
 
-# Converts a field, which is None if it is left out. Raises InvalidField or TemplateError.
+# Converts the value of a field, which is None if omitted. Raises InvalidField or TemplateError.
 Read = Callable[[Json, Values], T]
 
-# Fields that resources of any kind may have; their kinds do not read them.
+# Fields that any resource may have. Kinds do not read them.
 COMMON_FIELDS = ("apart", "budget", "give_up_after", "priority", "requires")
 
 # RFC 9110, section 5.6.2.
@@ -40,11 +40,13 @@ _NO_VALUES: Values = MappingProxyType({})
 
 
 class InvalidField(ValueError):
-    """A field cannot be used. The message continues a sentence that begins with the field's name."""
+    """A field is invalid. The message continues a sentence that begins with the field's name."""
 
 
 class FieldReader:
     """
+    Reads the fields of one resource.
+
     Args:
         values: The values that templates may use, by name.
 
@@ -72,11 +74,11 @@ class FieldReader:
         more: Values = _NO_VALUES,
     ) -> FieldReader:
         """
-        A reader whose templates may use the assignment, the fields of *resource*, secrets and *more*.
+        Create a reader whose templates may use the assignment, the fields of *resource*, secrets and *more*.
 
         Args:
-            may_hold_secrets: The fields in which references to secrets may stand.
-            secrets: The values of these references. None: they are not known yet, and the rest is checked.
+            may_hold_secrets: The fields that may contain secret references.
+            secrets: The resolved secrets. If None, placeholders are used so that the rest can be validated.
 
         Raises:
             InvalidResource: A reference to a secret is malformed.
@@ -87,7 +89,7 @@ class FieldReader:
         )
 
     def field(self, name: str, read: Read[T]) -> T:
-        """Return the field *name*, converted by *read*. Raises InvalidResource if *read* refuses it."""
+        """Return the field *name*, converted by *read*. Raises InvalidResource if it is invalid."""
         self.names[name] = None
         try:
             return read(self.resource.get(name), self.values)
@@ -95,7 +97,7 @@ class FieldReader:
             raise self.wrong(name, str(error)) from None
 
     def wrong(self, name: str, message: str) -> InvalidResource:
-        """Return the error to raise if the field *name* cannot be used."""
+        """Return an InvalidResource error for the field *name*."""
         return InvalidResource(message, resource=self.resource.id, field=name)
 
     def refuse_others(self) -> None:
@@ -104,25 +106,25 @@ class FieldReader:
         for name in self.resource.fields:
             if name not in known:
                 close = difflib.get_close_matches(name, known, n=1)
-                hint = f"did you mean {close[0]!r}?" if close else f"known are {', '.join(sorted(known))}"
+                hint = f"did you mean {close[0]!r}?" if close else f"valid fields: {', '.join(sorted(known))}"
                 raise self.wrong(name, f"is unknown; {hint}")
 
 
 def read_held(hold: Hold, secrets: Secrets, read: Callable[[FieldReader], T]) -> T:
     """
-    Call *read* with the definition of *hold*, its templates filled in with *secrets*.
+    Call *read* with a reader for the resource of *hold*, rendering templates with *secrets*.
 
     Raises:
-        Temporary: A field cannot be used. The definition was checked when it was added, so a secret in it must be
-            wrong, and that may change.
-        InvalidResource: A field cannot be used, and the definition has no secrets.
+        Temporary: A field is invalid. The definition was validated when it was added, so a secret must be wrong, and it
+            may be fixed later.
+        InvalidResource: A field is invalid, and the definition has no secrets.
     """
     try:
         return read(FieldReader.of(hold.resource, node=hold.node, token=hold.token, secrets=secrets))
     except InvalidResource as error:
         if not secrets.values:
             raise
-        raise Temporary(f"a template cannot be used with its current values: {error}") from None
+        raise Temporary(f"a template is invalid with its current values: {error}") from None
 
 
 def _placeholders(resource: Resource, names: Iterable[str]) -> Values:
@@ -136,7 +138,7 @@ def _placeholders(resource: Resource, names: Iterable[str]) -> Values:
         raise
 
 
-# --- numbers, words and switches -------------------------------------------------------------------------------------
+# --- numbers, choices and booleans -----------------------------------------------------------------------------------
 
 
 def number(default: float | None, least: float, most: float, *, unit: str = "") -> Read[float]:
@@ -147,7 +149,7 @@ def number(default: float | None, least: float, most: float, *, unit: str = "") 
         if value is None and default is not None:
             return default
         if value is None:
-            raise InvalidField(f"is missing; it is {noun}")
+            raise InvalidField(f"is missing; expected {noun}")
         if isinstance(value, bool) or not isinstance(value, (int, float)) or not least <= value <= most:
             raise InvalidField(f"must be {noun} from {least:g} to {most:g}, not {value!r}")
         return float(value)
@@ -156,7 +158,7 @@ def number(default: float | None, least: float, most: float, *, unit: str = "") 
 
 
 def seconds(default: float, most: float = 300.0) -> Read[float]:
-    """Accept a number above 0, at most *most*."""
+    """Accept a positive number up to *most*."""
 
     def read(value: Json, values: Values) -> float:
         if value is None:
@@ -169,7 +171,7 @@ def seconds(default: float, most: float = 300.0) -> Read[float]:
 
 
 def seconds_or_off(default: float | None, most: float = 86_400.0) -> Read[float | None]:
-    """Accept a number above 0, at most *most*, or "off", which becomes None."""
+    """Accept a positive number up to *most*, or "off", which becomes None."""
     read_seconds = seconds(0.0, most)
 
     def read(value: Json, values: Values) -> float | None:
@@ -201,7 +203,7 @@ def duration(default: float | None, most_s: float, *, allow_zero: bool = False) 
 
 
 def whole_number(default: int, least: int, most: int) -> Read[int]:
-    """Accept a whole number from *least* to *most*."""
+    """Accept an integer from *least* to *most*."""
 
     def read(value: Json, values: Values) -> int:
         if value is None:
@@ -237,11 +239,11 @@ def flag(value: Json, values: Values) -> bool:
 
 
 def anything(value: Json, values: Values) -> Json:
-    """Accept any value and return it as it is; None if the field is left out."""
+    """Accept any value and return it unchanged, or None if the field is omitted."""
     return value
 
 
-def text(default: str | None = None, *, noun: str = "a string that is not empty") -> Read[str]:
+def text(default: str | None = None, *, noun: str = "a non-empty string") -> Read[str]:
     """Accept a string, which may be empty only if *default* is. Without a default the field is required."""
 
     def read(value: Json, values: Values) -> str:
@@ -257,7 +259,7 @@ def text(default: str | None = None, *, noun: str = "a string that is not empty"
 
 
 def template(default: str) -> Read[str]:
-    """Accept any string, and fill in its templates."""
+    """Accept any string and render it as a template."""
 
     def read(value: Json, values: Values) -> str:
         if value is None:
@@ -270,21 +272,21 @@ def template(default: str) -> Read[str]:
 
 
 def texts(value: Json, values: Values) -> tuple[str, ...]:
-    """Accept a string or a list of different strings, and fill in their templates; () if the field is left out."""
+    """Accept a string or a list of unique strings, and render them as templates. The default is ()."""
     if value is None:
         return ()
     filled = []
     for item in value if isinstance(value, list) else [value]:
         if not isinstance(item, str) or not item:
-            raise InvalidField(f"must be a string that is not empty, or a list of them, not {item!r}")
+            raise InvalidField(f"must be a non-empty string, or a list of them, not {item!r}")
         filled.append(render(item, values))
     if len(set(filled)) != len(filled):
-        raise InvalidField("names something twice")
+        raise InvalidField("contains duplicates")
     return tuple(filled)
 
 
 def table(value: Json, values: Values) -> Mapping[str, Json]:
-    """Accept an object; the default is an empty one."""
+    """Accept a mapping; the default is empty."""
     if value is None:
         return {}
     if not isinstance(value, dict):
@@ -293,7 +295,7 @@ def table(value: Json, values: Values) -> Mapping[str, Json]:
 
 
 def callback_name(callbacks: Callbacks | None = None) -> Read[str]:
-    """Accept the name of a callback, which must be one of *callbacks* if these are given; the default is ""."""
+    """Accept a callback name, which must be registered in *callbacks* if given. The default is empty."""
 
     def read(value: Json, values: Values) -> str:
         if value is None:
@@ -308,16 +310,16 @@ def callback_name(callbacks: Callbacks | None = None) -> Read[str]:
     return read
 
 
-# --- what HTTP needs -------------------------------------------------------------------------------------------------
+# --- HTTP fields -----------------------------------------------------------------------------------------------------
 
 
 def headers(value: Json, values: Values) -> dict[str, str]:
-    """Accept an object of names and strings, and fill in the templates of the strings."""
+    """Accept a mapping of header names to values, and render the values as templates."""
     return _headers(value, lambda line: render(line, values))
 
 
 def plain_headers(value: Json, values: Values) -> dict[str, str]:
-    """Accept an object of names and strings. References to secrets stay in it, for the holder to read."""
+    """Accept a mapping of header names to values. Secret references are left for the holder to resolve."""
     return _headers(value, str)
 
 
@@ -325,13 +327,13 @@ def _headers(value: Json, fill: Callable[[str], str]) -> dict[str, str]:
     if value is None:
         return {}
     if not isinstance(value, dict):
-        raise InvalidField("must be an object of names and strings")
+        raise InvalidField("must be a mapping of header names to strings")
     filled = {}
     for name, line in value.items():
         if not TOKEN.fullmatch(name):
-            raise InvalidField(f"{name!r} cannot be the name of a header")
+            raise InvalidField(f"{name!r} is not a valid header name")
         line = fill(line) if isinstance(line, str) else None
-        # A line break would begin another header.
+        # A line break would inject another header.
         if line is None or not line.isprintable() or not line.isascii():
             raise InvalidField(f"{name} must be printable ASCII")
         filled[name] = line
@@ -340,9 +342,9 @@ def _headers(value: Json, fill: Callable[[str], str]) -> dict[str, str]:
 
 def url(*schemes: str) -> Read[tuple[str, SplitResult]]:
     """
-    Accept a url with a host and one of *schemes*; return it filled in, and its parts.
+    Accept a URL with a host and one of *schemes*. Return the rendered URL and its parts.
 
-    `{id}`, `{node}` and secrets are percent-encoded when they are filled in; `in_url` has the exceptions.
+    `{id}`, `{node}` and secrets are percent-encoded; see `in_url` for exceptions.
     """
 
     def read(value: Json, values: Values) -> tuple[str, SplitResult]:
@@ -350,7 +352,7 @@ def url(*schemes: str) -> Read[tuple[str, SplitResult]]:
             raise InvalidField("is missing")
         if not isinstance(value, str):
             raise InvalidField(f"must be a string, not {value!r}")
-        filled = begun_url(render(value, values, in_url), value, schemes[0])
+        filled = with_placeholder_scheme(render(value, values, in_url), value, schemes[0])
         try:
             return filled, checked_url(filled, schemes, shown=value)
         except InvalidField as error:
@@ -361,10 +363,10 @@ def url(*schemes: str) -> Read[tuple[str, SplitResult]]:
 
 def checked_url(filled: str, schemes: Iterable[str], *, shown: str) -> SplitResult:
     """
-    Return the parts of the url *filled*. Errors show the template *shown* instead, because *filled* may hold a secret.
+    Split the rendered URL *filled*. Errors show the template *shown* instead, because *filled* may contain a secret.
 
     Raises:
-        InvalidField: The url is malformed, or has no host or another scheme.
+        InvalidField: The URL is malformed, has no host, or has the wrong scheme.
     """
     if not filled.isprintable() or " " in filled:
         raise InvalidField(f"must not contain spaces or control characters: {shown!r}")
@@ -373,7 +375,7 @@ def checked_url(filled: str, schemes: Iterable[str], *, shown: str) -> SplitResu
         # The port is parsed only when it is read.
         _ = parts.port
     except ValueError as error:
-        raise InvalidField(f"{shown!r} cannot be read: {error}") from None
+        raise InvalidField(f"{shown!r} is not a valid URL: {error}") from None
     if parts.scheme not in schemes or not parts.hostname:
         wanted = " or ".join(f"{scheme}://" for scheme in schemes)
         raise InvalidField(f"must begin with {wanted} and a host: {shown!r}")

@@ -19,29 +19,29 @@ from pydrm.handlers.fields.secrets import Secrets, is_reference
 from pydrm.handlers.fields.table import lenient
 from pydrm.handlers.fields.template import quoted, render
 
-# The url of a proxy; True: the proxy that the environment names; None: no proxy.
+# A proxy URL, True to use the proxy from the environment, or None for no proxy.
 ProxySetting = str | Literal[True] | None
 
-# For a proxy by SOCKS the name of a third party is looked up by the proxy ("socks5h", "socks4a") or by this node.
+# With SOCKS, hostnames are resolved by the proxy ("socks5h", "socks4a") or by this node ("socks5", "socks4").
 PROXY_SCHEMES = ("http", "https", "socks5h", "socks5", "socks4a", "socks4")
 
 
 def proxy_setting(value: Json, values: Values) -> ProxySetting:
-    """Accept "env" or the url of a proxy, a template. All of the url may be one secret."""
+    """Accept "env" or a proxy URL template. The whole URL may be a single secret."""
     if value is None:
         return None
     if not isinstance(value, str):
-        raise InvalidField(f'must be "env" or the url of a proxy, not {value!r}')
+        raise InvalidField(f'must be "env" or a proxy URL, not {value!r}')
     if value == "env":
         return True
     if is_reference(value):
-        # Checked when it is used, because only the holder knows the value.
+        # Validated on use, because only the holder knows the value.
         return render(value, values)
     url = render(value, values, lambda name, text, _: quoted(text) if ":" in name else text)
     try:
         parts = urlsplit(url)
     except ValueError:
-        raise InvalidField(f"{value!r} cannot be read as a url") from None
+        raise InvalidField(f"{value!r} is not a valid URL") from None
     if parts.scheme not in PROXY_SCHEMES or not parts.hostname:
         raise InvalidField(f'must be "env" or a URL with a host and scheme {", ".join(PROXY_SCHEMES)}, not {value!r}')
     return url
@@ -64,8 +64,10 @@ _NEEDS_HTTPS = "requires an https:// URL"
 @attrs.frozen
 class Route:
     """
+    The proxy and TLS settings for reaching a server.
+
     Attributes:
-        tls_ca: A PEM file with the CAs to trust; "": those of the system.
+        tls_ca: A PEM file with the CAs to trust; if empty, the system CAs are used.
     """
 
     proxy: ProxySetting = attrs.field(default=None, repr=False)
@@ -73,7 +75,7 @@ class Route:
 
     @classmethod
     def read(cls, read: FieldReader, names: Collection[str] = ROUTE_FIELDS) -> Route:
-        """Read the fields *names*. Raises InvalidResource if one cannot be used."""
+        """Read the fields *names*. Raises InvalidResource if one is invalid."""
         if "tls_ca" in names and read.resource.get("tls_ca") is not None and _is_plain(read.resource):
             raise read.wrong("tls_ca", _NEEDS_HTTPS)
         return cls(**{name: read.field(name, of) for name, of in ROUTE_FIELDS.items() if name in names})
@@ -84,7 +86,7 @@ class Route:
         Read the fields *names* of *hold*'s resource, with their secrets.
 
         Raises:
-            Temporary: A secret is missing, or cannot be used.
+            Temporary: A secret is missing or invalid.
         """
         if not any(name in hold.resource.fields for name in names):
             return DIRECT

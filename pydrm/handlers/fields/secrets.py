@@ -1,10 +1,9 @@
 """
 `Secrets`: the values of the references `{env:NAME}` and `{file:PATH}` in a definition, read on the holder.
 
-A definition is replicated, written to every node's disk and shown by the status. So it does not contain a credential,
-only a reference to it. References are read each time the resource is opened, so a rotated secret is used after the next
-reconnect. Logs and errors never show a value: pydrm's own texts show the template, and texts from elsewhere go through
-`redact`.
+Definitions are replicated, written to every node's disk and shown in the status, so they contain references instead of
+credentials. References are resolved each time the resource is opened, so a rotated secret takes effect at the next
+reconnect. Logs and errors never show a value: pydrm's own messages show the template, and others go through `redact`.
 """
 
 from __future__ import annotations
@@ -44,14 +43,16 @@ T = TypeVar("T")
 
 
 class SecretMissing(Exception):
-    """This node does not have the variable or file of a reference. The message names the reference."""
+    """The variable or file of a secret reference is missing on this node. The message names the reference."""
 
 
 @attrs.frozen(repr=False)
 class Secrets:
     """
+    The resolved secrets of a definition.
+
     Attributes:
-        values: By the reference between the braces, such as "env:FEED_KEY"; for `render`.
+        values: The values by reference without braces, such as "env:FEED_KEY", as `render` expects them.
     """
 
     values: Mapping[str, str] = attrs.field(factory=dict)
@@ -62,7 +63,7 @@ class Secrets:
         Read the secrets that the *fields* of *hold*'s resource refer to.
 
         Raises:
-            Temporary: One is missing. Another node may have it, or it may be added to this node later.
+            Temporary: A secret is missing. Another node may have it, or it may be added to this node later.
         """
         try:
             return await cls.read(map(hold.resource.get, fields))
@@ -72,7 +73,7 @@ class Secrets:
     @classmethod
     def unread(cls, templates: Iterable[Json]) -> Secrets:
         """
-        Return placeholders for the secrets in *templates*, with which the rest of a definition can be checked.
+        Return placeholders for the secrets in *templates*, so that the rest of a definition can be validated.
 
         Raises:
             TemplateError: A reference is malformed.
@@ -83,21 +84,21 @@ class Secrets:
     @classmethod
     async def read(cls, templates: Iterable[Json], environment: Mapping[str, str] = os.environ) -> Secrets:
         """
-        Read the secrets that *templates* refer to. Files are read in a thread: they may be on a network.
+        Resolve the secrets in *templates*. Files are read in a thread, because they may be on a network mount.
 
         Raises:
             TemplateError: A reference is malformed.
             SecretMissing: The variable or file does not exist, or is empty.
         """
         found = references(templates)
-        # Most definitions have no secrets. They share one object, because it is kept as long as a connection is open.
+        # Most definitions have no secrets. Share one instance, because it lives as long as the connection.
         if not found:
             return _NONE
         return cls({reference: await fetch_reference(reference, environment) for reference in found})
 
     @contextlib.contextmanager
     def redacted(self) -> Iterator[None]:
-        """Remove the values from the message of a HandlerError that is raised inside, and drop its cause."""
+        """Redact secrets from any HandlerError raised in the block, and drop its cause."""
         failure: HandlerError | None = None
         try:
             yield
@@ -105,26 +106,27 @@ class Secrets:
             failure = error
         if failure is not None:
             failure.args = (self.redact(str(failure)),)
-            # A traceback shows these too, and they may hold a value.
+            # Tracebacks show the cause and context too, which may contain a secret.
             failure.__cause__ = failure.__context__ = None
             raise failure
 
     def redact(self, text: str) -> str:
-        """Return *text* with every value replaced by its reference, also if the value is encoded for a url or JSON."""
+        """Replace each secret in *text* with its reference, including URL-encoded and JSON-encoded forms."""
         for reference, value in sorted(self.values.items(), key=lambda item: -len(item[1])):
             for shown in {value, json.dumps(value)[1:-1], repr(value)[1:-1]}:
                 text = text.replace(shown, f"{{{reference}}}")
             for shown in {quote(value, safe=""), quote(value), quote_plus(value), as_parameter(value)}:
-                # A server that repeats a url may write "%2f" for "%2F" (RFC 3986, section 6.2.2.1).
+                # A server that echoes a URL may write "%2f" for "%2F" (RFC 3986, section 6.2.2.1).
                 parts = re.split(re.escape(shown), text, flags=re.IGNORECASE)
                 text = f"{{{reference}}}".join(parts)
         return text
 
 
-def begun_url(url: str, template: str, scheme: str) -> str:
+def with_placeholder_scheme(url: str, template: str, scheme: str) -> str:
     """
-    Return *url*, into which *template* was filled. If it begins with a secret that is not read yet, put *scheme* before
-    it, so that the rest can be checked.
+    Prefix *url*, rendered from *template*, with *scheme* if it starts with a placeholder for a secret.
+
+    This allows the rest of the URL to be validated before the secret is known.
     """
     if template.startswith("{") and url.startswith(_PLACEHOLDER) and not url.startswith(f"{_PLACEHOLDER}:"):
         return f"{scheme}://{url}"
@@ -132,7 +134,7 @@ def begun_url(url: str, template: str, scheme: str) -> str:
 
 
 def is_reference(text: str) -> bool:
-    """Whether *text* is one reference, such as "{env:NAME}", and nothing else."""
+    """Return whether *text* is exactly one secret reference, such as "{env:NAME}"."""
     found = REFERENCE.fullmatch(text)
     return found is not None and not _problem(found[1], found[2])
 
@@ -152,7 +154,7 @@ def read_reference(reference: str, environment: Mapping[str, str] = os.environ) 
 
 
 async def fetch_reference(reference: str, environment: Mapping[str, str] = os.environ) -> str:
-    """Do the same as `read_reference` without blocking the event loop."""
+    """Resolve *reference* like `read_reference`, without blocking the event loop."""
     if reference.startswith("env:"):
         return read_reference(reference, environment)
     return await reading(read_reference, reference, environment)
@@ -160,9 +162,9 @@ async def fetch_reference(reference: str, environment: Mapping[str, str] = os.en
 
 async def reading(read: Callable[P, T], *arguments: P.args, **keywords: P.kwargs) -> T:
     """
-    Run *read* in a thread, because the file of a secret may be on a network, and return its result.
+    Run *read* in a thread and return its result. Secret files may be on a network mount.
 
-    The threads are used for nothing else, so a file system that hangs blocks only secrets.
+    The thread pool is dedicated to secrets, so a hanging file system blocks nothing else.
 
     Raises:
         SecretMissing: *read* took longer than `READ_TIMEOUT_S`.
@@ -179,7 +181,7 @@ _NONE = Secrets()
 
 def references(templates: Iterable[Json]) -> list[str]:
     """
-    Return the references to secrets in *templates*, without braces, each once.
+    Return the unique secret references in *templates*, without braces.
 
     Raises:
         TemplateError: A reference has a malformed name or path, or the braces do not match.
@@ -196,14 +198,14 @@ def references(templates: Iterable[Json]) -> list[str]:
     return list(found)
 
 
-# Asked before each opening, and thousands of resources may have the same template.
+# Cached because this runs before every connection, and thousands of resources may share a template.
 @lru_cache(maxsize=256)
 def _references_in(template: str) -> tuple[str, ...]:
     return tuple(name for name in names_in(template) if _is_reference(name))
 
 
 def _is_reference(name: str) -> bool:
-    """Whether *name*, which stands in braces, refers to a secret. Raises TemplateError if it does so wrongly."""
+    """Return whether the placeholder *name* refers to a secret. Raises TemplateError if it is malformed."""
     source, separator, where = name.partition(":")
     if not separator or source not in SECRET_SOURCES:
         return False
@@ -218,21 +220,21 @@ def _problem(source: str, where: str) -> str:
     if source == "env" and not _NAME.fullmatch(where):
         return "does not name an environment variable"
     if source == "file" and not (where.startswith("/") and where.isprintable()):
-        return "must have the absolute path of a file"
+        return "must be an absolute file path"
     return ""
 
 
-def _open_at_once(path: str, flags: int) -> int:
+def _open_nonblocking(path: str, flags: int) -> int:
     """Open *path* without blocking if it is a pipe."""
     return os.open(path, flags | os.O_NONBLOCK)
 
 
 def _content(path: str) -> str:
-    """Return the text of a file without line breaks at its end. Raises SecretMissing."""
+    """Return the content of a file without trailing newlines. Raises SecretMissing."""
     try:
-        with open(path, "rb", opener=_open_at_once) as file:
+        with open(path, "rb", opener=_open_nonblocking) as file:
             if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-                raise SecretMissing(f"{{file:{path}}} is no file")
+                raise SecretMissing(f"{{file:{path}}} is not a regular file")
             data = file.read(SECRET_BYTES_MAX + 1)
     except OSError as error:
         raise SecretMissing(f"{{file:{path}}} cannot be read: {error.strerror}") from None

@@ -7,7 +7,7 @@ Templates in definitions: `{name}` is replaced by a value of the assignment or o
     {env:NAME} {file:PATH}    a secret, in fields in which the kind allows it; see `secrets`
     {{ and }}                 a brace
 
-Attributes, indexes and format specifications of `str.format` are refused, because a definition may come from anywhere.
+The attribute, index and format syntax of `str.format` is rejected, because definitions may be untrusted.
 """
 
 from __future__ import annotations
@@ -24,21 +24,21 @@ from pydrm.core.state.records.resource import Json, Resource
 
 _formatter = Formatter()
 
-# `{field:sym}` is the field sym, percent-encoded in a url. `{sym}` stands there as it is, because its value may be a
-# part of the url such as "a=1&b=2".
+# In a URL, `{field:sym}` inserts the field percent-encoded. `{sym}` inserts it verbatim, because the value may be a URL
+# fragment such as "a=1&b=2".
 FIELD_PREFIX = "field:"
 
 
 class TemplateError(ValueError):
-    """A template cannot be filled in."""
+    """A template cannot be rendered."""
 
 
 class TemplateValues(Mapping[str, str]):
     """
     The values that the templates of a resource may use, by name.
 
-    A field called `node` or `token` would be ambiguous, so neither name can be used then. Each value is looked up when
-    it is needed, because a template uses few of them.
+    If the resource has a field called `node` or `token`, that name is ambiguous and cannot be used. Values are looked
+    up lazily, because a template uses few of them.
     """
 
     __slots__ = ("_more", "_node", "_resource", "_token")
@@ -46,7 +46,7 @@ class TemplateValues(Mapping[str, str]):
     def __init__(
         self, resource: Resource, *, node: str, token: int, more: Mapping[str, str] = MappingProxyType({})
     ) -> None:
-        """*more* has further values, which take precedence over the resource's fields."""
+        """Values in *more* take precedence over the resource's fields."""
         self._resource = resource
         self._node = node
         self._token = token
@@ -85,27 +85,27 @@ class TemplateValues(Mapping[str, str]):
 
 
 def quoted(value: str) -> str:
-    """Percent-encode *value* so that it can stand anywhere in a url (RFC 3986, section 2.3)."""
+    """Percent-encode *value* for use anywhere in a URL (RFC 3986, section 2.3)."""
     # Most ids need no encoding, and this check costs less than `quote`.
     return value if _UNRESERVED.issuperset(value) else quote(value, safe="")
 
 
 def as_parameter(secret: str) -> str:
     """
-    Percent-encode *secret* so that it can be the value of a parameter in a url.
+    Percent-encode *secret* for use as a query parameter value.
 
-    Each "%XX" in it stays: a third party may give a key that is encoded already.
+    Existing "%XX" sequences are kept, because some providers issue keys that are already encoded.
     """
     return _NO_VALUE.sub(lambda some: quote(some[0], safe=""), secret)
 
 
 def in_url(name: str, value: str, before: str) -> str:
     """
-    Encode a value for a url; for the argument *encode* of `render`.
+    Encode a value for a URL. Pass this as *encode* to `render`.
 
-    Ids, names of nodes and secrets are percent-encoded, because "/" or "?" in them would change the parts of the url.
-    Fields are inserted as they are. So is a secret that is the url or its beginning, such as "https://api.example.com",
-    or its query, such as "sv=2024&sig=a%2Bb" after "?".
+    Ids, node names and secrets are percent-encoded, because "/" or "?" in them would change the structure of the URL.
+    Fields are inserted verbatim. So is a secret that forms the start of the URL, such as "https://api.example.com", or
+    its query, such as "sv=2024&sig=a%2Bb" after "?".
     """
     if name.startswith(_SECRETS):
         if before.endswith("="):
@@ -117,13 +117,13 @@ def in_url(name: str, value: str, before: str) -> str:
 
 _SECRETS = tuple(f"{source}:" for source in SECRET_SOURCES)
 
-# At least one parameter has a value: "=" at the end may be of a key in base64.
+# Requires a parameter with a value, because a trailing "=" may be base64 padding.
 _QUERY = re.compile(r"[^=&#\s]+=[^=&#\s][^#\s]*")
 
 # RFC 3986, section 3.1.
 _BEGINNING = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
 
-# What cannot stand in the value of a parameter.
+# Characters that must be encoded in a parameter value.
 _NO_VALUE = re.compile(r"%(?![0-9A-Fa-f]{2})|[^%A-Za-z0-9._~-]+")
 
 
@@ -131,17 +131,17 @@ _UNRESERVED = frozenset(ascii_letters + digits + "-._~")
 
 
 def blame(template: str, values: Mapping[str, str]) -> str:
-    """Return a remark on a field because of which the url *template* cannot be used; "" if none is to blame."""
+    """Return a hint about the field whose value makes the URL *template* invalid, or an empty string."""
     for name in names_in(template):
         value = values.get(name, "") if ":" not in name and name not in ("id", "node") else ""
         if " " in value or "#" in value or not value.isprintable():
-            return f"; {name!r} has a space, a # or a control character: write {{{FIELD_PREFIX}{name}}} if it is text"
+            return f"; {name!r} contains a space, # or control character; write {{{FIELD_PREFIX}{name}}} to encode it"
     return ""
 
 
 def render(template: str, values: Mapping[str, str], encode: Callable[[str, str, str], str] | None = None) -> str:
     """
-    Fill in *template*.
+    Render *template* with *values*.
 
     Args:
         encode: Called with each name, its value and all text before it; returns the text to insert.
@@ -164,7 +164,7 @@ def render(template: str, values: Mapping[str, str], encode: Callable[[str, str,
 
 
 def render_json(template: Json, values: Mapping[str, str]) -> Json:
-    """Fill in every string inside *template*, but not the names of members. Raises TemplateError."""
+    """Render every string in *template*, except object keys. Raises TemplateError."""
     if isinstance(template, str):
         return render(template, values)
     if isinstance(template, list):
@@ -187,16 +187,16 @@ def names_in(template: str) -> list[str]:
 
 
 def is_in_template(resource: Resource, name: str) -> bool:
-    """Whether a template in *resource* seems to contain the field *name*."""
-    # Text in braces stays as it is in the text of an object.
+    """Return whether a template in *resource* appears to use the field *name*."""
+    # `repr` leaves placeholders intact, even in nested values.
     shown = repr(resource.fields)
     return f"{{{name}}}" in shown or f"{{{FIELD_PREFIX}{name}}}" in shown
 
 
-# A template is searched for secrets and then filled in, and thousands of resources may have the same one.
+# Cached because each template is parsed twice, for secrets and for rendering, and many resources may share it.
 @lru_cache(maxsize=256)
 def _parts(template: str) -> tuple[tuple[str, str | None], ...]:
-    """Split *template* into pairs of text and the name that follows it; None if no name follows."""
+    """Split *template* into pairs of literal text and the following placeholder name, or None."""
     try:
         parts = tuple(_formatter.parse(template))
     except ValueError as error:
@@ -214,11 +214,11 @@ def _name(name: str | None, form: str | None, conversion: str | None) -> str | N
 
 def _unknown(name: str, values: Mapping[str, str]) -> TemplateError:
     known = ", ".join(sorted(known for known in values if ":" not in known))
-    return TemplateError(f"{{{name}}} is not known here (known: {known}); write {{{{ for a brace")
+    return TemplateError(f"{{{name}}} is not defined (available: {known}); write {{{{ for a brace")
 
 
 def _scalar(value: Json, name: str) -> str | float:
-    """Return *value* if it can stand in a text. Raises KeyError."""
+    """Return *value* if it is a string, number or boolean. Raises KeyError otherwise."""
     if not isinstance(value, (str, int, float)):
         raise KeyError(name)
     return value

@@ -3,14 +3,14 @@
 
     Rule 1.  The hold is checked right before a request is written. Connecting may take seconds, and if the process is
              frozen meanwhile, another node may have taken the resource over.
-    Rule 2.  Redirects are not followed: they would take the headers, and the secrets in them, to another server.
-    Rule 3.  Cookies are not kept: what a server sets for one resource is not for another one.
-    Rule 4.  No more of a body is read than the caller allows, unpacked.
-    Rule 5.  A connection that was kept from an earlier request may be lost, or have an answer on it that belongs to no
-             request. Neither is a failure of this request: it is sent on a new connection (RFC 9110, section 9.2.2).
-             So it is if the name of the server has another address by now.
+    Rule 2.  Redirects are not followed: they would send the headers, including secrets, to another server.
+    Rule 3.  Cookies are not stored, so that they cannot leak from one resource to another.
+    Rule 4.  The caller's size limit applies to the decompressed body.
+    Rule 5.  A pooled connection may be dead, or have an unsolicited response waiting. Neither fails the request: it is
+             sent on a new connection (RFC 9110, section 9.2.2). The same applies if the hostname now resolves to a
+             different address.
 
-The one module of the kinds and sources that knows aiohttp. Loading aiohttp takes tenths of a second, so this module is
+Among kinds and sources, only this module imports aiohttp. That takes several hundred milliseconds, so this module is
 imported when the first resource needs it.
 """
 
@@ -51,40 +51,42 @@ from pydrm.system.dns import Address, numeric_host, resolve
 KEEPALIVE_S = 15.0
 READ_BYTES = 64 * 1024
 
-# The most for a connection, however long a request may take: a long poll may take an hour.
+# Independent of the request timeout, which may be an hour for a long poll.
 CONNECT_TIMEOUT_S = 30.0
 
-# How long the body of a response is read that only matters for its status, to keep the connection.
+# How long to drain an unneeded response body in order to reuse the connection.
 DRAIN_S = 1.0
 
-# A connection that is never idle would stay with an address that its name has no more. So the name is looked up again
-# after this time, and the connection is kept if there is no answer soon.
+# A busy connection would never notice a DNS change, so the hostname is resolved again after this time. If the lookup
+# times out, the connection is kept.
 LOOK_UP_AGAIN_S = 10.0
 LOOK_UP_TIMEOUT_S = 1.0
 
-# For how long the addresses of a name are used for new connections. Many servers close the connection after each
-# response, and a look-up for each request would be a burden for the name server.
-NAMES_KEPT_S = 10.0
-NAMES_KEPT_MAX = 1000
+# The lifetime of the DNS cache for new connections. Many servers close the connection after each response, and a lookup
+# per request would overload the resolver.
+DNS_CACHE_TTL_S = 10.0
+DNS_CACHE_MAX = 1000
 
 # A longer line or header makes a response malformed. aiohttp's own limit, 8,190 bytes, is below what some servers send.
 HEADER_BYTES_MAX = 64 * 1024
 
-# Returns why an address must not be connected to, or "".
+# Returns the reason why an address is forbidden, or "".
 AddressCheck = Callable[[str], str]
 
 
 @attrs.define
-class _Sending:
+class _RequestState:
     """
+    The state of one request.
+
     Attributes:
         proxy: The proxy that the request goes through.
-        begun: Whether some of the request may have left.
-        connects: Whether a connection was made for this request.
-        kept: Whether the request was written to a connection that was kept from an earlier one.
-        fresh: Whether no kept connection may be used.
-        unpacked: Whether aiohttp unpacks the response.
-        received: The beginning of what came on the connection since the request was sent, if only the status matters.
+        begun: Whether any part of the request may have been sent.
+        connects: Whether a new connection was opened for this request.
+        kept: Whether the request was written to a pooled connection.
+        fresh: Whether a new connection is required.
+        unpacked: Whether aiohttp decompresses the response.
+        received: The first bytes of the response, recorded if only the status matters.
     """
 
     hold: Hold
@@ -98,40 +100,40 @@ class _Sending:
     received: bytearray | None = None
 
 
-class _KeptUnusable(aiohttp.ClientError):
-    """Nothing was written, because the connection is an old one that cannot be trusted. It is closed."""
+class _StaleConnection(aiohttp.ClientError):
+    """A pooled connection was stale and has been closed. Nothing was written."""
 
 
 class _NotConnected(aiohttp.ClientError):
-    """There is no connection; the cause says why."""
+    """Connecting failed; see `__cause__`."""
 
 
-_sending: ContextVar[_Sending] = ContextVar("pydrm_sending")
+_sending: ContextVar[_RequestState] = ContextVar("pydrm_sending")
 
 _tls = TlsContexts("http/1.1")
-# Made here, because this module is imported in a thread.
+# Create the default context now, while this module is being imported in a thread.
 _tls.of()
 
 
-# Pollers request some thousands of urls again and again; yarl's own cache is for some hundred.
+# Pollers request thousands of URLs repeatedly, and yarl's own cache only holds a few hundred.
 @lru_cache(maxsize=16_384)
 def _parsed(url: str) -> URL:
-    # Unless it is said to be encoded, yarl decodes what it deems needless, and a signature over the url is wrong then.
+    # Without `encoded=True`, yarl normalizes percent-encoding, which breaks signed URLs.
     return URL(as_sent(url), encoded=True)
 
 
 class HttpClient:
     """
-    To be made, used and closed on the app's loop.
+    An HTTP client with guarded connections. Create, use and close it on the application's event loop.
 
     Args:
-        owner: The hold that has this client for itself, and with which the connections are cut. None: several holds
-            share the connections, which are cut when the lease of the node ends.
-        route: Where all requests go through, and which CAs are trusted.
-        check: Asked about each address of a server before it is connected to, also if a proxy does that. The addresses
-            of the proxy itself are not checked.
-        keepalive_s: How long a connection stays open for the next request; None: each request has its own.
-        unpacks: Whether bodies are unpacked as their Content-Encoding says.
+        owner: The hold that owns this client; its connections are aborted when the hold ends. If None, connections are
+            shared by several holds and aborted when the node's lease expires.
+        route: The proxy and trusted CAs for all requests.
+        check: Called with each address of a server before connecting, even through a proxy. The addresses of the proxy
+            itself are not checked.
+        keepalive_s: How long an idle connection stays open; None disables connection reuse.
+        decompress: Whether to decompress bodies according to Content-Encoding.
 
     Attributes:
         route: See above.
@@ -144,21 +146,21 @@ class HttpClient:
         route: Route = DIRECT,
         check: AddressCheck | None = None,
         keepalive_s: float | None = KEEPALIVE_S,
-        unpacks: bool = True,
+        decompress: bool = True,
     ) -> None:
         self._owner = owner
         self.route = route
         self._check = check
-        self._unpacks = unpacks
+        self._unpacks = decompress
         self._names: dict[tuple[str, int], tuple[float, list[Address]]] = {}
         keeping: dict[str, Any] = {"force_close": True} if keepalive_s is None else {"keepalive_timeout": keepalive_s}
         self._session = aiohttp.ClientSession(
             # Connections are limited by budgets, for the cluster as a whole.
             connector=_Connector(self._connect, limit=0, **keeping),
             cookie_jar=aiohttp.DummyCookieJar(),
-            # aiohttp takes no body that is not packed as its header says, and one that is cut short.
+            # aiohttp rejects bodies that do not match their Content-Encoding, and accepts truncated ones.
             auto_decompress=False,
-            headers={"Accept-Encoding": "gzip, deflate"} if unpacks else None,
+            headers={"Accept-Encoding": "gzip, deflate"} if decompress else None,
             request_class=_Request,
             max_line_size=HEADER_BYTES_MAX,
             max_field_size=HEADER_BYTES_MAX,
@@ -181,14 +183,14 @@ class HttpClient:
         Send one request under *hold* and return the response.
 
         Args:
-            status_only: Return a response without its body, which may be too long, malformed, or never end.
+            status_only: Discard the body, which may then be too long, malformed or endless.
 
         Raises:
-            RequestFailed: There was no whole response within *timeout_s*, or it is malformed.
-            BodyTooLong: The body has more than *bytes_max*.
-            Fenced: The hold was over before the request was written.
+            RequestFailed: No complete response arrived within *timeout_s*, or it is malformed.
+            BodyTooLong: The body exceeds *bytes_max*.
+            Fenced: The hold ended before the request was written.
         """
-        sending = _Sending(hold, timeout_s, unpacked=self._unpacks and _wants_other_codings(headers))
+        sending = _RequestState(hold, timeout_s, unpacked=self._unpacks and _wants_other_codings(headers))
         if status_only:
             sending.received = bytearray()
         _sending.set(sending)
@@ -205,11 +207,11 @@ class HttpClient:
                     await _drain(response, bytes_max)
                     content = b""
                 else:
-                    unpacks = self._unpacks and not sending.unpacked
-                    content = b"" if method == "HEAD" else await _read(response, bytes_max, unpacks=unpacks)
+                    decompress = self._unpacks and not sending.unpacked
+                    content = b"" if method == "HEAD" else await _read(response, bytes_max, decompress=decompress)
                 return HttpResponse(response.status, response.headers, content)
         except TimeoutError:
-            raise RequestFailed(f"no answer within {timeout_s:g} s", sent=sending.begun) from None
+            raise RequestFailed(f"no response within {timeout_s:g} s", sent=sending.begun) from None
         except (aiohttp.ClientError, OSError, ValueError) as error:
             if sending.received is not None and isinstance(error, aiohttp.ClientResponseError):
                 # aiohttp drops the status if the response is malformed later on.
@@ -224,13 +226,13 @@ class HttpClient:
         await self._session.close()
 
     async def _request(
-        self, sending: _Sending, method: str, url: URL, headers: Mapping[str, str], body: bytes | str | None
+        self, sending: _RequestState, method: str, url: URL, headers: Mapping[str, str], body: bytes | str | None
     ) -> aiohttp.ClientResponse:
-        """Send a request and return the response, whose body is still to be read. This is rule 5."""
+        """Send a request and return the response with its body unread. Implements rule 5."""
         forwarder: URL | None = None
         if sending.proxy is not None and _forwards(sending.proxy, url):
             headers = {**headers, **proxy_authorization(sending.proxy)}
-            # Because of it, aiohttp puts the whole url into the request.
+            # With a proxy, aiohttp puts the absolute URL in the request line.
             forwarder = URL.build(scheme="http", host=sending.proxy.host, port=sending.proxy.port)
         while True:
             try:
@@ -243,17 +245,17 @@ class HttpClient:
                     proxy=forwarder,
                     auto_decompress=sending.unpacked,
                 )
-            except _KeptUnusable:
+            except _StaleConnection:
                 continue
             except (aiohttp.ServerDisconnectedError, aiohttp.ClientOSError):
                 if not sending.kept:
                     raise
             else:
-                # The server may have sent it before the request came (RFC 9110, section 15.5.9).
+                # The server may have sent the 408 before the request arrived (RFC 9110, section 15.5.9).
                 if response.status != 408 or not sending.kept:
                     return response
                 response.close()
-            # Where one kept connection was lost, the others probably are, too.
+            # If one pooled connection was lost, the others probably are too.
             sending.kept, sending.fresh = False, True
 
     async def _connect(self, url: URL) -> ResponseHandler:
@@ -274,18 +276,18 @@ class HttpClient:
         return await connect_to(hold, make, target, proxy, timeout_s=timeout_s, shared=shared)
 
     async def _look_up(self, host: str, port: int) -> list[Address]:
-        """Return the addresses of *host*. Raises OSError if one of them is refused."""
+        """Resolve *host*. Raises OSError if any of its addresses is forbidden."""
         now_s = asyncio.get_running_loop().time()
         until_s, addresses = self._names.get((host, port), (now_s, []))
         if until_s > now_s:
             return addresses
         addresses = await resolve(host, port)
         if self._check is None:
-            if len(self._names) >= NAMES_KEPT_MAX:
+            if len(self._names) >= DNS_CACHE_MAX:
                 self._names.clear()
-            self._names[host, port] = (now_s + NAMES_KEPT_S, addresses)
+            self._names[host, port] = (now_s + DNS_CACHE_TTL_S, addresses)
             return addresses
-        # Not kept, so what was checked is what is connected to.
+        # Not cached, so that the connection uses exactly the addresses that were checked.
         for problem in filter(None, map(self._check, map(numeric_host, addresses))):
             raise OSError(f"{host}: {problem}")
         return addresses
@@ -293,8 +295,10 @@ class HttpClient:
 
 class _Protocol(ResponseHandler):
     """
+    A response handler that can record the response head.
+
     Attributes:
-        received: Gets the beginning of what arrives, up to the end of the headers.
+        received: If set, collects incoming bytes up to the end of the headers.
     """
 
     received: bytearray | None = None
@@ -314,7 +318,7 @@ class _Protocol(ResponseHandler):
 
 
 class _Connector(aiohttp.BaseConnector):
-    """Keeps connections, and has *connect* make them."""
+    """A connection pool that opens connections with *connect*."""
 
     def __init__(self, connect: Callable[[URL], Awaitable[ResponseHandler]], **keeping: Any) -> None:
         super().__init__(**keeping)
@@ -325,7 +329,7 @@ class _Connector(aiohttp.BaseConnector):
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 return await self._connect(req.url)
         except (OSError, ValueError) as error:
-            problem = str(error) or f"no answer within {CONNECT_TIMEOUT_S:g} s"
+            problem = str(error) or f"no response within {CONNECT_TIMEOUT_S:g} s"
             raise _NotConnected(f"cannot connect to {req.url.host}:{req.url.port}: {problem}") from error
 
 
@@ -333,13 +337,11 @@ class _Request(aiohttp.ClientRequest):
     async def send(self, conn: Any) -> aiohttp.ClientResponse:
         sending = _sending.get()
         sending.kept, sending.connects = not sending.connects, False
-        if sending.kept and (
-            sending.fresh or await _has_moved(conn, sending.proxy or self.url) or not _is_silent(conn)
-        ):
-            raise _KeptUnusable
+        if sending.kept and (sending.fresh or await _has_moved(conn, sending.proxy or self.url) or not _is_idle(conn)):
+            raise _StaleConnection
         # Nothing may be awaited from here on.
         if not sending.hold.valid:
-            raise Fenced(f"the hold under token {sending.hold.token} was over before the request was sent")
+            raise Fenced(f"the hold under token {sending.hold.token} ended before the request was sent")
         sending.begun = True
         if sending.received is not None:
             sending.received.clear()
@@ -347,18 +349,18 @@ class _Request(aiohttp.ClientRequest):
         return await super().send(conn)
 
 
-# When the name of the server was looked up last, by kept connection.
+# The time of the last DNS lookup for each pooled connection.
 _looked_up_at_s: WeakKeyDictionary[Any, float] = WeakKeyDictionary()
 
 
 async def _has_moved(conn: Any, to: URL | Proxy) -> bool:
-    """Whether the host of *to* no longer has the address that a kept connection leads to."""
+    """Return whether the host of *to* no longer resolves to the peer address of a pooled connection."""
     now_s = asyncio.get_running_loop().time()
     if now_s - _looked_up_at_s.setdefault(conn.protocol, now_s) < LOOK_UP_AGAIN_S:
         return False
     _looked_up_at_s[conn.protocol] = now_s
     host, peer = to.host or "", conn.transport.get_extra_info("peername")
-    # An address is not looked up. The last label of a name is no number (RFC 3696, section 2).
+    # Skip IP addresses. The last label of a hostname is never numeric (RFC 3696, section 2).
     if peer is None or ":" in host or host[-1:].isdigit():
         return False
     with contextlib.suppress(OSError, UnicodeError):
@@ -368,60 +370,60 @@ async def _has_moved(conn: Any, to: URL | Proxy) -> bool:
 
 
 def _forwards(proxy: Proxy, url: URL) -> bool:
-    """Whether *proxy* gets the request itself, and not only the connection (RFC 9112, section 3.2.2)."""
+    """Return whether *proxy* forwards the request instead of tunnelling it (RFC 9112, section 3.2.2)."""
     return url.scheme == "http" and proxy.scheme in ("http", "https")
 
 
-def _is_silent(conn: Any) -> bool:
-    """Whether a kept connection is open, and nothing came on it since its last response (RFC 9112, section 9.2)."""
+def _is_idle(conn: Any) -> bool:
+    """Return whether a pooled connection is open and has no unsolicited data (RFC 9112, section 9.2)."""
     if conn.protocol.should_close:
         return False
-    # Unread data counts, too.
+    # Also check for data that the event loop has not read yet.
     arrived = select.poll()
     arrived.register(conn.transport.get_extra_info("socket").fileno(), select.POLLIN)
     return not arrived.poll(0)
 
 
 async def _drain(response: aiohttp.ClientResponse, bytes_max: int) -> None:
-    """Read the body, so that the connection can be kept. Cut the connection if that is not quickly done."""
+    """Read the body so that the connection can be reused. Close the connection if that takes too long."""
     try:
         async with asyncio.timeout(DRAIN_S):
-            await _read(response, bytes_max, unpacks=False)
+            await _read(response, bytes_max, decompress=False)
     except (BodyTooLong, aiohttp.ClientError, OSError, ValueError):
         response.close()
 
 
-async def _read(response: aiohttp.ClientResponse, bytes_max: int, *, unpacks: bool) -> bytes:
-    """Return the whole body. Raises BodyTooLong, with the connection cut, if it has more than *bytes_max*."""
+async def _read(response: aiohttp.ClientResponse, bytes_max: int, *, decompress: bool) -> bytes:
+    """Return the whole body. If it exceeds *bytes_max*, close the connection and raise BodyTooLong."""
     length = response.content_length
     if length is not None and length <= bytes_max and "Content-Encoding" not in response.headers:
         return await response.read()
     if length is not None and length > bytes_max:
         response.close()
         raise BodyTooLong(f"the body has {length} bytes, more than {bytes_max}")
-    unpacker = Decompressor(response.headers.get("Content-Encoding", "") if unpacks else "")
+    decompressor = Decompressor(response.headers.get("Content-Encoding", "") if decompress else "")
     chunks, size = [], 0
-    # Unpacked as it is read, so a small response that unpacks to a huge one is cut off as well.
+    # Decompress incrementally, so that the limit also stops decompression bombs.
     async for chunk in response.content.iter_chunked(READ_BYTES):
-        chunks.append(unpacker.feed(chunk, bytes_max - size))
+        chunks.append(decompressor.feed(chunk, bytes_max - size))
         size += len(chunks[-1])
         if size > bytes_max:
             response.close()
             raise BodyTooLong(f"the body has more than {bytes_max} bytes")
-    return b"".join([*chunks, unpacker.end()])
+    return b"".join([*chunks, decompressor.end()])
 
 
 def _wants_other_codings(headers: Mapping[str, str]) -> bool:
-    """Whether a request with *headers* asks for a packed body that `Decompressor` does not know, and aiohttp may."""
+    """Return whether *headers* accept an encoding that `Decompressor` does not support but aiohttp may."""
     asked = "".join(value.lower() for name, value in headers.items() if name.lower() == "accept-encoding")
     return "br" in asked or "zstd" in asked
 
 
 def _text_of(error: Exception) -> str:
-    """A description of *error* without the url, which may hold a secret."""
+    """Describe *error* without the URL, which may contain a secret."""
     match error:
         case aiohttp.InvalidURL():
-            return "the url cannot be used"
+            return "invalid URL"
         case aiohttp.ClientResponseError():
             # `str(error)` would contain the whole request.
             return f"the response is malformed: {error.message.splitlines()[0] if error.message else error.status}"

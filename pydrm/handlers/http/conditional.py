@@ -1,7 +1,7 @@
 """
 `validators`: reads the ETag and Last-Modified that make the next request conditional (RFC 9110, section 13).
 
-One rule for polled urls and for sources. Pure.
+Shared by polls and sources. Pure.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ import datetime
 import email.utils
 from collections.abc import Mapping
 
-# Another change in the second of Last-Modified would have the same Last-Modified, and with many servers the same ETag,
-# because they derive it from that time (RFC 9110, section 8.8.2.2). The times have no fractions, so 1 s may be 0.1 s.
-CHANGED_LATELY_S = 2.0
+# A second change within the same second has the same Last-Modified, and on many servers the same ETag, because they
+# derive it from that time (RFC 9110, section 8.8.2.2). Timestamps are truncated, so a difference of 1 s may be 0.1 s.
+RECENT_CHANGE_S = 2.0
 
 # Both must fit into a checkpoint.
 VALIDATOR_BYTES_MAX = 512
@@ -20,13 +20,13 @@ VALIDATOR_BYTES_MAX = 512
 
 def validators(headers: Mapping[str, str]) -> tuple[str, str] | None:
     """
-    Return ETag and Last-Modified as they were received, each "" if it is missing or cannot be kept.
+    Return ETag and Last-Modified verbatim; each is "" if it is missing or cannot be stored.
 
-    None: the content was changed right before it was sent, so the next request must have no condition.
+    Return None if the content changed just before it was sent, in which case the next request must be unconditional.
     """
     etag, modified = headers.get("ETag", ""), headers.get("Last-Modified", "")
     changed_at_s, sent_at_s = http_date_s(modified), http_date_s(headers.get("Date", ""))
-    if changed_at_s is not None and sent_at_s is not None and sent_at_s - changed_at_s < CHANGED_LATELY_S:
+    if changed_at_s is not None and sent_at_s is not None and sent_at_s - changed_at_s < RECENT_CHANGE_S:
         return None
     return _kept(etag), _kept(modified)
 

@@ -1,15 +1,15 @@
 """
-`asked_wait_s` and `retry_after_s`: read from a refusal for how long its server wants to be left alone.
+Parses rate limit headers to find out how long a server asks clients to wait.
 
     Retry-After, X-Retry-After                  seconds or a date (RFC 9110, section 10.2.3), or Unix time
-    Retry-After-Ms, X-Ms-Retry-After-Ms         milliseconds, as APIs of Azure have it
+    Retry-After-Ms, X-Ms-Retry-After-Ms         milliseconds, as in Azure APIs
     RateLimit, RateLimit-Reset                  seconds (drafts of the IETF's working group HTTPAPI)
-    X-RateLimit-Reset, X-RateLimit-Reset-After  seconds or Unix time, as many APIs have it
+    X-RateLimit-Reset, X-RateLimit-Reset-After  seconds or Unix time, as in many APIs
 
-Some write "1m30s" for the seconds, or a date of ISO 8601.
+Durations such as "1m30s" and ISO 8601 dates are accepted too.
 
-These headers come from outside and decide how long a resource is down. So the time is bounded, and a malformed header
-is ignored.
+These headers are untrusted and determine how long a resource is down, so the delay is capped and malformed headers are
+ignored.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from functools import partial
 
 from pydrm.core.decide.budgets import HOLDBACK_MS_MAX
 
-# All nodes leave a third party alone for a day at most. Some ban a client that comes back too soon for days, and a
-# header that was set by mistake must not cost more.
+# A cooldown lasts at most a day. Some servers ban clients that retry too early for days, but a header set by mistake
+# must not cause a longer outage.
 RETRY_AFTER_S_MAX = HOLDBACK_MS_MAX / 1000
 
-# Some APIs send parts of seconds, as in "2.0", which RFC 9110 does not have.
+# Some APIs send fractional seconds, such as "2.0", although RFC 9110 does not allow them.
 _NUMBER = r"[0-9]{1,9}(?:\.[0-9]{1,9})?"
 _SECONDS = re.compile(_NUMBER)
 _UNITS_S = {"h": 3600.0, "m": 60.0, "s": 1.0, "ms": 0.001}
 _PART = re.compile(rf"({_NUMBER}) ?(ms|[hms])(?:ec|in|our|econd|inute)?s?(?![a-z]) ?", re.IGNORECASE)
-# From the year 2001 on, in seconds, or also in milliseconds or less.
+# Timestamps from 2001 onwards, in seconds, milliseconds, microseconds or nanoseconds.
 _UNIX_TIME = re.compile(r"([0-9]{10})(?:[0-9]{3}|[0-9]{6}|[0-9]{9}|\.[0-9]{1,9})?")
 _ISO_8601 = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}[T ][0-9]{2}:[0-9]{2}.*", re.IGNORECASE)
 
@@ -44,32 +44,32 @@ _REMAINING_IN_ONE = re.compile(r"\b(?:remaining|r)=([0-9]+)")
 _RESET_IN_ONE = re.compile(r"\b(?:reset|t)=([0-9]+)")
 _POLICY = re.compile(r'"[^"]*"[^,"]*')
 
-# RFC 6585, section 4; and the one that was in use before.
+# 429 is from RFC 6585, section 4; 420 is its unofficial predecessor.
 _TOO_MANY = (429, 420)
-# Unavailable, and "overloaded" with some APIs. Behind one host there may be many services, so it may be about one only.
+# Service Unavailable, and "overloaded" in some APIs. These may concern only one of several services behind a host.
 OVERLOADED = (503, 529)
 
 # Request Timeout, and Too Early: the same request may be sent again (RFC 9110, section 15.5.9; RFC 8470, section 5.2).
-_PASSING = (408, 425)
+_TRANSIENT_STATUSES = (408, 425)
 
 
 def asked_wait_s(
     status: int, header: Callable[[str], str], *, wall: float, most_s: float = RETRY_AFTER_S_MAX
 ) -> float | None:
     """
-    Return for how many seconds the sender of a refusal wants to be left alone, at most *most_s*.
+    Return the delay in seconds that an error response requests, capped at *most_s*.
 
-    0 means that it does, but names no time. None means that the refusal is about something else.
+    Return 0 for a rate limit without a delay, and None if the response is not a rate limit.
 
     Args:
-        status: The HTTP status, which is no success.
+        status: The HTTP status of the unsuccessful response.
         header: Returns the value of a header, or "".
         wall: This node's time in seconds since the epoch.
     """
     read = partial(retry_after_s, date=header("Date"), wall=wall, most_s=most_s)
-    told_s = _first([*map(header, _RETRY_AFTER), *[f"{header(name)}ms" for name in _RETRY_AFTER_MS]], read)
-    if told_s is not None:
-        return told_s
+    delay_s = _first([*map(header, _RETRY_AFTER), *[f"{header(name)}ms" for name in _RETRY_AFTER_MS]], read)
+    if delay_s is not None:
+        return delay_s
     in_one = _used_up(header("RateLimit"))
     left = _REMAINING_IN_ONE.findall(in_one) or [text for text in map(header, _REMAINING) if text]
     used_up = any(text.strip() in ("0", "0.0") for text in left)
@@ -85,38 +85,38 @@ def _first(texts: Iterable[str], read: Callable[[str], float | None]) -> float |
 
 
 def _used_up(limits: str) -> str:
-    """Return the policy in the header RateLimit that is used up and lasts longest; *limits* if it has only one."""
+    """Return the exhausted policy in a RateLimit header that resets last, or *limits* if there is none."""
     used_up = [policy for policy in _POLICY.findall(limits) if "0" in _REMAINING_IN_ONE.findall(policy)]
     return max(used_up, key=lambda policy: max(map(int, _RESET_IN_ONE.findall(policy)), default=0), default=limits)
 
 
 def may_soon_pass(status: int) -> bool:
     """
-    Whether a request that was answered with *status* may soon be answered, if `asked_wait_s` returns None.
+    Return whether *status* indicates a transient failure, given that `asked_wait_s` returned None.
 
-    A server that is broken may soon be mended. After any other refusal the next request is not sooner than usual.
+    Transient failures are retried early. After any other error, the next request is sent at the usual time.
     """
-    return status >= 500 or status in _PASSING
+    return status >= 500 or status in _TRANSIENT_STATUSES
 
 
 def retry_after_s(value: str, *, date: str, wall: float, most_s: float = RETRY_AFTER_S_MAX) -> float | None:
     """
-    Return the seconds to wait, above 0 and at most *most_s*; None if *value* is missing, malformed or in the past.
+    Return the positive delay in seconds, capped at *most_s*, or None if *value* is missing, malformed or in the past.
 
     Args:
-        value: The header Retry-After as it was received, or "".
-        date: The header Date of the same response, or "". If *value* is a date, the wait is counted from there, because
-            the server's clock may be wrong.
+        value: The Retry-After header, or "".
+        date: The Date header of the same response, or "". If *value* is a date, the delay is relative to this one,
+            because the server's clock may be wrong.
         wall: This node's time in seconds since the epoch, used if there is no Date.
     """
-    # Without parameters, and without what a proxy has repeated.
+    # Drop parameters, and duplicates added by a proxy.
     value = value.partition(";")[0].strip(' "')
     several = value.split(",")
     value = several[0] if all(map(_SECONDS.fullmatch, map(str.strip, several))) else value
-    told_s = _seconds(value)
-    if told_s is not None:
-        # Less than a second would be a hundred requests in one.
-        seconds = max(told_s, 1.0) if told_s else 0.0
+    delay_s = _seconds(value)
+    if delay_s is not None:
+        # Wait at least a second; a tiny delay would allow a hundred requests per second.
+        seconds = max(delay_s, 1.0) if delay_s else 0.0
     else:
         unix_time = _UNIX_TIME.fullmatch(value)
         at = float(unix_time[1]) if unix_time is not None else _moment(value)
@@ -128,7 +128,7 @@ def retry_after_s(value: str, *, date: str, wall: float, most_s: float = RETRY_A
 
 
 def _seconds(text: str) -> float | None:
-    """Return the seconds in "90", "1m30s" or "90 seconds"; None if *text* is something else."""
+    """Parse a duration such as "90", "1m30s" or "90 seconds". Return None if *text* is not one."""
     if _SECONDS.fullmatch(text):
         return float(text)
     if not text or _PART.sub("", text):
@@ -137,7 +137,7 @@ def _seconds(text: str) -> float | None:
 
 
 def _moment(text: str) -> float | None:
-    """Return a date of HTTP or ISO 8601 in seconds since the epoch; None if it is malformed."""
+    """Parse an HTTP or ISO 8601 date into seconds since the epoch. Return None if it is malformed."""
     try:
         parsed = datetime.fromisoformat(text) if _ISO_8601.fullmatch(text) else parsedate_to_datetime(text)
         # A date without a zone is in UTC (RFC 9110, section 5.6.7).

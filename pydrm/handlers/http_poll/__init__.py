@@ -1,3 +1,3 @@
 """
-The kind "http_poll": a url that is requested at an interval.
+The "http_poll" kind: a URL that is requested at an interval.
 """

@@ -1,16 +1,16 @@
 """
-`CircuitBreakers`: pauses the requests of this node to hosts and urls that fail. Sans I/O.
+`CircuitBreakers`: suspends this node's requests to failing hosts and URLs. Sans I/O.
 
 Each host has a circuit breaker (Nygard, "Release It!", 2007), so thousands of pollers do not send requests to a host
 that is down. Each node has its own breakers, because a host may be unreachable from one node only.
 
-    what failed                                     whose breaker counts it
-    no connection                                   the host's
-    connected, but no answer, or a status from 500  the url's: behind one host there may be many services
+    failure                                  counted by the breaker of
+    connection failed                        the host
+    no response, or a status of 500 or more  the URL, because one host may front many services
 
     closed     Requests are sent. After FAILURES_MAX failures in a row the breaker opens.
     open       No request is sent, for a time that doubles with each failed probe.
-    half-open  The time is over. One request is sent as a probe, and its result closes or opens the breaker.
+    half-open  That time has passed. One request is sent as a probe, and its result closes or opens the breaker.
 """
 
 from __future__ import annotations
@@ -28,8 +28,10 @@ HOSTS_MAX = 10_000
 @attrs.define
 class _CircuitBreaker:
     """
+    The state of one breaker.
+
     Attributes:
-        failures: Failures in a row.
+        failures: The number of consecutive failures.
         open_s: How long the breaker stays open when it opens next.
         until: When the next probe may be sent.
         probe_until: When a probe without a result counts as lost.
@@ -44,19 +46,19 @@ class _CircuitBreaker:
 
 
 class CircuitBreakers:
-    """A host is what stands for one in the arguments, such as its origin and the proxy that leads there."""
+    """Circuit breakers by host and URL. A host is any hashable key, such as an origin and its proxy."""
 
     def __init__(self) -> None:
-        # By host and url, with "" for the host itself: a url without a path may be equal to its host. Only those whose
-        # last request failed.
+        # Keyed by host and URL, with "" for the host itself, because a URL without a path may equal its host. Only
+        # contains entries whose last request failed.
         self._circuits: dict[tuple[Hashable, str], _CircuitBreaker] = {}
 
     def admit(self, host: Hashable, now: float, timeout_s: float, *, url: str = "") -> float:
         """
-        Return for how many seconds no request may be sent to *url* at *host*; 0 if one may be sent now.
+        Return the seconds until a request to *url* at *host* is allowed, or 0 if it is allowed now.
 
-        After 0, the caller must report the result by `succeeded`, `failed` or `failed_behind`. A probe whose handler
-        ends before counts as lost after *timeout_s*.
+        If the result is 0, the caller must report the outcome with `succeeded`, `failed` or `failed_behind`. A probe
+        that is never reported counts as lost after *timeout_s*.
         """
         circuits = self._open(host, url)
         wait_s = max((max(circuit.until, circuit.probe_until) - now for circuit in circuits), default=0.0)
@@ -67,21 +69,21 @@ class CircuitBreakers:
         return 0.0
 
     def reason(self, host: Hashable, url: str = "") -> str:
-        """Return why *url* at *host* may get no request; "" if it may."""
+        """Return why the breaker for *url* at *host* is open, or an empty string."""
         return next((circuit.reason for circuit in self._open(host, url)), "")
 
     def succeeded(self, host: Hashable, url: str = "") -> None:
-        """Note that *host* works, and so does *url*: it responded."""
+        """Record that *url* at *host* responded."""
         self._circuits.pop((host, ""), None)
         self._circuits.pop((host, url), None)
 
     def failed_behind(self, host: Hashable, url: str, now: float, reason: str = "") -> None:
-        """Note that *host* accepted a connection, but *url* did not respond, or with a status of 500 or more."""
+        """Record that *host* accepted a connection, but *url* did not respond or returned a server error."""
         self._circuits.pop((host, ""), None)
         self.failed(host, now, reason, url=url)
 
     def failed(self, host: Hashable, now: float, reason: str = "", *, url: str = "") -> None:
-        """Note that *host* could not be connected to, or that *url* of it failed."""
+        """Record a failure to connect to *host*, or a failure of *url* if given."""
         circuit = self._circuits.get((host, url))
         if circuit is None:
             self._forget_old(now)

@@ -1,8 +1,8 @@
 """
-`HttpPoll`: the kind "http_poll", a url that one node at a time requests at an interval.
+The handler of the "http_poll" kind: a URL that one node at a time requests at an interval.
 
-The progress of a poller is in its checkpoint (see `position`). So the next holder polls when the former one would have,
-and does not report the same content again.
+A poller saves its progress in its checkpoint (see `position`), so the next holder keeps the schedule and does not
+report the same content again.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 class HttpPollKind:
     """
-    The fields of a resource are listed in docs/http-poll.md.
+    Polls a URL. The fields are documented in docs/http-poll.md.
 
     A resource is open after its first usable response: one with a status of 200 to 299 whose body is not too long and
     can be decoded. After a move it is open at once if the last poll succeeded.
@@ -43,7 +43,7 @@ class HttpPollKind:
         counts: The responses that did not reach a callback.
     """
 
-    # Connections are guarded, and a handler acts through nothing else.
+    # The handler only uses guarded connections.
     only_guarded_sockets = True
 
     table = FIELDS
@@ -68,7 +68,7 @@ class HttpPollKind:
         return FIELDS.warning(resource)
 
     def group(self, resource: Resource) -> str:
-        """Return the host of the url; "" if it has a template, because each resource may have another host then."""
+        """Return the host of the URL, or "" if the host is a template and may differ between resources."""
         host = urlsplit(str(resource.get("url"))).hostname
         return host if host is not None and "{" not in host else ""
 
@@ -97,12 +97,12 @@ class HttpPollKind:
 
     @contextlib.asynccontextmanager
     async def _shared_client(self, route: Route) -> AsyncIterator[HttpClient]:
-        """Return the client that all holds with *route* share. It is made for the first and closed after the last."""
+        """Yield the client shared by all holds with *route*. It is created on first use and closed after the last."""
         self._users[route] += 1
         try:
             if route not in self._clients:
-                # In a thread, because loading aiohttp takes tenths of a second. sys.modules would not tell whether it
-                # is loaded: a module that another thread is still loading is there already.
+                # Import in a thread, because loading aiohttp is slow. Checking sys.modules is not enough: it also
+                # contains modules that another thread is still loading.
                 module = await asyncio.to_thread(import_module, "pydrm.handlers.http.client")
                 if route not in self._clients:
                     self._clients[route] = module.HttpClient(route=route)

@@ -1,5 +1,5 @@
 """
-`PollPlan`: the fields of an http_poll resource, checked and with their templates filled in. Pure.
+`PollPlan`: the validated and rendered fields of an http_poll resource, and their table. Pure.
 """
 
 from __future__ import annotations
@@ -43,16 +43,17 @@ MAY_HOLD_SECRETS = ("url", "headers", "body")
 @attrs.frozen
 class PollPlan:
     """
+    The configuration of a poller.
+
     Attributes:
-        origin: Scheme, host and port of the url, in one string.
-        jitter_s: A random time up to this is added to each due time.
-        bytes_max: The longest body, unpacked.
-        wait_max_s: The longest time for which Retry-After may delay a poll.
-        fresh_max_s: The longest time for which max-age and Expires may delay it.
-        on_change, on_response, next_request: Names of callbacks, or "".
-        pages_max: The most requests in one poll.
-        digest: A digest of the fields that say what is requested. A checkpoint is used only by a definition with the
-            same digest.
+        origin: The scheme, host and port of the URL.
+        jitter_s: The maximum random delay added to each due time.
+        bytes_max: The maximum size of the decompressed body.
+        wait_max_s: The maximum delay that Retry-After can impose.
+        fresh_max_s: The maximum delay that max-age and Expires can impose.
+        on_change, on_response, next_request: Callback names, or "".
+        pages_max: The maximum number of requests per poll.
+        digest: A digest of the fields that define the request. A checkpoint with a different digest is ignored.
     """
 
     id: str
@@ -98,7 +99,7 @@ class PollPlan:
 
 
 def _body(value: Json, values: Values) -> bytes | None:
-    """Accept anything, fill in its templates, and encode it: a string as it is, other values as JSON."""
+    """Render and encode a request body: a string as UTF-8, any other value as JSON."""
     if value is None:
         return None
     if isinstance(value, str):
@@ -107,7 +108,7 @@ def _body(value: Json, values: Values) -> bytes | None:
 
 
 def _digest(resource: Resource) -> str:
-    # Of the templates, not of their values: a token differs with each holder, and a secret may be renewed.
+    # Hash the unrendered templates: the fencing token differs for each holder, and secrets may be rotated.
     asked = [resource.get(name) for name in ("url", "method", "body", "next_request")]
     return hashlib.sha256(json.dumps(asked, sort_keys=True).encode()).hexdigest()[:16]
 

@@ -11,17 +11,17 @@
 So no request is sent twice, and each change is reported at least once. A poller that is cancelled while it waits for
 step 1 undoes it, because nothing was sent.
 
-**Claims are shared.** A commit costs more than a request. So a poll that is due waits a little for others, and one
-record in the log claims all of them: the node's watermark, the time up to which its polls may have been sent. It is
-never raised ahead of time, because a poll that is claimed but not sent when the node dies is left out. The next holder
-computes the due times from the last saved position, and skips those up to the watermark.
+**Claims are batched.** A commit costs more than a request, so a due poll waits briefly for others, and one Raft log
+entry claims them all: the node's watermark, the time up to which its polls may have been sent. It is never raised in
+advance, because a poll that is claimed but not sent when the node dies is skipped. The next holder computes the due
+times from the last saved position, and skips those up to the watermark.
 
-A poll is claimed alone, by saving its next due time, if that time cannot be computed (the first poll of a run, a late
-poll, jitter, max-age), or if the poll may have to wait for its budget while others are sent.
+A poll is claimed individually, by saving its next due time, if that time cannot be computed (the first poll of a run, a
+late poll, jitter, max-age), or if the poll may have to wait for its budget while others are sent.
 
 **Short intervals are not claimed.** With an interval below `CLAIMED_FROM_S`, many pollers would cause a commit every
-few milliseconds. So step 1 is left out, and step 4 too if nothing is new. The next holder polls at the next instant of
-the resource's phase, which is when the former holder would have polled.
+few milliseconds. So step 1 is skipped, and so is step 4 if nothing changed. The next holder polls at the next instant
+of the resource's phase, which is when the previous holder would have polled.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from msgspec.structs import replace
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.errors import Fenced, Temporary
-from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, Callbacks, call, refuse_late
+from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, Callbacks, call, drop_if_fenced
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.decoding import decoded
 from pydrm.handlers.delivery.log_fields import log_fields
@@ -55,23 +55,23 @@ logger = get_logger(__name__)
 
 CLAIMED_FROM_S = 5.0
 
-# How long a poll may wait for others to be claimed with it: a part of the interval, and at most this time.
+# How long a poll may wait to be batched with others: a fraction of the interval, and an upper limit.
 PATIENCE_PART = 0.04
 PATIENCE_MAX_S = 0.5
 
-# A poll is late if it begins later than this part of the interval, or this time, after it was due.
+# A poll is late if its delay exceeds this fraction of the interval, or this limit.
 LATE_PART = 0.1
 LATE_MAX_S = 2.0
 
-# From this many intervals to the next poll on, the detail says why.
+# If the next poll is more than this many intervals away, the resource's detail explains why.
 RARELY = 3
-SEEN_RARELY = "polled less often than each interval: the server says how long a response is fresh (see max_fresh)"
+RARE_POLL_DETAIL = "polling less often than the interval because the response is still fresh (see max_fresh)"
 
-# After a failure the agent's backoff decides when to try again, but at the earliest after this time or the interval,
-# whichever is shorter.
+# After a failure, the agent's backoff schedules the retry, but no sooner than this delay or the interval, whichever is
+# shorter.
 FAILED_WAIT_S = 1.0
 
-# The longest wait after a rate limit that names no time, unless the interval is longer.
+# The maximum backoff after a rate limit without a delay, unless the interval is longer.
 DOUBLED_MAX_S = 3600.0
 
 
@@ -101,12 +101,12 @@ class Poller:
         self._on_change = callbacks.named_by(hold, plan.on_change)
         self._next_request = callbacks.named_by(hold, plan.next_request)
         self._detail: str | None = None
-        # When the poll after the present one is due if all is well.
+        # When the next poll is due if the current one succeeds.
         self._regular_due_s = 0.0
         self._claims = plan.interval_s >= CLAIMED_FROM_S
         self._patience_s = min(plan.interval_s * PATIENCE_PART, PATIENCE_MAX_S)
-        # The first poll of a run opens the resource or is late already, so it does not wait for others.
-        self._hurries = True
+        # The first poll of a run opens the resource or is already late, so it does not wait to be batched.
+        self._skip_batching = True
         known = PollPosition.read(hold.last_checkpoint, plan.digest)
         if known is None:
             known = PollPosition(plan.digest, clock.wall(), 0.0)
@@ -128,7 +128,7 @@ class Poller:
                 # `wait_s` limits the wait, because this node's clock may be behind that of the node that saved it.
                 wait_s = min(self._position.due_s - self._clock.wall(), self._position.wait_s)
                 if wait_s > 0:
-                    self._hurries = False
+                    self._skip_batching = False
                     await self._clock.sleep(wait_s)
                 await self._poll()
         finally:
@@ -139,18 +139,18 @@ class Poller:
     # --- one poll ----------------------------------------------------------------------------------------------------
 
     async def _poll(self) -> None:
-        """Do one poll: send the request, call the callbacks and save the position; repeat for each further page."""
+        """Send the request, call the callbacks and save the position, repeating for each additional page."""
         plan, now = self._plan, self._clock.now()
-        left_alone_s = self._circuits.admit(self._host, now, plan.timeout_s, url=plan.url)
-        if left_alone_s > 0:
+        blocked_s = self._circuits.admit(self._host, now, plan.timeout_s, url=plan.url)
+        if blocked_s > 0:
             reason = self._circuits.reason(self._host, plan.url)
-            detail = f"{reason}; it keeps failing, and gets few requests until it works"
+            detail = f"{reason}; circuit breaker open after repeated failures"
             if self._position.failures:
                 raise Temporary(detail)
-            # This resource has not failed itself, so no failure is counted. It is moved if this goes on, though.
+            # This resource has not failed itself, so no failure is counted. It may still be moved if this persists.
             self._hold.stays, self._detail = False, None
             self._hold.retrying(detail)
-            await self._clock.sleep(min(left_alone_s, FAILED_WAIT_S))
+            await self._clock.sleep(min(blocked_s, FAILED_WAIT_S))
             return
         limited = self._hold.limited
         if limited:
@@ -175,7 +175,7 @@ class Poller:
             if self._detail is None:
                 self._show()
             try:
-                follow = await self._tell(response) if response is not None else None
+                follow = await self._notify(response) if response is not None else None
             except CallbackFailed:
                 self._note(before, due_s, begun_s, fetched)
                 return
@@ -193,7 +193,7 @@ class Poller:
             now_s = self._clock.wall()
             self._keep(replace(after.turned(target).alone(), due_s=now_s, wait_s=0.0, failures=0))
         logger.warning(
-            "a poll had more than %d pages; it goes on later",
+            "a poll exceeded %d pages; continuing at the next poll",
             self._plan.pages_max,
             extra=event("poll.cut_short", log_fields(self._hold)),
         )
@@ -203,10 +203,10 @@ class Poller:
         """
         Commit that this poll may be sent, and set the next due time.
 
-        Returns False if the group was held back meanwhile. Then the claim is undone, and nothing may be sent.
+        Return False if a cooldown began in the meantime. The claim is then undone, and nothing may be sent.
         """
         before = self._position
-        interval_s, patience_s = self._plan.interval_s, 0.0 if self._hurries else self._patience_s
+        interval_s, patience_s = self._plan.interval_s, 0.0 if self._skip_batching else self._patience_s
         try:
             late_max_s = min(LATE_PART * interval_s, LATE_MAX_S)
             if before.shared and shares and abs(begun_s - before.due_s) <= late_max_s:
@@ -227,15 +227,15 @@ class Poller:
         return True
 
     async def _save(self, position: PollPosition) -> None:
-        """Return when *position* is committed."""
+        """Save *position* and wait until it is committed."""
         self._position = self._noted = position
-        await self._hold.checkpoint(position.to_json(), patience=0.0 if self._hurries else self._patience_s)
+        await self._hold.checkpoint(position.to_json(), patience=0.0 if self._skip_batching else self._patience_s)
 
     def _next_due_s(self, begun_s: float) -> float:
         return next_due_s(self._plan.id, self._plan.interval_s, begun_s) + self._random.random() * self._plan.jitter_s
 
     async def _fetch(self, position: PollPosition) -> HttpResponse:
-        """Return a usable response. Raises Temporary if there is none, and Fenced."""
+        """Send the request and return a usable response. Raises Temporary on failure, or Fenced."""
         plan = self._plan
         conditions = position.conditions() if plan.method != "POST" else {}
         # A long poll that has no response yet may be healthy.
@@ -265,7 +265,7 @@ class Poller:
         except BodyTooLong as error:
             self._circuits.succeeded(self._host, plan.url)
             raise self._failed(str(error)) from error
-        refuse_late(self._hold, self._counts)
+        drop_if_fenced(self._hold, self._counts)
         self._hold.untested = False
         if fetched.status >= 500:
             self._circuits.failed_behind(self._host, plan.url, self._clock.now(), f"HTTP status {fetched.status}")
@@ -291,8 +291,8 @@ class Poller:
             url=url_of(position.target, self._plan.url),
         )
 
-    async def _tell(self, response: Response) -> Following | None:
-        """Call the app's callbacks; return what the app wants to request next. Raises CallbackFailed."""
+    async def _notify(self, response: Response) -> Following | None:
+        """Call the application's callbacks and return the next page to request, if any. Raises CallbackFailed."""
         await self._call(self._on_response, response)
         if not response.changed:
             return None
@@ -301,7 +301,7 @@ class Poller:
         return follow
 
     async def _following(self, response: Response) -> Following | None:
-        """Call `next_request` and read its result. Raises ValueError if that cannot be requested."""
+        """Call `next_request` and parse its result. Raises ValueError if it is invalid."""
         assert self._next_request is not None
         return following(await self._next_request(response), self._plan.url)
 
@@ -313,7 +313,7 @@ class Poller:
     # --- the position ------------------------------------------------------------------------------------------------
 
     def _note(self, position: PollPosition, due_s: float, begun_s: float, fetched: HttpResponse) -> None:
-        """Note a poll that succeeded. The next is due at *due_s*, or when *fetched* is no longer fresh."""
+        """Record a successful poll. The next is due at *due_s*, or when *fetched* becomes stale."""
         # The response to a POST says nothing about a later POST (RFC 9110, section 9.3.3).
         fresh = fresh_s(fetched.headers) if self._plan.method != "POST" else 0.0
         fresh_until_s = self._clock.wall() + min(fresh, self._plan.fresh_max_s) if fresh > 0 else 0.0
@@ -322,32 +322,32 @@ class Poller:
         position = replace(position, due_s=due_s, wait_s=due_s - begun_s, failures=0, interval_s=interval_s)
         if fresh_until_s > due_s:
             self._keep(replace(position.alone(), due_s=fresh_until_s, wait_s=fresh_until_s - begun_s))
-        elif (self._claims and not position.shared) or position.tells_more_than(self._noted):
+        elif (self._claims and not position.shared) or position.differs_from(self._noted):
             self._keep(position)
         else:
             self._position = position
         self._show()
 
     def _keep(self, position: PollPosition) -> None:
-        """Go on from *position*, and have it saved soon if it is not saved already."""
+        """Continue from *position*, and schedule a checkpoint unless it is already saved."""
         self._position = position
         if position != self._noted and self._hold.valid:
             self._noted = position
             self._hold.note_checkpoint(position.to_json(), patience=self._patience_s)
 
     def _refused(self, fetched: HttpResponse, detail: str) -> Temporary:
-        """Return the error for an unusable status. Hold the third party back if it asked for that."""
+        """Return the error for an unusable status, and start a cooldown if the server requested one."""
         if 300 <= fetched.status < 400 and "Location" in fetched.headers:
             detail += ", a redirect, which is not followed"
         interval_s, most_s = self._plan.interval_s, self._plan.wait_max_s
         asked_s = asked_wait_s(
             fetched.status, lambda name: fetched.headers.get(name, ""), wall=self._clock.wall(), most_s=most_s
         )
-        # A refusal is no reason to ask sooner than when all is well.
+        # An error response must not make the next request earlier than usual.
         usual_s = max(interval_s, self._regular_due_s - self._clock.wall())
         if asked_s is None:
             return self._failed(detail, wait_s=None if may_soon_pass(fetched.status) else usual_s)
-        # Limits of a third party are rarely for one url or one address, so everything that talks to it waits.
+        # Rate limits rarely apply to a single URL or client address, so all resources using this server wait.
         if asked_s:
             self._hold.hold_back(max(asked_s, self._least_wait_s), detail)
             return self._failed(detail, delay_s=max(asked_s, usual_s))
@@ -356,17 +356,17 @@ class Poller:
             failure = self._failed(detail, wait_s=max(held_s, usual_s))
             self._hold.stays = True
             return failure
-        # Without a time the wait doubles each time.
+        # The server specified no delay, so back off exponentially.
         doubled_s = min(max(interval_s, FAILED_WAIT_S) * 2.0 ** min(self._position.failures, 32), DOUBLED_MAX_S)
         return self._failed(detail, delay_s=max(min(doubled_s, most_s), held_s, usual_s))
 
     def _failed(self, detail: str, *, delay_s: float | None = None, wait_s: float | None = None) -> Temporary:
         """
-        Note a failed poll and return the error to raise.
+        Record a failed poll and return the error to raise.
 
         Args:
-            delay_s: After how long to try again, if the third party decides that. It does not count as a failure then.
-            wait_s: The least time before the next poll otherwise.
+            delay_s: The retry delay requested by the server. If given, the agent does not count a failure.
+            wait_s: Otherwise, the minimum time before the next poll.
         """
         self._hold.stays = False
         if wait_s is None:
@@ -382,19 +382,19 @@ class Poller:
     def _show(self) -> None:
         """Report the resource as open, unless that was reported already."""
         rarely = self._position.wait_s > RARELY * self._plan.interval_s
-        detail = SEEN_RARELY if rarely else ""
+        detail = RARE_POLL_DETAIL if rarely else ""
         if detail != self._detail:
             self._detail = detail
             self._hold.ready(detail)
 
 
 def _has_no_value(plan: PollPlan, fetched: HttpResponse) -> bool:
-    """Whether the response has no content by definition, which is an empty text but no JSON value."""
+    """Return whether JSON is expected but the response has no body by definition."""
     return plan.decode == "json" and (fetched.status == 204 or plan.method == "HEAD")
 
 
 def _content(plan: PollPlan, fetched: HttpResponse) -> bytes | None:
-    """Return the bytes to compare with those of the last poll; None if the server says that nothing is new."""
+    """Return the bytes to compare with the previous poll, or None if the server reports no change."""
     if fetched.status == 304 or (fetched.status == 204 and plan.decode == "json"):
         return None
     if plan.method != "HEAD":

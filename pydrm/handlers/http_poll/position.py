@@ -20,21 +20,22 @@ from pydrm.core.state.records.resource import Json
 from pydrm.handlers.http.conditional import validators
 from pydrm.handlers.net.urls import linked_url, server_of, with_parameters
 
-# All of it must fit into a checkpoint, which may have 4,096 bytes.
+# The whole position must fit into a checkpoint of 4,096 bytes.
 TARGET_BYTES_MAX = 2048
 
 
 class PollPosition(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """
+    The checkpoint of a poller.
+
     Attributes:
         definition: The digest of the polled definition; see `PollPlan.digest`.
         due_s: When the next poll is due, in seconds since the epoch.
-        wait_s: The time from the saving of this position to `due_s`. No holder waits for longer, even if its clock is
-            wrong.
-        target: The url that the next poll begins with; "": the definition's.
+        wait_s: The time from saving this position to `due_s`. It caps the wait of a holder whose clock is wrong.
+        target: The URL that the next poll starts with; if empty, the definition's URL.
         etag, modified: The validators of the last response of `target` as they were received, or "".
         seen: The digest of the body of that response; "" if `target` was never polled.
-        failures: Failed polls in a row.
+        failures: The number of consecutive failed polls.
         interval_s: If above 0, polls from `due_s` on are claimed by the node's watermark, at this interval, and the
             position is not saved for each. 0: each poll is claimed by saving the position.
     """
@@ -59,8 +60,8 @@ class PollPosition(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
         """Whether the last poll succeeded."""
         return self.failures == 0 and (self.seen != "" or self.target != "")
 
-    def tells_more_than(self, other: PollPosition) -> bool:
-        """Whether this position differs from *other* in more than its times."""
+    def differs_from(self, other: PollPosition) -> bool:
+        """Return whether this position differs from *other* in anything but its times."""
         return self is not other and (
             (self.target, self.etag, self.modified, self.seen, self.failures)
             != (other.target, other.etag, other.modified, other.seen, other.failures)
@@ -68,7 +69,7 @@ class PollPosition(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
 
     @classmethod
     def read(cls, checkpoint: Any, definition: str) -> PollPosition | None:
-        """Return the position in *checkpoint*; None if it is of another definition or malformed."""
+        """Return the position in *checkpoint*, or None if it is malformed or belongs to another definition."""
         if not isinstance(checkpoint, Mapping) or checkpoint.get("definition") != definition:
             return None
         try:
@@ -95,19 +96,19 @@ class PollPosition(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
         Return the position after a response of `target`, and whether the content has changed.
 
         Args:
-            content: The body. None if the response says that nothing is new, as status 304 does. It may have newer
-                validators (RFC 9111, section 4.3.4).
+            content: The body, or None if the response reports no change, such as a 304. Such a response may still
+                update the validators (RFC 9111, section 4.3.4).
         """
         found = validators(headers)
         etag, modified = found or ("", "")
         if content is None:
             if found is not None:
                 etag, modified = etag or self.etag, modified or self.modified
-            # Without content before, there is none now.
+            # If no content was seen before, treat it as empty.
             seen, changed = self.seen or _digest(b""), False
         else:
-            # The ETag does not decide: a server that answers 200 to If-None-Match says that the content is another one
-            # (RFC 9110, section 13.1.2), and the ETags of some never change.
+            # Compare the content, not the ETag: a 200 response to If-None-Match implies different content (RFC 9110,
+            # section 13.1.2), and some servers never change their ETags.
             seen = _digest(content)
             changed = seen != self.seen
         if (etag, modified, seen) == (self.etag, self.modified, self.seen):
@@ -119,7 +120,7 @@ class PollPosition(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
         return replace(self, interval_s=0.0)
 
     def turned(self, target: str) -> PollPosition:
-        """Return this position with another target, of which nothing is known yet."""
+        """Return this position with a new target, clearing the validators and content digest."""
         return self if target == self.target else replace(self, target=target, etag="", modified="", seen="")
 
 
@@ -133,10 +134,10 @@ Following = tuple[str, bool]
 
 def following(returned: object, base: str) -> Following | None:
     """
-    Read the result of a callback: None, a url, or {"url": ..., "params": {...}, "later": bool}, all optional.
+    Parse the result of `next_request`: None, a URL, or {"url": ..., "params": {...}, "later": bool}, all optional.
 
     Raises:
-        ValueError: *returned* is something else, leads to another server than *base*, or is too long for a checkpoint.
+        ValueError: *returned* is malformed, points to a different server than *base*, or is too long for a checkpoint.
     """
     if returned is None:
         return None
@@ -151,15 +152,15 @@ def following(returned: object, base: str) -> Following | None:
     target = json.dumps([url, values], ensure_ascii=False, separators=(",", ":")) if url or values else ""
     if len(target.encode()) > TARGET_BYTES_MAX:
         raise ValueError(f"is longer than {TARGET_BYTES_MAX} bytes")
-    # Otherwise the author of a response could have the definition's headers sent to a server of their own.
+    # Otherwise a malicious response could redirect the definition's headers to another server.
     leads_to = url_of(target, base)
     if server_of(leads_to) != server_of(base) or urlsplit(leads_to).username is not None:
-        raise ValueError(f"{url!r} leads to another host than the url of the definition")
+        raise ValueError(f"{url!r} points to a different host than the resource's URL")
     return target, later
 
 
 def url_of(target: str, base: str) -> str:
-    """Return the url of *target*; *base* is the definition's url."""
+    """Resolve *target* against *base*, the URL of the definition."""
     if not target:
         return base
     reference, params = json.loads(target)

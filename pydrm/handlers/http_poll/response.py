@@ -1,5 +1,5 @@
 """
-`Response`: the message that the callbacks of an http_poll resource get.
+`Response`: the message passed to the callbacks of an http_poll resource.
 """
 
 from __future__ import annotations
@@ -14,12 +14,14 @@ from pydrm.agent.handles.message import Message
 @attrs.frozen
 class Response(Message):
     """
+    The response to a poll.
+
     Attributes:
-        data: The body, decoded as the field `decode` says; None with status 304.
+        data: The body, decoded according to the `decode` field; None for status 304.
         status: 200 to 299, or 304.
-        headers: By name, in any case. Read-only.
-        changed: Whether the content differs from that of the last poll, also if another node did that.
-        url: The requested url; for a further page, that of the page.
+        headers: A read-only, case-insensitive mapping.
+        changed: Whether the content differs from the previous poll, even if another node made that poll.
+        url: The requested URL; with pagination, the URL of this page.
     """
 
     status: int

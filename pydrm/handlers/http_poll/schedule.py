@@ -40,7 +40,7 @@ def next_due_s(id: str, interval_s: float, polled_s: float) -> float:
 
 
 def due_after_s(id: str, interval_s: float, due_s: float, until_s: float) -> float:
-    """Return the first due time after *until_s*, in the series with one at *due_s*, if no poll since was late."""
+    """Return the first due time after *until_s*, starting from *due_s* and assuming that no poll was late."""
     interval = _us(interval_s)
     while due_s <= until_s:
         if (_us(due_s) - _phase(id, interval)) % interval == 0:
@@ -73,15 +73,14 @@ _SECONDS = re.compile(r"\d{1,18}")
 
 def fresh_s(headers: Mapping[str, str]) -> float:
     """
-    Return for how many seconds from now the response stays fresh; 0 if the headers do not tell.
+    Return the remaining freshness lifetime of a response in seconds, or 0 if it is unknown.
 
-    That is the shortest max-age of Cache-Control, or else Expires less Date, and from both Age is subtracted (RFC 9111,
-    sections 4.2.1 and 5.1). `s-maxage` is ignored because it is for shared caches. X-Poll-Interval, as GitHub sends it,
-    is how often one may ask, and Retry-After, as many send it with 202, is when to ask again. So they count if they are
-    longer.
+    The lifetime is the shortest max-age in Cache-Control, or else Expires minus Date, in both cases minus Age (RFC
+    9111, sections 4.2.1 and 5.1). `s-maxage` is ignored because it is for shared caches. X-Poll-Interval (sent by
+    GitHub) and Retry-After (often sent with 202) take precedence if they are longer.
     """
     asked = headers.get("X-Poll-Interval", "").strip()
-    # A date counts only beside the server's own.
+    # A date is only used together with the server's Date header.
     again_s = retry_after_s(headers.get("Retry-After", ""), date=headers.get("Date", ""), wall=inf)
     return max(_cached_s(headers), float(asked) if _SECONDS.fullmatch(asked) else 0.0, again_s or 0.0)
 

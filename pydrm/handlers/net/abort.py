@@ -1,4 +1,4 @@
-"""`abort`: closes a connection at once, so that nothing more is sent on it."""
+"""`abort`: closes a connection immediately, discarding unsent data."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pydrm.agent.lease.unsent import unsent_bytes
 
 
 def abort(transport: asyncio.WriteTransport) -> None:
-    """Close *transport* and discard what is unsent. It may be closed already, also more than once."""
+    """Close *transport* and discard unsent data. Idempotent."""
     stop_sending(transport)
     # Up to Python 3.11.2, which Debian 12 has, a TLS transport that was closed twice has no `abort` any more.
     with contextlib.suppress(AttributeError):
@@ -24,7 +24,7 @@ def stop_sending(transport: asyncio.BaseTransport) -> None:
         sock = transport.get_extra_info("socket")
         if sock is None or not unsent_bytes(sock.fileno()):
             return
-        # uvloop may still name the descriptor of a closed transport, which can be another connection's by now.
+        # uvloop may still report the descriptor of a closed transport, which another connection may have reused.
         ends = (transport.get_extra_info("sockname"), transport.get_extra_info("peername"))
         if (sock.getsockname(), sock.getpeername()) == ends:
             shut(cuttable(sock))

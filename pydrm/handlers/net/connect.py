@@ -27,11 +27,11 @@ from pydrm.handlers.fields.route import ProxySetting
 from pydrm.handlers.http.response import HttpResponse
 from pydrm.handlers.net.abort import abort
 from pydrm.handlers.net.dial import LookUp, dial
-from pydrm.handlers.net.socks import ask_socks
+from pydrm.handlers.net.socks import socks_connect
 from pydrm.handlers.net.urls import as_sent
 from pydrm.system.dns import resolve
 
-# By the scheme of a url: the variables that name a proxy, such as "https_proxy", in the order in which they count.
+# For each URL scheme, the prefixes of the proxy environment variables, such as "https_proxy", by precedence.
 _VARIABLES = {
     "wss": ("wss", "socks", "https"),
     "ws": ("ws", "socks", "https", "http"),
@@ -46,10 +46,10 @@ P = TypeVar("P", bound=asyncio.Protocol)
 
 class ProxyRefused(OSError):
     """
-    A proxy answered that it does not connect to the third party.
+    A proxy rejected the CONNECT request.
 
     Attributes:
-        answer: Its status and headers.
+        answer: The status and headers of its response.
     """
 
     def __init__(self, answer: HttpResponse) -> None:
@@ -60,8 +60,10 @@ class ProxyRefused(OSError):
 @attrs.frozen
 class Target:
     """
+    The server to connect to.
+
     Attributes:
-        tls: The context for TLS with this server; None: none.
+        tls: The TLS context, or None for a plain connection.
     """
 
     host: str
@@ -70,31 +72,31 @@ class Target:
 
     @property
     def server_hostname(self) -> str | None:
-        """The name that its certificate must have, which never ends in a dot."""
+        """The hostname to verify the certificate against, without a trailing dot."""
         return self.host.rstrip(".") if self.tls is not None else None
 
 
 def proxy_for(setting: ProxySetting, scheme: str, host: str, port: int) -> Proxy | None:
     """
-    Return the proxy for a url with these parts, or None.
+    Return the proxy for the given scheme, host and port, or None.
 
     Raises:
-        OSError: The url of the proxy cannot be used. It is not shown, because it may be a secret.
+        OSError: The proxy URL is invalid. The message omits it, because it may be a secret.
     """
     url = _proxy_of_environment(scheme, host, port) if setting is True else setting
     if url is None:
         return None
     try:
-        # `parse_proxy` has an older rule for names outside ASCII, by which some are another domain.
+        # `parse_proxy` uses IDNA 2003, which maps some non-ASCII names to a different domain.
         return parse_proxy(url if url.isascii() else as_sent(url))
     except InvalidProxy as error:
-        raise OSError(f"the url of the proxy cannot be used: {error.msg}") from None
+        raise OSError(f"invalid proxy URL: {error.msg}") from None
     except ValueError:
-        raise OSError("the url of the proxy cannot be read") from None
+        raise OSError("invalid proxy URL") from None
 
 
 def proxy_authorization(proxy: Proxy) -> dict[str, str]:
-    """Return the header with the user and password of *proxy*, if it has some."""
+    """Return the Proxy-Authorization header for *proxy*, if it has credentials."""
     return {"Proxy-Authorization": build_authorization_basic(*proxy.user_info)} if proxy.user_info else {}
 
 
@@ -109,32 +111,32 @@ async def connect_to(
     look_up: LookUp | None = None,
 ) -> P:
     """
-    Connect to *target*, and return the protocol that *make* makes for the connection.
+    Connect to *target* and return the protocol created by the factory *make*.
 
     Args:
         timeout_s, shared, look_up: See `dial`.
 
     Raises:
-        OSError: There is no connection. It is a `ProxyRefused` if a proxy says so.
+        OSError: Connecting failed. This is a `ProxyRefused` if the proxy rejected the request.
         Fenced: The hold ended.
     """
     loop = asyncio.get_running_loop()
     if proxy is None:
         sock = await dial(hold, target.host, target.port, timeout_s=timeout_s, shared=shared, look_up=look_up)
-        with _named_loss():
+        with _describe_tls_reset():
             _, protocol = await loop.create_connection(
                 make, sock=sock, ssl=target.tls, server_hostname=target.server_hostname
             )
         return protocol
-    greeter = await connect_to_proxy(hold, _Greeter, proxy, timeout_s=timeout_s, shared=shared)
+    tunnel = await connect_to_proxy(hold, _TunnelProtocol, proxy, timeout_s=timeout_s, shared=shared)
     try:
-        await greeter.ask(proxy, target, look_up or resolve)
-        transport: asyncio.Transport | None = greeter.transport
+        await tunnel.ask(proxy, target, look_up or resolve)
+        transport: asyncio.Transport | None = tunnel.transport
         if target.tls is not None:
-            # With the greeter: a failed handshake calls `connection_lost` of a protocol that was never connected.
-            with _named_loss():
+            # Keep the proxy protocol for now: a failed handshake would call `connection_lost` on an unconnected one.
+            with _describe_tls_reset():
                 transport = await loop.start_tls(
-                    greeter.transport, greeter, target.tls, server_hostname=target.server_hostname
+                    tunnel.transport, tunnel, target.tls, server_hostname=target.server_hostname
                 )
         if transport is None:
             raise ConnectionResetError("the connection was lost")
@@ -142,14 +144,14 @@ async def connect_to(
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
     except BaseException:
-        abort(greeter.transport)
+        abort(tunnel.transport)
         raise
     return protocol
 
 
 @contextlib.contextmanager
-def _named_loss() -> Iterator[None]:
-    """Give the error for a connection that is lost during the TLS handshake a text: asyncio's has none."""
+def _describe_tls_reset() -> Iterator[None]:
+    """Add a message to the error that asyncio raises when a connection is lost during the TLS handshake."""
     try:
         yield
     except ConnectionError as error:
@@ -161,7 +163,7 @@ def _named_loss() -> Iterator[None]:
 async def connect_to_proxy(
     hold: Hold, make: Callable[[], P], proxy: Proxy, *, timeout_s: float, shared: bool = False
 ) -> P:
-    """Connect to *proxy* itself, for which the CAs of the system are trusted. See `connect_to`."""
+    """Connect to *proxy* itself, trusting the system CAs. See `connect_to`."""
     target = Target(proxy.host, proxy.port, _to_proxies.of() if proxy.scheme == "https" else None)
     try:
         return await connect_to(hold, make, target, timeout_s=timeout_s, shared=shared)
@@ -169,8 +171,8 @@ async def connect_to_proxy(
         raise OSError(f"cannot connect to the proxy: {error}") from error
 
 
-class _Greeter(asyncio.StreamReaderProtocol):
-    """The protocol of a connection to a proxy until that has connected to the third party."""
+class _TunnelProtocol(asyncio.StreamReaderProtocol):
+    """The protocol of a proxy connection until the tunnel is established."""
 
     transport: asyncio.Transport
 
@@ -183,17 +185,17 @@ class _Greeter(asyncio.StreamReaderProtocol):
         self.transport = cast("asyncio.Transport", transport)
 
     async def ask(self, proxy: Proxy, target: Target, look_up: LookUp) -> None:
-        """Return when *proxy* has connected to *target*. Raises OSError."""
+        """Establish a tunnel through *proxy* to *target*. Raises OSError."""
         try:
             if proxy.scheme.startswith("socks"):
-                await ask_socks(proxy, target.host, target.port, self._answers, self.transport.write, look_up)
+                await socks_connect(proxy, target.host, target.port, self._answers, self.transport.write, look_up)
             else:
-                await self._ask_http(proxy, target)
+                await self._connect_http(proxy, target)
         except (EOFError, asyncio.LimitOverrunError):
-            raise OSError("the proxy closed the connection, or gave no answer that can be read") from None
+            raise OSError("the proxy closed the connection, or sent an invalid response") from None
 
-    async def _ask_http(self, proxy: Proxy, target: Target) -> None:
-        """See RFC 9110, section 9.3.6. Raises ProxyRefused."""
+    async def _connect_http(self, proxy: Proxy, target: Target) -> None:
+        """Send a CONNECT request (RFC 9110, section 9.3.6). Raises ProxyRefused."""
         host = build_host(target.host, target.port, secure=False, always_include_port=True)
         headers = {"Host": host, **proxy_authorization(proxy)}
         lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
@@ -210,7 +212,7 @@ class _Greeter(asyncio.StreamReaderProtocol):
 
 
 def _proxy_of_environment(scheme: str, host: str, port: int) -> str | None:
-    # urllib needs a tenth of the time that a connection takes. Other systems have settings beside the variables.
+    # Skip urllib, which adds 10% to the cost of connecting. Other platforms also have system proxy settings.
     if sys.platform == "linux" and not any(name[-6:].lower() == "_proxy" for name in os.environ):
         return None
     import urllib.request  # seldom needed, and slow to import
@@ -219,14 +221,16 @@ def _proxy_of_environment(scheme: str, host: str, port: int) -> str | None:
         return None
     proxies = urllib.request.getproxies()
     name = next((name for name in _VARIABLES[scheme] if name in proxies), "")
-    # Settings of an operating system have the scheme "http" for each proxy.
+    # System proxy settings use the scheme "http" even for SOCKS proxies.
     return proxies[name].replace("http://", "socks5h://", 1) if name == "socks" else proxies.get(name)
 
 
 class TlsContexts:
     """
+    Client TLS contexts by CA file. They are cached until the file changes, because creating one is slow.
+
     Args:
-        protocols: Offered to servers by ALPN (RFC 7301).
+        protocols: The protocols to offer with ALPN (RFC 7301).
     """
 
     def __init__(self, *protocols: str) -> None:

@@ -1,8 +1,8 @@
 """
 `dial`: makes a TCP connection whose socket is guarded before it connects.
 
-asyncio's `create_connection` makes and connects a socket in one call. For an instant there would be a connection that
-the fence does not know.
+asyncio's `create_connection` creates and connects a socket in one call, which would briefly leave a connection that
+cannot be fenced.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ LookUp = Callable[[str, int], Awaitable[list[Address]]]
 
 _Guard = Callable[[socket.socket], None]
 
-# RFC 8305, section 8: how long one address has before the next is tried as well.
+# The delay before the next address is tried in parallel (RFC 8305, section 8).
 HEAD_START_S = 0.25
 
 
@@ -31,11 +31,11 @@ async def dial(
     """
     Return a connected socket that *hold* guards, or shares with other holds of this node. The caller closes it.
 
-    If *host* has several addresses, the first that answers is used ("Happy Eyeballs", RFC 8305). A single address has
-    no timeout here, so the caller must set one for the whole.
+    If *host* has several addresses, the first to connect wins ("Happy Eyeballs", RFC 8305). *timeout_s* does not apply
+    to a single address, so the caller must set an overall timeout.
 
     Raises:
-        OSError: No address could be reached. It is a TimeoutError if there are several, and one did not answer within
+        OSError: No address could be reached. This is a TimeoutError if there are several and one did not respond within
             *timeout_s*.
         Fenced: The hold ended.
     """
@@ -55,11 +55,11 @@ async def _dial(host: str, port: int, timeout_s: float, look_up: LookUp, guard: 
     addresses = await look_up(host, port)
     if len(addresses) == 1:
         return await _connect(guard, addresses[0])
-    return await _race(guard, _in_turns(addresses), timeout_s)
+    return await _race(guard, _interleave(addresses), timeout_s)
 
 
 async def _race(guard: _Guard, left: list[Address], timeout_s: float) -> socket.socket:
-    """Begin to connect to each address in *left*, one after the other. Return the first socket that is connected."""
+    """Start staggered connection attempts to the addresses in *left*, and return the first socket that connects."""
     error = OSError("the host has no address")
     trying: dict[asyncio.Task[socket.socket], Address] = {}
     winner: asyncio.Task[socket.socket] | None = None
@@ -83,7 +83,7 @@ async def _race(guard: _Guard, left: list[Address], timeout_s: float) -> socket.
                         return task.result()
     except TimeoutError:
         silent = ", ".join(map(numeric_host, trying.values()))
-        raise TimeoutError(f"no answer from {silent} within {timeout_s:g} s") from None
+        raise TimeoutError(f"no response from {silent} within {timeout_s:g} s") from None
     finally:
         try:
             await _give_up([task for task in trying if task is not winner])
@@ -103,8 +103,8 @@ async def _give_up(tasks: Sequence[asyncio.Task[socket.socket]]) -> None:
             ended.close()
 
 
-def _in_turns(addresses: Sequence[Address]) -> list[Address]:
-    """Return *addresses* with IPv6 and IPv4 in turns (RFC 8305, section 4), and otherwise in their order."""
+def _interleave(addresses: Sequence[Address]) -> list[Address]:
+    """Interleave IPv6 and IPv4 addresses, otherwise preserving their order (RFC 8305, section 4)."""
     first = [address for address in addresses if address[0] == addresses[0][0]]
     others = [address for address in addresses if address[0] != addresses[0][0]]
     return [address for address in chain.from_iterable(zip_longest(first, others)) if address is not None]

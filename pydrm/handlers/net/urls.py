@@ -1,8 +1,8 @@
 """
-Urls as they go out, and the servers that they lead to. Pure.
+URL encoding, resolution and comparison. Pure.
 
-Servers that check a signature compare the url byte by byte, and "%2F" is not the same as "/" (RFC 3986, section 2.2).
-So what is written in a url stays as it is, and only what may not stand in one is encoded.
+Servers that verify a signature compare the URL byte by byte, and "%2F" is not the same as "/" (RFC 3986, section 2.2).
+So URLs are not normalized; only characters that are not allowed in a URL are encoded.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ _DEFAULT_PORTS = {"http": 80, "https": 443, "ws": 80, "wss": 443}
 
 def as_sent(url: str) -> str:
     """
-    Return *url* in ASCII and without its fragment. Names of hosts outside ASCII are encoded by UTS 46 and IDNA 2008.
+    Return *url* in ASCII and without its fragment. Non-ASCII hostnames are encoded with UTS 46 and IDNA 2008.
 
     Raises:
         ValueError: *url* has no host, or is malformed.
     """
-    # Here, because most apps without an HTTP resource do not need it.
+    # Imported lazily, because most applications without HTTP resources do not need it.
     from yarl import URL
 
     parts = _BEYOND_AUTHORITY.match(url)
@@ -38,7 +38,7 @@ def as_sent(url: str) -> str:
 
 
 def ascii_host(host: str) -> str:
-    """Return the name *host* in ASCII, by the rule of `as_sent`. Raises ValueError if it cannot be a name."""
+    """Encode *host* in ASCII, like `as_sent`. Raises ValueError if it is not a valid hostname."""
     if host.isascii():
         return host
     from yarl import URL
@@ -47,17 +47,17 @@ def ascii_host(host: str) -> str:
 
 
 def server_of(url: str) -> tuple[str, str | None, int | None]:
-    """Return scheme, host and port of *url*, equal for all ways to write them. Raises ValueError."""
+    """Return the normalized scheme, host and port of *url*. Raises ValueError."""
     parts = urlsplit(url)
     return parts.scheme, parts.hostname, parts.port or _DEFAULT_PORTS.get(parts.scheme)
 
 
 def linked_url(page: str, reference: str) -> str:
     """
-    Return the url to which the *reference* on *page* leads. Raises ValueError.
+    Resolve *reference* relative to the URL *page*. Raises ValueError.
 
-    Behind a proxy that ends TLS, many apps take their own urls for http. Such a link to the server of an https page is
-    one for https.
+    Behind a TLS-terminating proxy, many applications generate http links to themselves. So an http link from an https
+    page to the same server is upgraded to https.
     """
     url = urljoin(page, reference)
     from_parts, parts = urlsplit(page), urlsplit(url)
@@ -70,7 +70,7 @@ def linked_url(page: str, reference: str) -> str:
 
 
 def with_parameters(url: str, values: Mapping[str, str]) -> str:
-    """Return *url* with the query parameters *values* in place of those of the same names. Others stay as written."""
+    """Return *url* with the query parameters *values* added or replaced. Other parameters are kept verbatim."""
     parts = urlsplit(url)
     kept = [pair for pair in parts.query.split("&") if pair and unquote_plus(pair.partition("=")[0]) not in values]
     return urlunsplit(parts._replace(query="&".join([*kept, urlencode(values)])))

@@ -40,7 +40,7 @@ _SHARDED = ("SSUBSCRIBE", "SUNSUBSCRIBE")
 
 @attrs.define(eq=False)
 class _Expected:
-    """A command without an answer yet. (UN)SUBSCRIBE is answered once for each name, PING and an error once."""
+    """A command awaiting its reply. (UN)SUBSCRIBE gets one reply per name; PING and errors get a single reply."""
 
     word: str
     names: set[bytes]
@@ -53,7 +53,7 @@ class RedisHub:
         self._clock = clock
         self._backoff = Backoff(random, cap_s=BACKOFF_LONGEST_S)
         self._not_before = float("-inf")
-        self._trouble = ""
+        self._last_error = ""
         self._connecting = asyncio.Lock()
         self._link: RedisLink | None = None
         self._opened_at = float("-inf")
@@ -64,11 +64,11 @@ class RedisHub:
 
     async def subscribe(self, subscription: ChannelSubscription, hold: Hold) -> None:
         """
-        Return when the server has confirmed all channels. The caller must call `leave` afterwards, also after an error.
+        Subscribe and wait for the server's confirmation. The caller must call `leave` afterwards, even on error.
 
         Raises:
             ConnectionLost: There is no connection, or the server did not confirm in time.
-            CommandRefused: The server refused the credentials or a channel.
+            CommandRefused: The server rejected the credentials or a channel.
         """
         try:
             async with asyncio.timeout(OPEN_TIMEOUT_S):
@@ -79,11 +79,11 @@ class RedisHub:
         except TimeoutError:
             raise ConnectionLost(f"{self._address} did not confirm within {OPEN_TIMEOUT_S:g} s") from None
 
-    async def leave(self, subscription: ChannelSubscription, *, politely: bool) -> None:
+    async def leave(self, subscription: ChannelSubscription, *, graceful: bool) -> None:
         """
-        Put no more messages into *subscription*, and unsubscribe from channels that no other subscription has.
+        Stop delivering to *subscription*, and unsubscribe from channels that no other subscription uses.
 
-        With *politely*, wait a short time for the server to confirm.
+        With *graceful*, wait a short time for the server to confirm.
         """
         alone = []
         for topic in subscription.topics:
@@ -96,11 +96,11 @@ class RedisHub:
         if self._link is None or not alone:
             return
         answers = self._send(self._link, tuple(alone))
-        if politely:
+        if graceful:
             await asyncio.wait(answers, timeout=LEAVE_TIMEOUT_S)
 
     async def close(self) -> None:
-        """Close the connection, if there is one. Safe to repeat."""
+        """Close the connection, if any. Idempotent."""
         link, self._link = self._link, None
         tasks, self._tasks = self._tasks, []
         for task in tasks:
@@ -112,7 +112,7 @@ class RedisHub:
     # --- the connection ----------------------------------------------------------------------------------------------
 
     async def _connected(self, hold: Hold) -> RedisLink:
-        """Return the connection; make it if there is none. Raises ConnectionLost and CommandRefused."""
+        """Return the connection, opening it if necessary. Raises ConnectionLost or CommandRefused."""
         from pydrm.handlers.redis.link import RedisLink
 
         # If the task that connects is cancelled, the next one gets the lock and connects.
@@ -120,12 +120,12 @@ class RedisHub:
             if self._link is not None:
                 return self._link
             if self._clock.now() < self._not_before:
-                raise ConnectionLost(self._trouble)
+                raise ConnectionLost(self._last_error)
             await self.close()
             try:
                 self._link = await RedisLink.open(self._address, hold=hold, shared=True, timeout_s=OPEN_TIMEOUT_S)
             except (ConnectionLost, CommandRefused) as error:
-                self._trouble = str(error)
+                self._last_error = str(error)
                 self._not_before = self._clock.now() + self._backoff.next_s()
                 raise
             self._opened_at = self._heard_at = self._clock.now()
@@ -145,19 +145,19 @@ class RedisHub:
                 self._heard_at = self._clock.now()
         except ConnectionLost as lost:
             await self._lose(link, str(lost))
-        except Exception as error:  # noqa: BLE001 (foreign bytes: whatever they led to, nothing more is heard)
+        except Exception as error:  # noqa: BLE001 (untrusted input; the connection is unusable after any error)
             await self._lose(link, f"{self._address} sent a malformed reply ({type(error).__name__})")
 
     async def _watch(self, link: RedisLink) -> None:
-        """Send pings while the server is silent, and give the connection up if they are not answered."""
+        """Ping the server while it is idle, and close the connection if it does not reply."""
         while True:
             await self._clock.sleep(PING_S)
             if self._link is not link:
-                # Lost meanwhile. A ping now would be expected from the next connection, and mix up its answers.
+                # The connection was lost. A ping now would expect a reply on the next connection and misalign it.
                 return
             silent_s = self._clock.now() - self._heard_at
             if silent_s > 2 * PING_S:
-                await self._lose(link, f"{self._address} has not answered for {silent_s:.0f} s")
+                await self._lose(link, f"{self._address} has not responded for {silent_s:.0f} s")
                 return
             if silent_s >= PING_S / 2:
                 self._expect("PING")
@@ -170,7 +170,7 @@ class RedisHub:
         self._link = None
         if self._clock.now() - self._opened_at >= STABLE_S:
             self._backoff.reset()
-        self._trouble = why
+        self._last_error = why
         self._not_before = self._clock.now() + self._backoff.next_s()
         for sharing in self._subscriptions.values():
             for subscription in sharing:
@@ -196,13 +196,13 @@ class RedisHub:
 
     def _expect(self, word: str, *names: bytes) -> asyncio.Future[None]:
         answered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        # Reads the error, because asyncio logs errors that are never read, and not every caller waits for the answer.
+        # Retrieve the exception, or asyncio would log it: not every caller awaits the reply.
         answered.add_done_callback(lambda done: done.cancelled() or done.exception())
         self._expected.append(_Expected(word, set(names), answered))
         return answered
 
     def _take(self, reply: Any) -> None:
-        """Process one reply: a message, the confirmation of a channel, or another answer."""
+        """Process a pushed message, a subscription confirmation, or any other reply."""
         word = reply[0] if isinstance(reply, list) and reply else None
         if word in _PUSHES:
             self._push(_PUSHES[word], reply)
@@ -224,13 +224,13 @@ class RedisHub:
             if not first.names:
                 self._answer(None)
             return
-        # Not an answer: a Redis cluster moved the channel to another server.
+        # Unsolicited: Redis Cluster moved the channel to another server.
         for topic in [topic for topic in self._subscriptions if topic[1] == name and _LEAVE[topic[0]] == word]:
             for subscription in self._subscriptions.pop(topic):
-                subscription.lose(f"the channel {name.decode(errors='replace')!r} has left {self._address}")
+                subscription.lose(f"the channel {name.decode(errors='replace')!r} has moved away from {self._address}")
 
     def _answer(self, refused: CommandRefused | None) -> None:
-        """Give the oldest command its answer: *refused*, or success."""
+        """Complete the oldest pending command, with the error *refused* if given."""
         if not self._expected:
             return
         answered = self._expected.popleft().answered
@@ -249,8 +249,10 @@ Topic = tuple[str, bytes]
 @attrs.frozen
 class PublishedMessage:
     """
+    A raw message from the server.
+
     Attributes:
-        pattern: The pattern that matched; b"" if the channel itself is subscribed.
+        pattern: The matching pattern, or b"" for a direct subscription.
     """
 
     channel: bytes
@@ -260,8 +262,10 @@ class PublishedMessage:
 
 class ChannelSubscription:
     """
+    The channels of one resource, and its queue of undelivered messages.
+
     Attributes:
-        overrun: How many messages were dropped for newer ones.
+        overrun: The number of messages dropped because the queue was full.
     """
 
     def __init__(self, topics: tuple[Topic, ...], queue_max: int) -> None:
@@ -278,7 +282,7 @@ class ChannelSubscription:
         self._any.set()
 
     def lose(self, why: str) -> None:
-        """Note that the connection is lost. Messages in the queue can still be read."""
+        """Mark the connection as lost. Queued messages can still be read."""
         self._lost = self._lost or why
         self._any.set()
 

@@ -1,8 +1,8 @@
 """
 `RedisLink`: one connection to a Redis server. Commands are sent at once, replies are read one by one.
 
-The only module that knows the package redis (extra "redis"). It uses the connection and the parser of that package, but
-not its pools, retries and subscriptions: the agent paces reconnects, and shows them.
+This is the only module that imports redis (extra "redis"). It uses that package's connection and parser, but not its
+pools, retries or subscriptions, because the agent schedules and reports reconnects.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from pydrm.handlers.net.abort import abort
 from pydrm.handlers.net.dial import dial
 from pydrm.handlers.redis.server import CommandRefused, ConnectionLost, Moved, RedisAddress
 
-# In the answer of a server that has as many connections as its `maxclients` allows.
+# Part of the error that a server sends when it has reached `maxclients`.
 _FULL = "max number of clients"
 _UNREAD_MAX = 256
 
@@ -41,8 +41,8 @@ class RedisLink:
 
         Raises:
             ConnectionLost: The server could not be reached within *timeout_s*.
-            CommandRefused: The server refused the credentials or the database.
-            Fenced: The hold is over.
+            CommandRefused: The server rejected the credentials or the database.
+            Fenced: The hold has ended.
         """
         make = _GuardedTlsConnection if address.secure else _GuardedConnection
         connection = make(
@@ -64,10 +64,10 @@ class RedisLink:
             if isinstance(error, (AuthenticationError, ResponseError)):
                 raise CommandRefused(f"{address}: {error}") from error
             if isinstance(error, (RedisError, OSError)):
-                lost = ConnectionLost(f"{address} cannot be reached: {str(error) or 'no answer in time'}")
-                # If the server closed the connection before all was sent, its reason was not read.
-                if _FULL in f"{error} {connection.last_words}":
-                    # Each try costs the server a connection, and all others get the same answer.
+                lost = ConnectionLost(f"{address} cannot be reached: {str(error) or 'timed out'}")
+                # If the server closed the connection during a write, its error is only in `last_received`.
+                if _FULL in f"{error} {connection.last_received}":
+                    # Start a cooldown: each attempt uses up a connection, and other resources would fail too.
                     lost.delay = hold.refused(str(lost))
                 raise lost from error
             raise
@@ -102,40 +102,40 @@ class RedisLink:
             raise ConnectionLost(f"connection lost: {error}") from error
 
     async def ask(self, *words: str | bytes | int, timeout_s: float) -> Any:
-        """Send a command and return its reply. No other command may be waiting for one. Raises as `read` does."""
+        """Send a command and return its reply. No other command may be pending. Raises the same errors as `read`."""
         self.send(*words)
         return await self.read(timeout_s)
 
     async def close(self) -> None:
-        """Close the connection at once. Safe to repeat."""
+        """Close the connection immediately. Idempotent."""
         await _disconnect(self._connection)
 
 
 class _Protocol(asyncio.StreamReaderProtocol):
     """
-    Keeps what the server has sent before a reset, and nobody has read.
+    A stream protocol that keeps the last data received before a connection reset.
 
-    A server that refuses a connection says why, and closes it. If something is sent to it meanwhile, asyncio gives the
-    connection up without reading that.
+    A server that rejects a connection sends an error and closes it. If a write fails in the meantime, asyncio closes
+    the connection without reading that error.
     """
 
     def __init__(self, reader: asyncio.StreamReader, sock: socket.socket) -> None:
         super().__init__(reader)
         self._sock = sock
-        self.last_words = b""
+        self.last_received = b""
 
     def data_received(self, data: bytes) -> None:
-        self.last_words = data[:_UNREAD_MAX]
+        self.last_received = data[:_UNREAD_MAX]
         super().data_received(data)
 
     def connection_lost(self, exc: Exception | None) -> None:
         with contextlib.suppress(OSError):
-            self.last_words = self._sock.recv(_UNREAD_MAX, socket.MSG_DONTWAIT) or self.last_words
+            self.last_received = self._sock.recv(_UNREAD_MAX, socket.MSG_DONTWAIT) or self.last_received
         super().connection_lost(exc)
 
 
 class _GuardedConnection(Connection):
-    """A connection of the package redis, but made by `dial`, so its socket is guarded before it connects."""
+    """A redis-py connection opened with `dial`, so that its socket is guarded before it connects."""
 
     hold: Hold
     shared = False
@@ -162,9 +162,9 @@ class _GuardedConnection(Connection):
         self._writer = self.writer = asyncio.StreamWriter(transport, protocol, reader, loop)
 
     @property
-    def last_words(self) -> str:
-        """What the server sent last, or its beginning."""
-        return self.stream.last_words.decode(errors="replace") if self.stream is not None else ""
+    def last_received(self) -> str:
+        """The beginning of the last data that the server sent."""
+        return self.stream.last_received.decode(errors="replace") if self.stream is not None else ""
 
 
 class _GuardedTlsConnection(_GuardedConnection, SSLConnection):

@@ -15,21 +15,23 @@ import attrs
 
 from pydrm.core.state.records.resource import Json
 
-# Lower than the id of any entry.
+# Lower than any entry id.
 NONE = "0-0"
 
-# A server that syncs its disk each second, or a replica that is promoted, may lack the entries of a second or more.
+# A server that syncs to disk once per second, or a promoted replica, may lose the last second or more of entries.
 LOST_S = 60.0
-# The same as a part of all entries, for a stream that rarely gets one.
+# The same threshold as a fraction of all entries, for low-traffic streams.
 LOST_PART = 0.01
 
 
 @attrs.frozen
 class Mark:
     """
+    The read position in one stream.
+
     Attributes:
-        id: The id of the last entry that was read.
-        number: Its number; 0 if that is unknown.
+        id: The id of the last entry read.
+        number: Its sequence number, or 0 if unknown.
     """
 
     id: str
@@ -43,7 +45,7 @@ class StreamInfo:
 
     Attributes:
         first: The id of the oldest entry; "" if the stream is empty.
-        last: The highest id that an entry ever had.
+        last: The highest id ever generated.
         length: The number of entries now.
         added: How many entries were ever added; 0 if the server does not count them.
     """
@@ -69,11 +71,11 @@ class StreamInfo:
 
     @property
     def gone(self) -> int:
-        """How many entries were removed; 0 if the server does not count."""
+        """The number of removed entries, or 0 if the server does not track it."""
         return max(self.added - self.length, 0)
 
     def mark(self, start: str) -> Mark:
-        """Return where to begin: with "$" after the last entry, with "0" before the oldest, with an id after that."""
+        """Return the initial position: after the last entry for "$", before the oldest for "0", else after *start*."""
         if start == "$":
             return Mark(self.last, self.added)
         if start == "0":
@@ -94,19 +96,19 @@ class StreamInfo:
             return -1
         return max(self.gone - mark.number, 0)
 
-    def is_another(self, mark: Mark) -> bool:
-        """Whether the stream was replaced since *mark*: its highest id is lower."""
+    def ends_before(self, mark: Mark) -> bool:
+        """Return whether the stream ends before *mark*, which suggests that it was replaced."""
         return _before(self.last, mark.id)
 
-    def lacks_newest(self, mark: Mark) -> bool:
+    def lost_newest(self, mark: Mark) -> bool:
         """
-        Whether a stream that ends before *mark* is still the same, without its newest entries, as after a crash.
+        Return whether a stream that ends before *mark* only lost its newest entries, for example in a crash.
 
-        Then all entries that it has were read.
+        In that case, all of its remaining entries have been read.
         """
         lost = mark.number - self.added
         if not self.first or (mark.number and self.added and lost <= 0):
-            # With as many entries as were read, some of them are new.
+            # If it has at least as many entries as were read, some of them are new.
             return False
         lost_s = (_order(mark.id)[0] - _order(self.last)[0]) / 1000
         return lost_s <= LOST_S or (self.added > 0 and 0 < lost <= mark.number * LOST_PART)
@@ -115,6 +117,8 @@ class StreamInfo:
 @attrs.frozen
 class StreamPosition:
     """
+    The checkpoint of a redis_stream resource.
+
     Attributes:
         definition: The digest of the definition; see `_StreamPlan.digest`.
         marks: How far each stream was read, by its name.
@@ -125,7 +129,7 @@ class StreamPosition:
 
     @classmethod
     def read(cls, checkpoint: Any, definition: str) -> StreamPosition:
-        """Return the position in *checkpoint*, without marks if it is of another definition or malformed."""
+        """Return the position in *checkpoint*. It is empty if that is malformed or belongs to another definition."""
         if not isinstance(checkpoint, Mapping) or checkpoint.get("definition") != definition:
             return cls(definition, {})
         marks = {}
@@ -144,13 +148,13 @@ class StreamPosition:
 
 
 def is_entry_id(value: str) -> bool:
-    """Whether *value* has the form of an id, such as "1700000000000-0"."""
+    """Return whether *value* is a valid entry id, such as "1700000000000-0"."""
     milliseconds, dash, number = value.partition("-")
     return bool(dash) and all(part.isascii() and part.isdigit() and len(part) <= 20 for part in (milliseconds, number))
 
 
 def _before(one: str, other: str) -> bool:
-    """Whether id *one* is lower than id *other*."""
+    """Return whether the entry id *one* is lower than *other*."""
     return _order(one) < _order(other)
 
 

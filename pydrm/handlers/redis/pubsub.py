@@ -1,10 +1,10 @@
 """
-`RedisPubsub`: the kind "redis_pubsub", channels and patterns of a Redis server that one node at a time subscribes to.
+The handler of the "redis_pubsub" kind: channels and patterns that one node at a time subscribes to.
 
-All resources of this node on one server share a connection. It is cut when the lease of the node ends, and goes on when
-one hold ends. A former holder delivers nothing, because its hold is checked before each call.
+All of this node's resources on one server share a connection. It is aborted when the node's lease expires, but stays
+open when a single hold ends. A former holder delivers nothing, because its hold is checked before each callback.
 
-Redis does not store messages for a subscriber that is away. So messages that are published during a move are lost; see
+Redis does not store messages for disconnected subscribers, so messages published during a move are lost; see
 docs/redis.md.
 """
 
@@ -66,6 +66,8 @@ FIELDS = FieldTable(
 @attrs.frozen
 class ChannelMessage(Message):
     """
+    A message published on a Redis channel.
+
     Attributes:
         channel: The channel that the message was published on.
         pattern: The pattern that matched; "" if the resource names the channel itself.
@@ -97,7 +99,7 @@ class _PubsubPlan:
 
 class RedisPubsubKind:
     """
-    The fields of a resource are listed in docs/redis.md. Its callback gets a `ChannelMessage`.
+    Subscribes to Redis channels and passes each `ChannelMessage` to a callback. See docs/redis.md for the fields.
 
     A resource is open once the server has confirmed all channels and patterns.
 
@@ -105,7 +107,7 @@ class RedisPubsubKind:
         counts: The messages that did not reach a callback.
     """
 
-    # The shared connection is guarded, and a handler does nothing else.
+    # The handler only uses the shared connection, which is guarded.
     only_guarded_sockets = True
 
     table = FIELDS
@@ -118,7 +120,7 @@ class RedisPubsubKind:
         self._random = random
         self._hubs: dict[RedisAddress, RedisHub] = {}
         self._users: dict[RedisAddress, int] = {}
-        # Of each server that was lost: done when it is connected to again.
+        # For each disconnected server, a future that completes on reconnect.
         self._returns: dict[RedisAddress, asyncio.Future[None]] = {}
 
     def validate(self, resource: Resource) -> None:
@@ -158,10 +160,10 @@ class RedisPubsubKind:
                 lost.sooner = self._return_of(plan.address)
                 raise
             finally:
-                await hub.leave(subscription, politely=hold.valid)
+                await hub.leave(subscription, graceful=hold.valid)
 
     def _return_of(self, address: RedisAddress) -> asyncio.Future[None]:
-        """Return a future that is done when the lost server at *address* is connected to again."""
+        """Return a future that completes when the connection to *address* is restored."""
         loop, returned = asyncio.get_running_loop(), self._returns.get(address)
         # An app may stop its manager and start it on another loop.
         if returned is None or returned.get_loop() is not loop:
@@ -171,7 +173,7 @@ class RedisPubsubKind:
     async def _receive(
         self, subscription: ChannelSubscription, hold: Hold, callback: Callback | None, decode: str
     ) -> None:
-        """Deliver messages until ConnectionLost is raised, or Fenced because the hold is over."""
+        """Deliver messages until ConnectionLost or Fenced is raised."""
         overrun = 0
         while True:
             heard = await subscription.next()
@@ -203,7 +205,7 @@ class RedisPubsubKind:
 
     @contextlib.asynccontextmanager
     async def _shared_hub(self, address: RedisAddress) -> AsyncIterator[RedisHub]:
-        """Return the hub that all holds at *address* share. It is made for the first hold and closed after the last."""
+        """Yield the hub shared by all holds for *address*. It is created on first use and closed after the last."""
         hub = self._hubs.get(address)
         if hub is None:
             hub = self._hubs[address] = RedisHub(address, clock=self._clock, random=self._random)

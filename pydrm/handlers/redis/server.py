@@ -30,7 +30,7 @@ ADDRESS_FIELDS = {
 
 @attrs.frozen
 class RedisAddress:
-    """`str(address)` is for logs and errors, and has no credentials."""
+    """A Redis server and its credentials. `str(address)` omits the credentials and is safe to log."""
 
     host: str
     port: int
@@ -49,11 +49,11 @@ class RedisAddress:
         (_, parts), username, password = (read.field(name, row.read) for name, row in ADDRESS_FIELDS.items())
         database = parts.path.strip("/")
         if database and not (database.isascii() and database.isdigit() and len(database) < 6):
-            raise read.wrong("url", f"must end with the number of a database, or without a path, not {database!r}")
+            raise read.wrong("url", f"must have a database number as its path, or no path, not {database!r}")
         try:
             host = ascii_host(parts.hostname or "")
         except ValueError as error:
-            raise read.wrong("url", f"has a host that cannot be one: {error}") from None
+            raise read.wrong("url", f"has an invalid host: {error}") from None
         return cls(
             host=host,
             port=parts.port or 6379,
@@ -67,22 +67,22 @@ class RedisAddress:
         return f"Redis at {self.host}:{self.port}"
 
 
-MISSING = "needs the package redis: pip install pydrm[redis]"
+MISSING = "requires the redis package: pip install pydrm[redis]"
 
 
 class ConnectionLost(Temporary):
     """
-    There is no connection to the server, or it is lost.
+    The connection to the server failed or was lost.
 
     Attributes:
-        sooner: Done when another resource has a connection to the server. The agent tries again then, if not before.
+        sooner: Completes when another resource has reconnected to the server, so that the agent can retry early.
     """
 
     sooner: asyncio.Future[None] | None = None
 
 
 class CommandRefused(Temporary):
-    """The server answered with an error."""
+    """The server replied with an error."""
 
 
 class Moved(CommandRefused):
@@ -94,7 +94,7 @@ class Moved(CommandRefused):
     """
 
     def __init__(self, host: str, port: int) -> None:
-        super().__init__(f"another node of the Redis cluster has it, {host or 'the same host'}:{port}")
+        super().__init__(f"the key is on another Redis Cluster node, {host or 'the same host'}:{port}")
         self.host = host
         self.port = port
 

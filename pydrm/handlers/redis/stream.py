@@ -1,8 +1,8 @@
 """
-`RedisStream`: the kind "redis_stream", entries of Redis streams that one node at a time reads.
+The handler of the "redis_stream" kind: Redis streams that one node at a time reads.
 
-The position is saved after the callback has returned, and the next holder goes on from there. So no entry that is added
-during a move is lost. An entry whose callback ran when its node died is delivered again, under a higher token.
+The position is saved after the callback returns, and the next holder resumes from there, so no entry is lost during a
+move. An entry whose callback was running when its node died is redelivered with a higher fencing token.
 """
 
 from __future__ import annotations
@@ -57,10 +57,10 @@ STREAMS_MAX = 16
 STREAM_BYTES_MAX = 128
 COUNT = 100
 BLOCK_S = 5.0
-ANSWER_TIMEOUT_S = 10.0
+REPLY_TIMEOUT_S = 10.0
 LOOK_AGAIN_S = 1.0
 
-# How many nodes of a Redis cluster are asked for the streams before the resource counts as failed.
+# How many Redis Cluster nodes are tried, following redirects, before the resource fails.
 NODES_MAX = 5
 
 FIELDS = FieldTable(
@@ -76,10 +76,12 @@ FIELDS = FieldTable(
 @attrs.frozen
 class Entry(Message):
     """
+    An entry of a Redis stream.
+
     Attributes:
-        data: The fields of the entry by name, their values decoded as the field `decode` says.
+        data: The fields of the entry, with values decoded according to the `decode` field.
         stream: The name of the stream.
-        entry_id: The id that Redis gave the entry. A receiver can recognize by it an entry that is delivered again.
+        entry_id: The id assigned by Redis. Use it to detect redeliveries.
     """
 
     stream: str
@@ -114,17 +116,17 @@ class _StreamPlan:
 
 class RedisStreamKind:
     """
-    The fields of a resource are listed in docs/redis.md. Its callback gets an `Entry`.
+    Reads Redis streams and passes each `Entry` to a callback. See docs/redis.md for the fields.
 
-    A resource is open once its first position is saved. Entries of one resource are delivered one after the other. If a
-    callback raises `Temporary`, it gets the same entry again after the delay. Any other error is logged and counted,
-    and costs that entry only.
+    A resource is open once its first position is saved. Its entries are delivered sequentially. If the callback raises
+    `Temporary`, the entry is redelivered after the delay. Any other exception is logged and counted, and the entry is
+    skipped.
 
     Attributes:
         counts: The entries that did not reach a callback.
     """
 
-    # Connections are guarded, and a handler acts through nothing else.
+    # The handler only uses guarded connections.
     only_guarded_sockets = True
 
     table = FIELDS
@@ -159,16 +161,14 @@ class RedisStreamKind:
         with secrets.redacted():
             address, reader = plan.address, _Reader(self.counts, plan, hold, callback, self._clock)
             for _ in range(NODES_MAX):
-                link = await RedisLink.open(address, hold=hold, timeout_s=ANSWER_TIMEOUT_S)
+                link = await RedisLink.open(address, hold=hold, timeout_s=REPLY_TIMEOUT_S)
                 try:
                     await reader.run(link)
                 except Moved as moved:
                     address = attrs.evolve(address, host=moved.host or address.host, port=moved.port)
                 finally:
                     await link.close()
-        raise Temporary(
-            "the nodes of the Redis cluster name one another; all streams of a resource must be on one node"
-        )
+        raise Temporary("too many Redis Cluster redirects; all streams of a resource must be on one node")
 
 
 class _Reader:
@@ -186,12 +186,12 @@ class _Reader:
         self._looked_at = float("-inf")
 
     async def run(self, link: RedisLink) -> None:
-        """Read by *link*, until an error is raised. After Moved it can be called again, with another link."""
+        """Read from *link* until an exception is raised. After Moved, call it again with a new link."""
         self._link = link
         new = [stream for stream in self._plan.streams if stream not in self._marks]
         await self._look()
         if new:
-            # Saved before the resource shows as open: entries that are added from then on must be read by some holder.
+            # Save the position before reporting the resource as open, so that no later entry can be missed.
             await self._hold.checkpoint(self._position())
         self._hold.answered()
         self._hold.ready()
@@ -202,7 +202,7 @@ class _Reader:
 
     async def _look(self, *, reports: bool = True) -> None:
         """
-        Ask the server about each stream: set the first position, and notice a stream that was replaced.
+        Query each stream to initialize its position, or to detect that it was replaced.
 
         Args:
             reports: Whether to report entries that were removed before they were read.
@@ -213,9 +213,9 @@ class _Reader:
             mark = self._marks.get(stream)
             if mark is None:
                 self._marks[stream] = info.mark(self._plan.start)
-            elif info.is_another(mark) and info.lacks_newest(mark):
+            elif info.ends_before(mark) and info.lost_newest(mark):
                 logger.warning(
-                    "the stream %r has lost its newest entries (it ends at %s, and was read up to %s): reading goes on "
+                    "the stream %r has lost its newest entries (it ends at %s, and was read up to %s): continuing "
                     "with new ones",
                     stream,
                     info.last,
@@ -223,7 +223,7 @@ class _Reader:
                     extra=event("stream.entries_lost", log_fields(self._hold)),
                 )
                 self._marks[stream] = Mark(info.last, info.added)
-            elif info.is_another(mark):
+            elif info.ends_before(mark):
                 logger.warning(
                     "the stream %r was replaced (it ends at %s, and was read up to %s): it is read from its beginning",
                     stream,
@@ -238,7 +238,7 @@ class _Reader:
     async def _info(self, stream: str) -> list[Any] | None:
         """Return the reply to XINFO STREAM; None if the stream does not exist."""
         try:
-            reply: list[Any] = await self._link.ask("XINFO", "STREAM", stream, timeout_s=ANSWER_TIMEOUT_S)
+            reply: list[Any] = await self._link.ask("XINFO", "STREAM", stream, timeout_s=REPLY_TIMEOUT_S)
         except CommandRefused as refused:
             if "no such key" in str(refused):
                 return None
@@ -254,7 +254,7 @@ class _Reader:
             mark.id,
             extra=event("stream.entries_lost", log_fields(self._hold)),
         )
-        # With this number the same entries are not reported again.
+        # Advance the number so that the same entries are not reported again.
         self._marks[stream] = Mark(mark.id, info.gone)
 
     async def _read_some(self) -> tuple[int, bool]:
@@ -264,7 +264,7 @@ class _Reader:
         block_ms = round(BLOCK_S * 1000)
         reply = await self._link.ask(
             "XREAD", "COUNT", plan.count, "BLOCK", block_ms, "STREAMS", *plan.streams, *ids,
-            timeout_s=BLOCK_S + ANSWER_TIMEOUT_S,
+            timeout_s=BLOCK_S + REPLY_TIMEOUT_S,
         )  # fmt: skip
         read, full = 0, False
         for name, entries in reply or ():
@@ -299,8 +299,8 @@ class _Reader:
                 entry,
                 self._counts,
                 logger,
-                consequence=f"it does not get entry {entry_id} again",
-                # `hold.publish` in the callback raises Unavailable if it should be repeated.
+                consequence=f"entry {entry_id} is not redelivered",
+                # `hold.publish` in the callback raises Unavailable if it should be retried.
                 let_through=(Temporary, Unavailable),
             )
 

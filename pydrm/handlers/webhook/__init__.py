@@ -1,3 +1,3 @@
 """
-The kind "webhook": events that are delivered to subscribed urls.
+The "webhook" kind: events that are delivered to subscribed URLs.
 """

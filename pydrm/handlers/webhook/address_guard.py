@@ -1,10 +1,9 @@
 """
 `address_problem`: decides which addresses a webhook may be sent to.
 
-The url of a webhook may be written by a customer of the app, and its name resolves to any address that the owner's DNS
-returns. Without a check a url could lead into the node's own network, to hosts that trust every client there (OWASP,
-"Server-Side Request Forgery Prevention"). So only public addresses are connected to, and networks that the definition
-allows.
+A webhook URL may come from a customer of the application, whose DNS can return any address. Without a check, it could
+reach hosts in the node's own network that trust all local clients (OWASP, "Server-Side Request Forgery Prevention"). So
+connections are restricted to public addresses and to networks that the definition allows.
 """
 
 from __future__ import annotations
@@ -14,8 +13,8 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 
 Network = IPv4Network | IPv6Network
 
-# What IANA's special-purpose registries (RFC 6890) have as not globally reachable, and multicast. What Python's own
-# `is_global` returns for some of these differs from one patch release to the next.
+# Multicast, and the networks that IANA's special-purpose registries (RFC 6890) list as not globally reachable. Python's
+# `is_global` is not used because its results differ between patch releases.
 _SPECIAL_IPV4 = [
     IPv4Network(network)
     for network in (
@@ -36,7 +35,7 @@ _SPECIAL_IPV4 = [
 ]
 _PUBLIC_IPV4 = (IPv4Address("192.0.0.9"), IPv4Address("192.0.0.10"))
 
-# All other IPv6 addresses are not assigned, or are for networks of one's own.
+# All other IPv6 addresses are unassigned or private.
 _PUBLIC_IPV6 = IPv6Network("2000::/3")
 _SPECIAL_IPV6 = [IPv6Network(network) for network in ("2001::/23", "2001:db8::/32", "2002::/16", "3fff::/20")]
 
@@ -54,15 +53,15 @@ def network_of(text: str) -> Network:
 
 def address_problem(text: str, allowed: Iterable[Network]) -> str:
     """
-    Return why the address *text* must not be connected to; "" if it may be.
+    Return why connecting to the address *text* is forbidden, or "" if it is allowed.
 
-    If an IPv6 address stands for an IPv4 address, the IPv4 address is checked.
+    If an IPv6 address embeds an IPv4 address, the IPv4 address is checked.
     """
     try:
         address = ip_address(text.partition("%")[0])
     except ValueError:
         return f"{text} is not an address"
-    meant = _meant_by(address)
+    meant = _embedded_ipv4(address)
     if any(meant in network or address in network for network in allowed):
         return ""
     shown = f"{address}" if meant == address else f"{address}, which stands for {meant},"
@@ -77,8 +76,8 @@ def _is_public(address: IPv4Address | IPv6Address) -> bool:
     return address in _PUBLIC_IPV6 and not any(address in network for network in _SPECIAL_IPV6)
 
 
-def _meant_by(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
-    """Return the IPv4 address that *address* stands for, if it does so; else *address*."""
+def _embedded_ipv4(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
+    """Return the IPv4 address embedded in *address*, or *address* itself if there is none."""
     if isinstance(address, IPv4Address):
         return address
     if address.ipv4_mapped is not None:

@@ -3,19 +3,19 @@
 
     Rule 1.  Before a request is sent, the delivery is claimed, and the claim is committed. Then the hold is checked
              again.
-    Rule 2.  The result of a try is committed before the next try. With "at_most_once" an event is tried again only if
-             its request certainly never left this node.
-    Rule 3.  While the receiver fails, it gets one request at a time.
-    Rule 4.  Cancelled while the hold is valid, the courier waits a little for requests that were sent. The next holder
-             cannot know the results of those that it leaves behind.
-    Rule 5.  Each request counts in the group's budget. The courier waits for the budget first, before it claims the
-             delivery and takes one of the node's places for requests. So a waiting delivery can be dropped at any
-             moment, and does not hold up others.
-    Rule 6.  One request of each courier needs no such place. Otherwise a few slow receivers could take all places, and
-             hold up the events of all others.
+    Rule 2.  The result of an attempt is committed before the next attempt. With "at_most_once", an event is retried
+             only if its request definitely never left this node.
+    Rule 3.  While the receiver is failing, it gets one request at a time.
+    Rule 4.  If cancelled while the hold is valid, the dispatcher waits briefly for requests in flight. The next holder
+             cannot know the results of abandoned requests.
+    Rule 5.  Each request counts against the group's budget. The dispatcher waits for the budget before it claims the
+             delivery and takes one of the node's request slots. So a waiting delivery can be dropped at any moment, and
+             does not block others.
+    Rule 6.  Each dispatcher has one reserved slot. Otherwise a few slow receivers could occupy all shared slots and
+             block every other subscription.
     Rule 7.  While the receiver cannot be reached, the subscription may be moved to another node, between two attempts.
              The next holder tries one waiting delivery at once, and the others if that one succeeds. These early
-             attempts leave the retry schedule as it is.
+             attempts do not affect the retry schedule.
 """
 
 from __future__ import annotations
@@ -42,11 +42,12 @@ from pydrm.system.clock import Clock, Random
 
 LEAVE_TIMEOUT_S = 1.0
 CONCURRENCY = 16
-ASK_AGAIN_S = 0.5
+CLAIM_RETRY_S = 0.5
 
-# A gateway answers so while the receiver behind it cannot (Standard Webhooks 1.0, "Delivery success and failure").
+# Gateways return these while the receiver is overloaded (Standard Webhooks 1.0, "Delivery success and failure").
 _OVERLOADED = (502, 504, *OVERLOADED)
-# How the reasons of failures begin that another node may not have. An allow list or a proxy responds with 403 or 407.
+# Prefixes of failure reasons that may be specific to this node; allow lists and proxies respond with 403 or 407.
+# Reasons are stored in the replicated state and read by other versions, so these strings must not change.
 _NOT_REACHED = ("not sent", "no answer", UNKNOWN, "answered with HTTP status 403", "answered with HTTP status 407")
 # After an attempt that timed out, the cluster gets this long to move the subscription before the next one begins.
 _MOVE_S = 2.0
@@ -57,10 +58,12 @@ _SUCCESS = range(200, 300)
 @attrs.frozen(repr=False)
 class Envelope:
     """
+    The parts of a request that are the same for all events.
+
     Attributes:
-        keys: The keys that sign each request.
-        headers: The headers of each request, besides those of Standard Webhooks.
-        route: How the receiver is reached.
+        keys: The signing keys.
+        headers: Headers to send in addition to those of Standard Webhooks.
+        route: The proxy and TLS settings.
     """
 
     keys: tuple[bytes, ...]
@@ -71,12 +74,14 @@ class Envelope:
 @attrs.frozen
 class _Outcome:
     """
+    The result of a delivery attempt.
+
     Attributes:
-        verdict, reason, delay_s: The result for the ledger; the delay is that before the next try.
+        verdict, reason, delay_s: The result for the event store; *delay_s* is the delay before the next attempt.
         failed: Whether the receiver counts as failing.
-        hold_back_s: For how long the receiver asked not to get requests; 0 if it named no time, None if it did not ask.
-        spares_others: Whether only this url may be meant.
-        gone: Whether the receiver answered 410 Gone.
+        hold_back_s: The cooldown that the receiver requested; 0 if it gave no duration, None if it requested none.
+        spares_others: Whether the cooldown may apply to this URL only.
+        gone: Whether the receiver responded with 410 Gone.
     """
 
     verdict: Verdict
@@ -89,7 +94,7 @@ class _Outcome:
 
 
 class Dispatcher:
-    """Call `work` once."""
+    """Delivers the events of one subscription. Call `work` only once."""
 
     def __init__(
         self,
@@ -108,22 +113,22 @@ class Dispatcher:
         self._envelope = envelope
         self._access = access
         self._poster = poster
-        self._room = room
-        self._has_own_place = True
+        self._slots = room
+        self._reserved_slot_free = True
         self._clock = clock
         self._random = random
         self._queue: list[tuple[float, int]] = []  # (when, event); with `ordered` (event, event)
         self._at: dict[int, float] = {}  # event -> when; those that are queued
         self._not_before: dict[int, float] = {}
-        self._under_way: dict[asyncio.Task[None], int] = {}
-        self._unclaimed: set[int] = set()  # those of them that wait for the budget
+        self._in_flight: dict[asyncio.Task[None], int] = {}
+        self._unclaimed: set[int] = set()  # events in `_in_flight` that are waiting for the budget
         self._held_back_until = float("-inf")
         self._posting = 0
         self._stranded: list[int] = []  # events that are tried early once the receiver is reached (rule 7)
         self._early: set[int] = set()
         self._leaving = False
         self._failure: BaseException | None = None
-        # The time for which the receiver has failed is in the checkpoint. It grows only while a holder tries.
+        # The checkpoint records how long the receiver has been failing. Only time during a hold is counted.
         noted = hold.last_checkpoint
         self._failing_s = float(noted["failing_s"]) if isinstance(noted, dict) and "failing_s" in noted else 0.0
         self._failing_since = clock.now() - self._failing_s if self._failing_s else None
@@ -140,19 +145,19 @@ class Dispatcher:
             raise self._failure
         except asyncio.CancelledError:
             self._leaving = True
-            for task, event in self._under_way.items():
+            for task, event in self._in_flight.items():
                 if event in self._unclaimed:
                     task.cancel()
-            if self._under_way and self._hold.valid:
-                await asyncio.wait(self._under_way, timeout=LEAVE_TIMEOUT_S)
+            if self._in_flight and self._hold.valid:
+                await asyncio.wait(self._in_flight, timeout=LEAVE_TIMEOUT_S)
             raise
         finally:
-            for task in self._under_way:
+            for task in self._in_flight:
                 task.cancel()
-            await asyncio.gather(*self._under_way, return_exceptions=True)
+            await asyncio.gather(*self._in_flight, return_exceptions=True)
 
     def _take_over(self) -> None:
-        """Queue the deliveries that exist. Report the resource as open, unless an attempt is about to show that."""
+        """Queue existing deliveries. Report the resource as open, unless an immediate attempt will determine that."""
         unreached = []
         for event in sorted(self._access.take()):
             self._note(event)
@@ -163,29 +168,29 @@ class Dispatcher:
         if unreached and self._access.was_given_up:
             self._failing_since = self._clock.now() - self._failing_s
             self._stranded = unreached[1:]
-            self._hurry(unreached[:1])
+            self._retry_now(unreached[:1])
         else:
             self._hold.ready()
 
-    def _hurry(self, events: list[int]) -> None:
-        """Have those of *events* tried at once that still wait."""
+    def _retry_now(self, events: list[int]) -> None:
+        """Schedule an immediate attempt for each of *events* that is not due yet."""
         now = self._clock.now()
         for event in events:
             if self._at.get(event, now) > now:
                 self._early.add(event)
                 self._put(event, now)
 
-    # --- the next one ------------------------------------------------------------------------------------------------
+    # --- scheduling --------------------------------------------------------------------------------------------------
 
     def _note(self, event: int) -> None:
-        """Put *event* into the queue if it is due some time and not being delivered."""
+        """Queue *event* unless it is finished, dead-lettered or in flight."""
         delivery = self._access.delivery(event)
-        if delivery is None or delivery.state is DeliveryState.DEAD or event in self._under_way.values():
+        if delivery is None or delivery.state is DeliveryState.DEAD or event in self._in_flight.values():
             return
         self._put(event, max(self._access.due_at(delivery), self._not_before.pop(event, float("-inf"))))
 
     def _put(self, event: int, at: float) -> None:
-        """Queue *event* for the time *at*, in place of an earlier time."""
+        """Queue *event* for the time *at*, replacing any previously scheduled time."""
         if self._at.get(event) != at:
             queued = event in self._at
             self._at[event] = at
@@ -204,12 +209,12 @@ class Dispatcher:
 
     @property
     def _most(self) -> int:
-        """How many deliveries may run at once."""
-        alone = self._subscription.ordered or self._failing_since is not None or self._room.locked()
+        """The maximum number of concurrent deliveries."""
+        alone = self._subscription.ordered or self._failing_since is not None or self._slots.locked()
         return 1 if alone else CONCURRENCY
 
     def _begin_some(self) -> None:
-        while len(self._under_way) < self._most:
+        while len(self._in_flight) < self._most:
             following = self._next()
             if following is None or following[0] > self._clock.now():
                 return
@@ -217,21 +222,21 @@ class Dispatcher:
             event = following[1]
             del self._at[event]
             task = asyncio.create_task(self._deliver(event), name=f"pydrm deliver {self._hold.resource.id}")
-            self._under_way[task] = event
+            self._in_flight[task] = event
             task.add_done_callback(self._ended)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        event = self._under_way.pop(task)
+        event = self._in_flight.pop(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             self._failure = self._failure or error
         elif not task.cancelled():
-            # `_note` ignored news of this event while it was being delivered.
+            # `_note` ignored updates to this event while it was in flight.
             self._note(event)
         self._access.news.set()
 
     async def _wait(self) -> None:
-        """Return when there is news, or when the next event is due."""
-        following = self._next() if len(self._under_way) < self._most else None
+        """Wait until a delivery changes or the next event is due."""
+        following = self._next() if len(self._in_flight) < self._most else None
         timeout_s = max(following[0] - self._clock.now(), 0.0) if following is not None else None
         try:
             async with asyncio.timeout(timeout_s):
@@ -243,15 +248,15 @@ class Dispatcher:
 
     @contextlib.asynccontextmanager
     async def _place(self) -> AsyncIterator[None]:
-        """Take one of the node's places for requests, or the one that this courier has for itself (rule 6)."""
-        if self._has_own_place:
-            self._has_own_place = False
+        """Acquire this dispatcher's reserved slot (rule 6), or else one of the node's shared slots."""
+        if self._reserved_slot_free:
+            self._reserved_slot_free = False
             try:
                 yield
             finally:
-                self._has_own_place = True
+                self._reserved_slot_free = True
         else:
-            async with self._room:
+            async with self._slots:
                 yield
 
     async def _deliver(self, event: int) -> None:
@@ -271,7 +276,7 @@ class Dispatcher:
             if not await self._access.claim(event, attempt, once=self._subscription.once):
                 # This node must release the resource, or another holder has claimed it: with `overlap` there are two
                 # for a moment.
-                self._not_before[event] = self._clock.now() + ASK_AGAIN_S
+                self._not_before[event] = self._clock.now() + CLAIM_RETRY_S
                 return
             content = self._access.event(event)
             assert content is not None, "a delivery that is claimed has its event"
@@ -286,7 +291,7 @@ class Dispatcher:
                 outcome = await self._post(content, attempt - delivery.series - early)
             finally:
                 self._posting -= 1
-            self._learn(outcome, began)
+            self._update_health(outcome, began)
             delay_s = max(due_at - self._clock.now(), 0.0) if early else outcome.delay_s
             await self._access.settle(
                 event, attempt, outcome.verdict, delay_s=delay_s, reason=outcome.reason, early=early
@@ -295,7 +300,7 @@ class Dispatcher:
                 await self._disable_if_due(outcome)
 
     async def _post(self, event: Event, tries: int) -> _Outcome:
-        """Send *event* once; this is try number *tries*. Raises Fenced if the hold was over before."""
+        """Send attempt number *tries* of *event*. Raises Fenced if the hold ended before it was sent."""
         timestamp = int(self._clock.wall())
         headers = {
             **self._envelope.headers,
@@ -320,7 +325,7 @@ class Dispatcher:
             if not self._hold.valid:
                 raise Fenced(str(error)) from error
             outcome = self._again(tries, f"not sent: {error}")
-            return self._heeding(outcome, error.by_proxy) if error.by_proxy is not None else outcome
+            return self._with_cooldown(outcome, error.by_proxy) if error.by_proxy is not None else outcome
         except OutcomeUnknown as error:
             if once:
                 return _Outcome(Verdict.DEAD, f"{UNKNOWN}: {error}", failed=True)
@@ -330,17 +335,19 @@ class Dispatcher:
         reason = f"answered with HTTP status {reply.status}"
         if reply.status == _GONE:
             return _Outcome(Verdict.DEAD, reason, failed=True, gone=True)
-        return self._heeding(_Outcome(Verdict.DEAD, reason, failed=True) if once else self._again(tries, reason), reply)
+        return self._with_cooldown(
+            _Outcome(Verdict.DEAD, reason, failed=True) if once else self._again(tries, reason), reply
+        )
 
-    def _heeding(self, outcome: _Outcome, refusal: Reply) -> _Outcome:
-        """Return *outcome* with the time for which the sender of *refusal* wants to be left alone."""
+    def _with_cooldown(self, outcome: _Outcome, refusal: Reply) -> _Outcome:
+        """Return *outcome* with the cooldown that the response *refusal* requests, if any."""
         hold_back_s = asked_wait_s(refusal.status, lambda name: refusal.headers.get(name, ""), wall=self._clock.wall())
         if hold_back_s is None and refusal.status in _OVERLOADED:
             hold_back_s = 0.0
         return attrs.evolve(outcome, hold_back_s=hold_back_s, spares_others=refusal.status in _OVERLOADED)
 
     def _again(self, tries: int, reason: str) -> _Outcome:
-        """Return an outcome that tries again after a delay, or gives the event up after the last try."""
+        """Return an outcome that schedules a retry, or dead-letters the event after the last attempt."""
         after_s = delay_s(tries, self._random.random())
         if after_s is None:
             return _Outcome(Verdict.DEAD, f"{reason}, in the last of {tries} tries", failed=True)
@@ -348,11 +355,11 @@ class Dispatcher:
 
     # --- the receiver's health ---------------------------------------------------------------------------------------
 
-    def _learn(self, outcome: _Outcome, began: float) -> None:
+    def _update_health(self, outcome: _Outcome, began: float) -> None:
         """
         Update the health of the receiver, after an attempt that started at *began*.
 
-        Called before the result is committed, so that no other delivery begins meanwhile at a receiver that fails.
+        Called before the result is committed, so that no other delivery to a failing receiver starts in between.
         """
         now = self._clock.now()
         hold_back_s = outcome.hold_back_s
@@ -372,14 +379,14 @@ class Dispatcher:
             return
         self._hold.untested = False
         stranded, self._stranded = self._stranded, []
-        self._hurry(stranded)
+        self._retry_now(stranded)
         if self._failing_since is not None:
             self._failing_since = None
             self._hold.note_checkpoint({"failing_s": 0})
             self._hold.ready()
 
     async def _disable_if_due(self, outcome: _Outcome) -> None:
-        """Pause the subscription if the receiver is gone or has failed for too long; else save for how long it has."""
+        """Pause the subscription if the receiver is gone or has failed for too long; otherwise save the duration."""
         if self._failing_since is None:
             return
         failing_s = self._clock.now() - self._failing_since

@@ -1,9 +1,8 @@
 """
 `HttpPoster`: sends webhooks over HTTP; imported when the first webhook is held.
 
-A url may be an app's customer's, so each address is checked before it is connected to (see `address_guard`).
-Connections are shared only by subscriptions that allow the same networks, and have the same proxy and CAs. Of a
-response only the status and the headers count, whatever its body is.
+URLs may come from the application's customers, so each address is checked before connecting (see `address_guard`).
+Connections are only shared by subscriptions with the same allowed networks, proxy and CAs. Response bodies are ignored.
 """
 
 from __future__ import annotations
@@ -19,12 +18,12 @@ from pydrm.handlers.webhook.poster import NotSent, OutcomeUnknown, Post, Reply
 RESPONSE_BYTES_MAX = 64 * 1024
 KEEPALIVE_S = 10.0
 
-# Nothing is checked then, so a proxy may have names that this node cannot look up.
+# If these networks are allowed, the check is skipped, so a proxy can reach names that this node cannot resolve.
 _ANYWHERE = {network_of("0.0.0.0/0"), network_of("::/0")}
 
 
 class HttpPoster:
-    """To be used on one loop until it is closed."""
+    """Sends webhook requests over HTTP. Use it on a single event loop until it is closed."""
 
     def __init__(self) -> None:
         self._clients: dict[tuple[tuple[Network, ...], bool, Route], HttpClient] = {}
@@ -68,6 +67,6 @@ class HttpPoster:
 
             keepalive_s = None if post.fresh else KEEPALIVE_S
             checks = None if _ANYWHERE.issubset(post.allowed) else check
-            client = HttpClient(route=post.route, check=checks, keepalive_s=keepalive_s, unpacks=False)
+            client = HttpClient(route=post.route, check=checks, keepalive_s=keepalive_s, decompress=False)
             self._clients[key] = client
         return client

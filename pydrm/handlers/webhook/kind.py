@@ -1,7 +1,7 @@
 """
-`Webhook`: the kind "webhook", a subscription whose holder sends each event of its topics to a url.
+The handler of the "webhook" kind: a subscription whose holder sends each event of its topics to a URL.
 
-The ledger (`core.decide.ledger`) has the deliveries that are due, and their results. One run of the handler is one
+The replicated event store tracks pending deliveries and their results. Each run of the handler creates one
 `Dispatcher`, which delivers until the hold ends.
 """
 
@@ -22,18 +22,18 @@ from pydrm.handlers.webhook.poster import Poster
 from pydrm.handlers.webhook.subscription import FIELDS, WebhookSubscription, key_of, read_secret
 from pydrm.system.clock import Clock, Random
 
-# How many requests of all subscriptions together a node may send at once.
+# The maximum number of concurrent requests per node, across all subscriptions.
 POSTS_MAX = 256
 
 
 class WebhookKind:
     """
-    The fields of a resource are listed in docs/webhooks.md.
+    Delivers events to a URL. The fields are documented in docs/webhooks.md.
 
-    A resource is open while its receiver works. It shows as retrying from a failed try until one succeeds.
+    A resource is open while its receiver is healthy. After a failed attempt, it shows as retrying until one succeeds.
     """
 
-    # Connections are guarded, and a handler acts through nothing else.
+    # The handler only uses guarded connections.
     only_guarded_sockets = True
 
     table = FIELDS
@@ -45,10 +45,10 @@ class WebhookKind:
         self._make_poster: Callable[[], Poster] | None = None
         self._poster: Poster | None = None
         self._runs = 0
-        self._room = asyncio.Semaphore(POSTS_MAX)
+        self._slots = asyncio.Semaphore(POSTS_MAX)
 
     def use(self, poster: Callable[[], Poster]) -> None:
-        """Send requests with a poster that *poster* makes, rather than over HTTP. For simulations."""
+        """Replace the HTTP poster with one created by the factory *poster*. For simulations."""
         self._make_poster = poster
 
     def validate(self, resource: Resource) -> None:
@@ -58,7 +58,7 @@ class WebhookKind:
         return FIELDS.warning(resource)
 
     def topics(self, resource: Resource) -> tuple[str, ...]:
-        """See `intake.Subscriber`."""
+        """Return the topic patterns that *resource* subscribes to."""
         return WebhookSubscription.of(FieldReader(resource)).topics
 
     def held_back_as(self, resource: Resource) -> str:
@@ -67,14 +67,14 @@ class WebhookKind:
     async def run(self, hold: Hold) -> None:
         subscription = WebhookSubscription.of(FieldReader(hold.resource))
         if not self._runs:
-            self._room = asyncio.Semaphore(POSTS_MAX)
+            self._slots = asyncio.Semaphore(POSTS_MAX)
         self._runs += 1
         access = hold.deliveries()
         try:
             envelope = await _envelope(hold, subscription)
             poster = await self._shared_poster()
             await Dispatcher(
-                hold, subscription, envelope, access, poster, room=self._room, clock=self._clock, random=self._random
+                hold, subscription, envelope, access, poster, room=self._slots, clock=self._clock, random=self._random
             ).work()
         finally:
             access.close()
@@ -95,7 +95,7 @@ class WebhookKind:
 
 
 async def _envelope(hold: Hold, subscription: WebhookSubscription) -> Envelope:
-    """Read the secrets of *subscription*. Raises Temporary if one is missing, Permanent if one cannot be used."""
+    """Resolve the secrets of *subscription*. Raises Temporary if one is missing, or Permanent if one is invalid."""
     keys = []
     for secret in subscription.secrets:
         try:

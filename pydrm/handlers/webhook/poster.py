@@ -15,16 +15,18 @@ from pydrm.handlers.webhook.address_guard import Network
 
 
 class OutcomeUnknown(Exception):
-    """The request was sent, but there was no answer. The receiver may have got it or not."""
+    """The request was sent, but no response arrived. The receiver may or may not have processed it."""
 
 
 @attrs.frozen
 class Post:
     """
+    A webhook request.
+
     Attributes:
-        allowed: Networks that may be connected to though they are not public.
-        fresh: Whether to make a new connection. One that was used before may be lost without this node knowing.
-        route: How the receiver is reached.
+        allowed: Non-public networks that may be connected to.
+        fresh: Whether to use a new connection. A pooled one may be dead without this node knowing.
+        route: The proxy and TLS settings.
     """
 
     url: str
@@ -39,8 +41,10 @@ class Post:
 @attrs.frozen
 class Reply:
     """
+    The response to a webhook request.
+
     Attributes:
-        headers: By name, in any case.
+        headers: A case-insensitive mapping.
     """
 
     status: int
@@ -52,7 +56,7 @@ class NotSent(Exception):
     Nothing was sent.
 
     Attributes:
-        by_proxy: The answer of a proxy that did not connect to the receiver; None if there is none.
+        by_proxy: The response of a proxy that rejected the tunnel, if any.
     """
 
     by_proxy: Reply | None = None
@@ -61,11 +65,11 @@ class NotSent(Exception):
 class Poster(Protocol):
     async def post(self, hold: Hold, post: Post) -> Reply:
         """
-        Send *post* and return the answer. Redirects are not followed.
+        Send *post* and return the response. Redirects are not followed.
 
         Raises:
-            NotSent: Nothing was sent, for example because *hold* was over before.
-            OutcomeUnknown: There was no answer.
+            NotSent: Nothing was sent, for example because *hold* had already ended.
+            OutcomeUnknown: No response arrived.
         """
 
     async def close(self) -> None:

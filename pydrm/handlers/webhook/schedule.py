@@ -1,5 +1,5 @@
 """
-`delay_s`: the delays between the tries of a delivery, as in Standard Webhooks 1.0, "Deliverability and reliability".
+The retry schedule of deliveries, as in Standard Webhooks 1.0, "Deliverability and reliability".
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ TRIES_MAX = len(_DELAYS_S)
 
 def delay_s(tries: int, chance: float) -> float | None:
     """
-    Return the seconds to wait after *tries* failed tries; None after the last one.
+    Return the seconds to wait after *tries* failed attempts, or None after the last one.
 
     Args:
         chance: A random number, 0 <= x < 1. It makes the delay up to 20 % shorter or longer.

@@ -36,21 +36,31 @@ from pydrm.handlers.webhook.address_guard import Network, address_problem, netwo
 PATTERNS_MAX = 32
 SECRETS_MAX = 8
 
-# Headers that a delivery sets itself, and headers of HTTP.
-_OURS = ("content-length", "content-type", "host", "transfer-encoding", "connection", "user-agent", "pydrm-token")
+# Headers that pydrm or the HTTP client sets.
+_RESERVED_HEADERS = (
+    "content-length",
+    "content-type",
+    "host",
+    "transfer-encoding",
+    "connection",
+    "user-agent",
+    "pydrm-token",
+)
 
 
 @attrs.frozen
 class WebhookSubscription:
     """
+    The configuration of a webhook.
+
     Attributes:
         topics: Patterns of the topics whose events are delivered.
         secrets: Keys (`whsec_...`) or references to keys.
         once: Whether events are delivered at most once, rather than at least once.
-        ordered: Whether events are delivered one after the other, in the order in which they were published.
+        ordered: Whether events are delivered sequentially, in publication order.
         disable_after_s: The subscription is paused after its receiver has failed for this time.
-        allowed: Networks that may be connected to though they are not public.
-        headers: Further headers, whose values may be references to secrets.
+        allowed: Non-public networks that may be connected to.
+        headers: Additional headers, whose values may be secret references.
     """
 
     url: str
@@ -109,7 +119,7 @@ def _url(value: Json, values: Values) -> str:
 def _topics(value: Json, values: Values) -> tuple[str, ...]:
     patterns = [value] if isinstance(value, str) else value
     if not isinstance(patterns, list) or not 0 < len(patterns) <= PATTERNS_MAX:
-        raise InvalidField(f"must be a topic's pattern, or a list of 1 to {PATTERNS_MAX}")
+        raise InvalidField(f"must be a topic pattern, or a list of 1 to {PATTERNS_MAX} patterns")
     for pattern in patterns:
         problem = pattern_problem(pattern) if isinstance(pattern, str) else "must be a string"
         if problem:
@@ -118,11 +128,11 @@ def _topics(value: Json, values: Values) -> tuple[str, ...]:
 
 
 def _secrets(value: Json, values: Values) -> tuple[str, ...]:
-    """A list of keys or of references to keys; () if the field is left out. No error shows a key."""
+    """Accept a list of keys or secret references; the default is (). Errors never show a key."""
     if value is None:
         return ()
     if not isinstance(value, list) or not 0 < len(value) <= SECRETS_MAX:
-        raise InvalidField(f"must be a list of 1 to {SECRETS_MAX}")
+        raise InvalidField(f"must be a list of 1 to {SECRETS_MAX} keys")
     for secret in value:
         if not isinstance(secret, str):
             raise InvalidField("must be a string")
@@ -154,10 +164,10 @@ def _networks(value: Json, values: Values) -> tuple[Network, ...]:
 
 
 def _headers(value: Json, values: Values) -> dict[str, str]:
-    """Accept headers except those of a delivery and of HTTP. References to secrets stay in them."""
+    """Accept any headers except reserved ones. Secret references are left unresolved."""
     given = plain_headers(value, values)
     for name in given:
-        if name.lower() in _OURS or name.lower().startswith("webhook-"):
+        if name.lower() in _RESERVED_HEADERS or name.lower().startswith("webhook-"):
             raise InvalidField(f"{name} cannot be set by a subscription")
     return given
 
@@ -189,17 +199,17 @@ def key_of(secret: str) -> bytes:
         ValueError: *secret* is malformed. The message does not show it.
     """
     if not secret.startswith(_PREFIX):
-        raise ValueError(f"must be {_PREFIX} and a key in base64")
+        raise ValueError(f"must be {_PREFIX} followed by a base64 key")
     try:
         key = b64decode(secret.removeprefix(_PREFIX), validate=True)
     except (Error, ValueError):
-        raise ValueError(f"must be {_PREFIX} and a key in base64") from None
+        raise ValueError(f"must be {_PREFIX} followed by a base64 key") from None
     if len(key) not in _KEY_BYTES:
         raise ValueError(f"must hold a key of {_KEY_BYTES[0]} to {_KEY_BYTES[-1]} bytes, not {len(key)}")
     return key
 
 
 def signature(keys: Iterable[bytes], id: str, timestamp: int, body: bytes) -> str:
-    """Return the header `webhook-signature`. *timestamp* is that of the header `webhook-timestamp`."""
+    """Return the `webhook-signature` header. *timestamp* must match the `webhook-timestamp` header."""
     signed = b"%s.%d.%s" % (id.encode(), timestamp, body)
     return " ".join(f"v1,{b64encode(hmac.digest(key, signed, 'sha256')).decode()}" for key in keys)

@@ -1,5 +1,5 @@
 """
-`ConnectHooks`: the app's functions that prepare connections, by name; `Enclosed` runs one around a connection.
+`ConnectHooks`: the registry of the application's `on_connect` hooks. `HookRun` runs a hook around a connection.
 
     @drm.on_connect("account")
     async def account(connect):
@@ -8,8 +8,9 @@
         async with renewing(key):
             yield  # for as long as the connection lives
 
-A hook is an async function, or an async generator with one `yield`. It runs after backoff, hold-back and budget, right
-before the connect, because tickets expire. A generator ends before the hook of the next connection begins.
+A hook is an async function, or an async generator with one `yield`. It runs after any backoff, cooldown and budget
+wait, right before connecting, because credentials may expire. A generator finishes before the next connection's hook
+starts.
 """
 
 from __future__ import annotations
@@ -44,12 +45,12 @@ class Connect:
     """
     A connection that is about to be made. A hook may change it.
 
-    What a hook gives may be secret, so pydrm shows it nowhere: in no log, detail or error.
+    Values set by a hook may be secret, so pydrm never shows them in logs, details or errors.
 
     Attributes:
-        url: `ws://` or `wss://`; at first that of the definition, filled in.
-        headers: The headers of the request by name.
-        subscribe: The first messages: a text, bytes, an object (sent as JSON), or a list of them.
+        url: A `ws://` or `wss://` URL, initially the rendered URL of the definition.
+        headers: The request headers.
+        subscribe: The first messages to send: a string, bytes, an object (sent as JSON), or a list of them.
         hold: The hold for which the connection is made.
     """
 
@@ -71,6 +72,8 @@ class Connect:
 
 class _Hook(msgspec.Struct, frozen=True):
     """
+    A registered hook.
+
     Attributes:
         function: An async function, or one that returns an async context manager.
         encloses: Whether it is the latter.
@@ -93,8 +96,8 @@ class ConnectHooks:
             ConfigurationError: *hook* is neither an async function nor an async generator, or *name* is taken.
         """
         if not isinstance(name, str) or not name:
-            raise ConfigurationError(f"must be a name that is not empty, not {name!r}", field="on_connect")
-        # A generator that the app has made a context manager already, as lifespans are.
+            raise ConfigurationError(f"must be a non-empty name, not {name!r}", field="on_connect")
+        # Unwrap a generator that is already decorated as a context manager, as lifespan functions are.
         plain = getattr(hook, "__wrapped__", hook)
         encloses = inspect.isasyncgenfunction(plain)
         if not encloses and not inspect.iscoroutinefunction(hook):
@@ -102,13 +105,13 @@ class ConnectHooks:
                 f"{name!r} must be an async function, or an async generator with one yield", field="on_connect"
             )
         if name in self._hooks:
-            raise ConfigurationError(f"{name!r} is registered already", field="on_connect")
+            raise ConfigurationError(f"{name!r} is already registered", field="on_connect")
         file = getattr(getattr(plain, "__code__", None), "co_filename", "")
         self._hooks[name] = _Hook(asynccontextmanager(plain) if encloses else hook, encloses, file)
 
-    def enclosing(self, hold: Hold, name: str) -> Enclosed | None:
+    def enclosing(self, hold: Hold, name: str) -> HookRun | None:
         """
-        Return the hook *name* of *hold*'s definition for one connection; None if *name* is "".
+        Prepare the hook *name* for one connection of *hold*. Return None if *name* is empty.
 
         Raises:
             Elsewhere: This node has no such hook. Another version of the app, on another node, may have it.
@@ -118,7 +121,7 @@ class ConnectHooks:
         hook = self._hooks.get(name)
         if hook is None:
             raise Elsewhere(f"no on_connect {name!r} is registered on node {hold.node!r}")
-        return Enclosed(name, hook, hold)
+        return HookRun(name, hook, hold)
 
     def __contains__(self, name: object) -> bool:
         return name in self._hooks
@@ -127,12 +130,12 @@ class ConnectHooks:
         return iter(sorted(self._hooks))
 
 
-class Enclosed:
+class HookRun:
     """
-    One connection's run of a hook. `enter` comes before the connect, and `leave` follows in any case.
+    Runs a hook for one connection. Call `enter` before connecting, and always call `leave` afterwards.
 
-    A generator runs in a task of its own. So it may hold a task group or a time limit open over its `yield`, and these
-    end the connection when they fail, and nothing else.
+    A generator runs in its own task, so it can keep a task group or a timeout open across its `yield`. If those fail,
+    only the connection is affected.
     """
 
     def __init__(self, name: str, hook: _Hook, hold: Hold) -> None:
@@ -147,11 +150,11 @@ class Enclosed:
 
     async def enter(self, connect: Connect, timeout_s: float) -> None:
         """
-        Run the hook, a generator up to its `yield`.
+        Run the hook; if it is a generator, run it up to its `yield`.
 
         Raises:
-            HandlerError: The hook failed, or took longer than *timeout_s*. Its text may contain secrets.
-            Fenced: The hold is over; the hook was not called.
+            HandlerError: The hook failed, or took longer than *timeout_s*. The message may contain secrets.
+            Fenced: The hold has ended; the hook was not called.
         """
         self._hold.may_call()
         try:
@@ -166,24 +169,24 @@ class Enclosed:
                     await self._hook.function(connect)
         except HandlerError:
             raise
-        except Exception as error:  # noqa: BLE001 (the border to the app's code)
+        except Exception as error:  # noqa: BLE001 (application code may raise anything)
             if isinstance(error, TimeoutError) and limit.expired():
-                raise Temporary(f"on_connect {self._name!r} was not done within {timeout_s:g} s") from None
+                raise Temporary(f"on_connect {self._name!r} timed out after {timeout_s:g} s") from None
             raise Temporary(self._failed(error)) from None
         finally:
             self._hold.call_ends()
 
     def cuts(self, cut: Callable[[str], None]) -> None:
-        """Call *cut* with the reason if the hook ends while the connection lives."""
+        """Call *cut* with the reason if the hook ends while the connection is open."""
         self._cut = cut
         if self._failure:
             cut(self._failure)
 
     async def leave(self, timeout_s: float) -> None:
         """
-        Have the generator go on after its `yield`, and return when it has ended.
+        Resume the generator after its `yield`, and wait until it finishes.
 
-        It is cancelled after *timeout_s*, if this call is, and if the hold is over.
+        The generator is cancelled after *timeout_s*, if this call is cancelled, or if the hold has ended.
         """
         task = self._task
         if task is None:
@@ -215,7 +218,7 @@ class Enclosed:
         error = None if task.cancelled() else task.exception()
         if not self._entered.done():
             self._entered.set_exception(error or RuntimeError("it was cancelled"))
-            # Nobody may wait for it any more.
+            # Mark the exception as retrieved, because the waiter may be gone.
             self._entered.exception()
             return
         if error is None and self._over.is_set():
@@ -224,7 +227,7 @@ class Enclosed:
         if self._cut is not None:
             self._cut(self._failure)
         elif self._over.is_set():
-            # Without the error's text, which may show what the hook gave.
+            # Omit the exception message, which may contain secrets from the hook.
             logger.warning(
                 "on_connect %r failed when the connection was closed: %s%s",
                 self._name,

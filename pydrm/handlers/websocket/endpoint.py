@@ -1,8 +1,8 @@
 """
-`Endpoint`: the fields of a websocket resource, checked and with their templates filled in. Pure.
+`Endpoint`: the validated and rendered fields of a websocket resource, and their table. Pure.
 
-Made once when a resource is added, to find mistakes, and again for each connection, with the current token, secrets and
-checkpoint.
+An endpoint is built once when a resource is added, to validate it, and again for each connection, with the current
+fencing token, secrets and checkpoint.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from pydrm.handlers.fields.reader import (
     whole_number,
 )
 from pydrm.handlers.fields.route import ProxySetting, proxy_setting, tls_ca_path
-from pydrm.handlers.fields.secrets import Secrets, begun_url
+from pydrm.handlers.fields.secrets import Secrets, with_placeholder_scheme
 from pydrm.handlers.fields.table import FieldTable, lenient, strict
 from pydrm.handlers.fields.template import blame, in_url, quoted, render, render_json
 from pydrm.handlers.net.urls import as_sent
@@ -49,9 +49,11 @@ _CACHED_OPTIONS_MAX = 256
 _cached_options: dict[tuple[object, ...], WebsocketOptions] = {}
 
 
-# A struct that Python's garbage collector skips, because each of thousands of connections has one.
+# Not tracked by the garbage collector, because there is one for each of thousands of connections.
 class Endpoint(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """
+    The configuration of one connection.
+
     Attributes:
         uri: The parts of `url`.
         subscribe, unsubscribe: The messages to send after connecting and before closing, in order.
@@ -83,11 +85,11 @@ class Endpoint(msgspec.Struct, frozen=True, gc=False, kw_only=True):
         Read all fields of *resource*.
 
         Args:
-            secrets: The values of references. None: they are not known yet, and the rest is checked.
+            secrets: The resolved secrets. If None, placeholders are used so that the rest can be validated.
             checkpoint: The last saved checkpoint, or None.
 
         Raises:
-            InvalidResource: A field cannot be used; it is named.
+            InvalidResource: A field is invalid.
         """
         read = FieldReader.of(
             resource,
@@ -143,9 +145,9 @@ def _read_options(read: FieldReader, *, secure: bool) -> WebsocketOptions:
 
 def _checkpoint_text(resource: Resource, checkpoint: Json | bytes) -> str:
     """
-    Return a checkpoint for templates: text as it is, bytes as UTF-8, anything else as JSON.
+    Format a checkpoint for templates: strings unchanged, bytes as UTF-8, anything else as JSON.
 
-    Without a checkpoint that is the field `checkpoint_start`, which is "" by default.
+    Without a checkpoint, return the `checkpoint_start` field, which defaults to "".
     """
     if checkpoint is None:
         start = resource.get("checkpoint_start", "")
@@ -160,7 +162,7 @@ def _checkpoint_text(resource: Resource, checkpoint: Json | bytes) -> str:
 
 
 def message_text(value: object) -> str:
-    """Return *value* as JSON. Raises TypeError or ValueError if that cannot be."""
+    """Serialize *value* as JSON. Raises TypeError or ValueError if it is not serializable."""
     return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
 
 
@@ -169,15 +171,15 @@ def _url(value: Json, values: Values) -> tuple[str, WebSocketURI]:
         raise InvalidField("is missing")
     if not isinstance(value, str):
         raise InvalidField(f"must be a string, not {value!r}")
-    url = begun_url(render(value, values, _in_url), value, "wss")
+    url = with_placeholder_scheme(render(value, values, _in_url), value, "wss")
     if not url.isprintable() or " " in url:
         raise InvalidField(f"must not contain spaces or control characters: {value!r}{blame(value, values)}")
     try:
         return url_parts(url)
     except InvalidURI as error:
-        raise InvalidField(f"{value!r} cannot be used as a url: {error.msg}{blame(value, values)}") from None
+        raise InvalidField(f"{value!r} is not a valid URL: {error.msg}{blame(value, values)}") from None
     except ValueError:
-        raise InvalidField(f"{value!r} cannot be read as a url") from None
+        raise InvalidField(f"{value!r} is not a valid URL") from None
 
 
 def url_parts(url: str) -> tuple[str, WebSocketURI]:
@@ -185,10 +187,10 @@ def url_parts(url: str) -> tuple[str, WebSocketURI]:
     Return *url* as it is sent, and its parts.
 
     Raises:
-        InvalidURI: It has another scheme than ws and wss.
-        ValueError: It cannot be read.
+        InvalidURI: The scheme is not ws or wss.
+        ValueError: The URL is malformed.
     """
-    # `parse_uri` would encode each "%" of a url with letters outside ASCII once more.
+    # `parse_uri` would double-encode each "%" in a URL with non-ASCII characters.
     url = url if url.isascii() else as_sent(url)
     return url, _parsed(url)
 
@@ -198,9 +200,11 @@ def _in_url(name: str, value: str, before: str) -> str:
 
 
 def _parsed(url: str) -> WebSocketURI:
-    """Do the same as `parse_uri`, but remember the hosts: parsing takes longer than all else here."""
+    """
+    Parse *url* like `parse_uri`, but cache the origin, because parsing dominates the cost of building an endpoint.
+    """
     before_path = _BEFORE_PATH.match(url)
-    # A url with a user and password is not remembered, because they are secrets.
+    # URLs with credentials are not cached, because those are secrets.
     if before_path is None or "@" in before_path[0] or "#" in url or not url.isascii():
         return parse_uri(url)
     origin = _parse(before_path[0])

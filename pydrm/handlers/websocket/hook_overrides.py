@@ -1,8 +1,8 @@
 """
-`given`: puts the url, headers and messages of a hook into an endpoint; `Hidden` keeps them out of all texts.
+Applies the URL, headers and messages set by an `on_connect` hook to an endpoint, and redacts them from errors.
 
-A hook gives credentials as they are, with no reference that could be shown instead. So each of their parts is hidden: a
-third party may repeat one in the reason for which it closes.
+A hook sets literal credentials, with no reference to show instead. So every part of its values is redacted, because a
+server may echo one in its close reason.
 """
 
 from __future__ import annotations
@@ -24,28 +24,28 @@ from pydrm.handlers.fields.secrets import Secrets
 from pydrm.handlers.websocket.connect_hook import Connect
 from pydrm.handlers.websocket.endpoint import Endpoint, message_text, url_parts
 
-# Shorter texts, such as "1", are part of too many others.
+# Shorter strings, such as "1", would match too much unrelated text.
 _HIDDEN_CHARACTERS_MIN = 4
 _HIDDEN_DIGITS_MIN = 6
 
-# The members of a message that say what it is for. Their values are in no login secret, and explain a refusal.
+# Keys that describe the purpose of a message. Their values are never credentials, and help to explain a rejection.
 _PURPOSES = frozenset({"op", "type", "event", "method", "action", "cmd", "command", "channel", "channels"})
 
-# The query of a url in the text of an error: HTTP clients show the url that they asked, signature and all.
+# Matches a URL query in an error message. HTTP clients show the requested URL, including its signature.
 _QUERY = re.compile(r"(https?://[^\s?'\"]*\?)[^\s'\"]+")
 
 
 def connect_of(endpoint: Endpoint, hold: Hold) -> Connect:
-    """Return the `Connect` for a hook, with the values of the definition, filled in."""
+    """Build the `Connect` object for a hook from the rendered definition."""
     return Connect(endpoint.url, dict(endpoint.headers), list(endpoint.subscribe), hold)
 
 
-def given(endpoint: Endpoint, connect: Connect) -> Endpoint:
+def apply_overrides(endpoint: Endpoint, connect: Connect) -> Endpoint:
     """
     Return *endpoint* with the url, headers and first messages of *connect*.
 
     Raises:
-        Temporary: One of them cannot be used. The error names it, and does not show it.
+        Temporary: One of them is invalid. The message says which, without showing its value.
     """
     url, uri = (endpoint.url, endpoint.uri) if connect.url == endpoint.url else _url(connect.url)
     return replace(
@@ -54,25 +54,25 @@ def given(endpoint: Endpoint, connect: Connect) -> Endpoint:
 
 
 @attrs.frozen(repr=False, kw_only=True)
-class Hidden(Secrets):
+class HookSecrets(Secrets):
     """
-    The secrets of a definition, and those that a hook gives for one connection.
+    The secrets of a definition, plus the values that a hook sets for one connection.
 
     Attributes:
-        connect: The hook's own, also after an error half-way.
-        known: The values of the definition. They are no secrets, or are hidden already.
+        connect: The object passed to the hook. Its values are redacted even if the hook fails partway.
+        known: The values from the definition, which are either public or already redacted.
     """
 
     connect: Connect
     known: frozenset[str | bytes]
 
     @classmethod
-    def of(cls, secrets: Secrets, connect: Connect, endpoint: Endpoint) -> Hidden:
+    def of(cls, secrets: Secrets, connect: Connect, endpoint: Endpoint) -> HookSecrets:
         known = {endpoint.url, *_url_texts(endpoint.url), *endpoint.headers.values(), *endpoint.subscribe}
         return cls(values=secrets.values, connect=connect, known=frozenset(known))
 
     def redact(self, text: str) -> str:
-        """Return *text* without the secrets, and without anything that the hook gave."""
+        """Redact the secrets and all values set by the hook from *text*."""
         text = _QUERY.sub(r"\1...", super().redact(text))
         for value in sorted({*self._texts()} - self.known, key=len, reverse=True):
             if len(value) >= _HIDDEN_CHARACTERS_MIN:
@@ -89,7 +89,7 @@ class Hidden(Secrets):
 
 
 def _url_texts(url: str) -> Iterator[str]:
-    """Yield the parts of *url* that may be secret, as they are written and decoded."""
+    """Yield the parts of *url* that may be secret, both verbatim and percent-decoded."""
     try:
         parts = urlsplit(url)
     except ValueError:
@@ -101,7 +101,7 @@ def _url_texts(url: str) -> Iterator[str]:
 
 
 def _json_texts(value: object, name: object = None) -> Iterator[str]:
-    """Yield the texts and numbers in *value*, but not the names of members."""
+    """Yield the strings and numbers in *value*, excluding object keys."""
     if isinstance(value, Mapping):
         for member, item in value.items():
             yield from _json_texts(item, member)
@@ -131,7 +131,7 @@ def _url(url: object) -> tuple[str, WebSocketURI]:
             return url_parts(url)
     except (ValueError, InvalidURI):
         pass
-    raise Temporary("on_connect gave a url that does not begin with ws:// or wss:// and a host, or has spaces")
+    raise Temporary("on_connect set an invalid URL: expected ws:// or wss://, a host, and no spaces")
 
 
 def _headers(value: object) -> Mapping[str, str]:
@@ -140,7 +140,7 @@ def _headers(value: object) -> Mapping[str, str]:
     try:
         return plain_headers(value, {})  # type: ignore[arg-type]  # it checks any value
     except InvalidField as error:
-        raise Temporary(f"on_connect gave headers that cannot be sent: {error}") from None
+        raise Temporary(f"on_connect set invalid headers: {error}") from None
 
 
 def _messages(value: object) -> Iterator[str | bytes]:
@@ -150,4 +150,4 @@ def _messages(value: object) -> Iterator[str | bytes]:
         try:
             yield message if isinstance(message, (str, bytes)) else message_text(message)
         except (TypeError, ValueError, RecursionError) as error:
-            raise Temporary(f"on_connect gave a message that cannot be sent as JSON: {type(error).__name__}") from None
+            raise Temporary(f"on_connect set a message that is not JSON serializable: {type(error).__name__}") from None

@@ -1,8 +1,8 @@
 """
-`Websocket`: the kind "websocket", a client connection to a third party that is open while the node holds the resource.
+The handler of the "websocket" kind: a client connection that stays open while the node holds the resource.
 
-One run of the handler is one connection. When it is lost, the agent runs the handler again after a backoff, under the
-same token. So retries of all kinds are paced in one place.
+Each run of the handler is one connection. When it is lost, the agent restarts the handler after a backoff, with the
+same fencing token. This keeps the retry logic for all kinds in one place.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from pydrm.handlers.fields.secrets import Secrets
 from pydrm.handlers.net.connect import TlsContexts
 from pydrm.handlers.websocket.connect_hook import ConnectHooks
 from pydrm.handlers.websocket.endpoint import FIELDS, MAY_HOLD_SECRETS, Endpoint
-from pydrm.handlers.websocket.hook_overrides import Hidden, connect_of, given
-from pydrm.handlers.websocket.retry_policy import NotNow, refusal
+from pydrm.handlers.websocket.hook_overrides import HookSecrets, apply_overrides, connect_of
+from pydrm.handlers.websocket.retry_policy import RateLimited, refusal
 from pydrm.handlers.websocket.session import Session, leave
 from pydrm.handlers.websocket.transports.choice import Transport, connect_by
 from pydrm.handlers.websocket.transports.connection import WebsocketConnection
@@ -38,25 +38,25 @@ HELD_BACK_S = 0.1
 
 class WebsocketKind:
     """
-    The fields of a resource are listed in docs/websocket.md.
+    Keeps a WebSocket connection open. The fields are documented in docs/websocket.md.
 
-    A resource is open once it is connected and all of `subscribe` is sent. The callback gets one message after the
-    other. By default the connection is not read while many messages wait, so a slow callback slows the third party down
-    and few of them pile up here. An error of the callback is logged and counted, and costs that message only. A
-    callback that runs when the hold ends is cancelled.
+    A resource is open once it is connected and all `subscribe` messages are sent. The callback receives messages
+    sequentially. By default, reading pauses while the queue is full, so a slow callback applies backpressure to the
+    server. An exception in the callback is logged and counted, and only affects that message. A callback that is
+    running when the hold ends is cancelled.
 
     Args:
         transport: The library that makes connections.
 
     Attributes:
         counts: The messages that did not reach a callback.
-        hooks: The functions that `on_connect` names.
+        hooks: The registered `on_connect` hooks.
 
     Raises:
         ConfigurationError: The library of *transport* is not installed.
     """
 
-    # `dial` guards each connection, and a handler acts through nothing else.
+    # The handler only uses connections guarded by `dial`.
     only_guarded_sockets = True
 
     table = FIELDS
@@ -83,7 +83,7 @@ class WebsocketKind:
     def validate(self, resource: Resource) -> None:
         hook = Endpoint.of(resource, node="node", token=1).options.on_connect
         FieldReader(resource).field("on_message", callback_name(self._callbacks))
-        # An app without any hook may be older than they are. It must still be able to add its resources.
+        # An application without any hooks may predate them and use this name for a free field, so accept it.
         if hook and hook not in self.hooks and [*self.hooks]:
             raise InvalidResource(self._missing(hook), resource=resource.id, field="on_connect")
 
@@ -97,7 +97,7 @@ class WebsocketKind:
         return f"no on_connect {hook!r} is registered on this node (registered: {', '.join(self.hooks) or 'none'})"
 
     def group(self, resource: Resource) -> str:
-        """Return the host of the url; "" if it has a template, because each resource may have another host then."""
+        """Return the host of the URL, or "" if the host is a template and may differ between resources."""
         try:
             host = urlsplit(str(resource.get("url"))).hostname
         except ValueError:
@@ -117,13 +117,13 @@ class WebsocketKind:
         try:
             if hook is not None:
                 connect = connect_of(endpoint, hold)
-                secrets = Hidden.of(secrets, connect, endpoint)
+                secrets = HookSecrets.of(secrets, connect, endpoint)
                 with secrets.redacted():
                     await hook.enter(connect, endpoint.options.open_timeout_s)
-                    endpoint = given(endpoint, connect)
+                    endpoint = apply_overrides(endpoint, connect)
                 if hold.held_back:
-                    # Since the hook began. Before the next try the agent waits until that is over.
-                    raise Temporary("the third party was held back while on_connect ran", delay=HELD_BACK_S)
+                    # The cooldown began while the hook ran. The agent waits for it to end before retrying.
+                    raise Temporary("a rate limit cooldown began while on_connect was running", delay=HELD_BACK_S)
             async with asyncio.timeout(endpoint.options.open_timeout_s):
                 tls = self._tls.of(endpoint.options.tls_ca) if endpoint.uri.secure else None
                 connection = await self._connect(hold, endpoint, tls)
@@ -147,18 +147,18 @@ class WebsocketKind:
             finally:
                 if hook is not None:
                     await hook.leave(endpoint.options.open_timeout_s)
-        # Raised outside of `except`: there the original error would be its context, and that may show the url.
+        # Raised outside `except`, so that the original error, which may show the URL, does not become its context.
         raise failure
 
     def _age_s(self, endpoint: Endpoint) -> float | None:
-        """Return after how many seconds to replace a connection: up to a tenth sooner, so that not all are at once."""
+        """Return the age in seconds at which to replace a connection, with up to 10% jitter to spread reconnects."""
         max_age_s = endpoint.options.max_age_s
         return max_age_s * (1 - AGE_SPREAD * self._random.random()) if max_age_s is not None else None
 
     def _failure(
         self, error: Exception, hold: Hold, session: Session | None, endpoint: Endpoint, secrets: Secrets
     ) -> HandlerError:
-        """Return the error to raise instead of *error*, which has ended the connection or kept it from being made."""
+        """Convert *error*, which ended or prevented the connection, into the error to raise."""
         if session is not None and session.given_up is not None:
             return Reconnect(secrets.redact(session.given_up))
         if hold.sends and hold.valid:
@@ -168,10 +168,10 @@ class WebsocketKind:
         return self._refusal(error, hold, endpoint, secrets)
 
     def _refusal(self, error: Exception, hold: Hold, endpoint: Endpoint, secrets: Secrets) -> HandlerError:
-        """Return the error to raise instead of *error*. Hold the third party back if it asked for that."""
+        """Convert *error* into the error to raise, and start a cooldown if the server requested one."""
         failure = refusal(error, open_timeout_s=endpoint.options.open_timeout_s, clock=self._clock, random=self._random)
         failure.args = (secrets.redact(str(failure)),)
-        if isinstance(failure, NotNow):
+        if isinstance(failure, RateLimited):
             if failure.delay is None:
                 failure.delay = hold.refused(str(failure), spares_others=failure.spares_others)
             else:
@@ -183,7 +183,7 @@ class WebsocketKind:
         try:
             return Endpoint.of(hold.resource, node=hold.node, token=hold.token, secrets=secrets, checkpoint=checkpoint)
         except InvalidResource as error:
-            # The definition was checked when it was added, so a secret or the checkpoint is wrong, and may change.
+            # The definition was validated when it was added, so a secret or the checkpoint is wrong, and may change.
             if secrets.values or checkpoint is not None:
-                raise Temporary(f"a template cannot be used with its current values: {error}") from None
+                raise Temporary(f"a template is invalid with its current values: {error}") from None
             raise

@@ -64,7 +64,7 @@ def subprotocols(value: Json, values: Values) -> tuple[str, ...]:
         raise InvalidField(f"must be a list of names, not {value!r}")
     for name in value:
         if not isinstance(name, str) or not TOKEN.fullmatch(name):
-            raise InvalidField(f"{name!r} cannot be the name of a subprotocol")
+            raise InvalidField(f"{name!r} is not a valid subprotocol name")
     # Each may be named once (RFC 6455, section 4.1).
     return tuple(dict.fromkeys(str(name) for name in value))
 
@@ -86,8 +86,10 @@ def text_pongs(value: Json, values: Values) -> tuple[tuple[str, str], ...]:
 @attrs.frozen
 class PositionPath:
     """
+    Locates the stream position in a decoded message, so that the next connection can resume from it.
+
     Attributes:
-        path: Names of members and numbers of items, from the outermost to the innermost.
+        path: Object keys and list indexes, from outermost to innermost.
     """
 
     path: tuple[str | int, ...]
@@ -110,7 +112,7 @@ class PositionPath:
 
 def position_of(value: Json, values: Values) -> PositionPath | None:
     """
-    Read a path such as "data.id", or ["data", "id"] if a name contains a dot. A number stands for an item of a list.
+    Parse a path such as "data.id", or ["data", "id"] if a key contains a dot. Numbers are list indexes.
 
     Raises:
         InvalidField: *value* is not a path.

@@ -1,18 +1,18 @@
 """
-`refusal`: decides when to try again after a connection was lost or refused.
+Decides when to retry after a connection was lost or rejected.
 
-    status 410 Gone             Permanent: the only status that says that it will stay so (RFC 9110, section 15.5.11).
-    not now, with a time        NotNow, after that time and up to a tenth more, so that not all come back at once.
-    not now, without a time     NotNow, after a time that the agent chooses: 429, 503, or close code 1013. Many close
-                                with 1008 or a code of their own, and a reason such as "too many requests".
-    any other, also 401 to 404  Temporary, after a backoff.
+    status 410 Gone             Permanent: the only status that declares itself so (RFC 9110, section 15.5.11).
+    rate limit with a delay     RateLimited: retry after the delay, plus up to 10% jitter.
+    rate limit without a delay  RateLimited: the agent chooses the delay. This covers 429, 503, close code 1013, and
+                                any close code with a reason such as "too many requests".
+    any other, even 401 to 404  Temporary: retry with backoff.
 
-`retry_after` tells which headers and statuses mean "not now".
+`retry_after` defines which headers and statuses indicate a rate limit.
 
-A wrong url is not fixed by retrying. But a third party that is being deployed answers 404 too, one whose login service
-is down answers 401, and one that blocks the address of this node answers 403. So these count as ordinary failures:
-another node tries after `give_up_after` failures, and a resource that no node can open is quarantined and shows the
-reason. If such a resource were given up for good, it would stay down until an operator noticed.
+Retrying does not fix a wrong URL. But a server also returns 404 during a deployment, 401 while its login service is
+down, and 403 if it blocks this node's address. So these are ordinary failures: another node tries after `give_up_after`
+failures, and a resource that no node can open is quarantined and shows the reason. If it failed permanently instead, it
+would stay down until an operator noticed.
 """
 
 from __future__ import annotations
@@ -32,15 +32,17 @@ from pydrm.system.clock import Clock, Random
 GONE = 410
 SPREAD = 0.1
 
-_NOT_NOW = re.compile(r"too many (requests|connections|attempts)|rate.?limit|try again later|overloaded", re.IGNORECASE)
+_RATE_LIMITED = re.compile(
+    r"too many (requests|connections|attempts)|rate.?limit|try again later|overloaded", re.IGNORECASE
+)
 
 
-class NotNow(Temporary):
+class RateLimited(Temporary):
     """
-    The third party wants to be left alone: for `delay` seconds, or if that is None for a time that it does not name.
+    The server requested a cooldown of `delay` seconds, or of unspecified length if `delay` is None.
 
     Attributes:
-        spares_others: Whether that may be meant for this url alone: behind one host there may be many services.
+        spares_others: Whether the cooldown may apply to this URL only, because one host may front many services.
     """
 
     spares_others = False
@@ -50,9 +52,9 @@ def refusal(error: Exception, *, open_timeout_s: float, clock: Clock, random: Ra
     """Return the error to raise instead of *error*. Its message may contain secrets, and must be redacted."""
     match error:
         case ConnectionClosed(rcvd=Close(code=code, reason=reason)) if (
-            code == CloseCode.TRY_AGAIN_LATER or _NOT_NOW.search(reason)
+            code == CloseCode.TRY_AGAIN_LATER or _RATE_LIMITED.search(reason)
         ):
-            return NotNow(f"connection lost: {error}")
+            return RateLimited(f"connection lost: {error}")
         case ConnectionClosed():
             return Temporary(f"connection lost: {error}")
         case InvalidStatus():
@@ -71,10 +73,10 @@ def _refused(error: InvalidStatus, clock: Clock, random: Random) -> HandlerError
     status = error.response.status_code
     message = f"refused with HTTP status {status}"
     if 300 <= status < 400:
-        # The target is not shown: it may repeat secrets of the request.
+        # Omit the redirect target, which may echo secrets from the request.
         message += ", a redirect, which is not followed"
     if status == GONE:
-        return Permanent(f"{message}: gone for good")
+        return Permanent(f"{message}: permanently gone")
     return _temporary(message, status, lambda name: _first(error.response.headers, name), clock, random)
 
 
@@ -84,10 +86,10 @@ def _temporary(message: str, status: int, header: Callable[[str], str], clock: C
     if delay is None:
         return Temporary(message)
     if not delay:
-        failure = NotNow(message)
+        failure = RateLimited(message)
         failure.spares_others = status in OVERLOADED
         return failure
-    return NotNow(f"{message}, to be tried again after {delay:g} s", delay=delay * (1 + SPREAD * random.random()))
+    return RateLimited(f"{message}, retrying after {delay:g} s", delay=delay * (1 + SPREAD * random.random()))
 
 
 def _first(headers: Headers, name: str) -> str:

@@ -4,7 +4,7 @@
     when_full     who reads the connection     while the callback is slow
     wait          the task that delivers       Frames wait in the connection's queue. When it is full, the server waits.
     drop_oldest   another task                 Messages wait here. When the queue is full, the oldest is dropped.
-    disconnect    another task                 Messages wait here. When the queue is full, the connection is cut.
+    disconnect    another task                 Messages wait here. When the queue is full, the connection is aborted.
 
 So the default needs neither a second task nor a second queue.
 """
@@ -33,7 +33,7 @@ from pydrm.system.log import event, get_logger
 
 logger = get_logger(__name__)
 
-# Integers beyond are not in MessagePack, in which checkpoints are saved.
+# Checkpoints are saved as MessagePack, which only supports integers in this range.
 INTEGER_MIN, INTEGER_MAX = -(2**63), 2**64 - 1
 
 Receiving = Callable[["_IdleTimer | None"], Coroutine[Any, Any, NoReturn]]
@@ -41,9 +41,11 @@ Receiving = Callable[["_IdleTimer | None"], Coroutine[Any, Any, NoReturn]]
 
 class Session:
     """
+    The message loop of one open connection.
+
     Attributes:
-        broken: Why this node cut the connection; "" if it did not.
-        given_up: Why another connection is wanted; None: it is not.
+        broken: Why this node aborted the connection, or "".
+        given_up: Why a reconnect was requested, or None.
     """
 
     __slots__ = (
@@ -82,7 +84,7 @@ class Session:
 
     async def send(self, data: str | bytes) -> None:
         """
-        Return once the operating system has *data*; for wss, once the TLS layer has it.
+        Send *data*, and wait until it is handed to the operating system, or to the TLS layer for wss.
 
         Raises:
             Temporary: The connection is closing; nothing was sent.
@@ -94,11 +96,11 @@ class Session:
 
     def receive(self, max_age_s: float | None = None) -> Coroutine[Any, Any, NoReturn]:
         """
-        Deliver messages until ConnectionClosed is raised, or Fenced because the hold is over.
+        Deliver messages until ConnectionClosed or Fenced is raised.
 
-        After *max_age_s* seconds have another connection opened.
+        Reconnect after *max_age_s* seconds, if given.
         """
-        # Returns a coroutine instead of being one, which saves some hundred bytes for each connection.
+        # Returning a coroutine instead of being one saves a few hundred bytes per connection.
         receiving = self._receive if self._endpoint.options.when_full == "wait" else self._receive_queued
         idle_timeout_s = self._endpoint.options.idle_timeout_s
         if idle_timeout_s is None and max_age_s is None:
@@ -106,12 +108,12 @@ class Session:
         return self._receive_with_timers(receiving, idle_timeout_s, max_age_s)
 
     def cut(self, why: str) -> None:
-        """Cut the connection. The reason *why* is shown unless there is another one already."""
+        """Abort the connection, recording *why* unless a reason is already set."""
         self.broken = self.broken or why
         self._connection.abort()
 
     def reconnect(self, why: str) -> None:
-        """Close the connection; `receive` ends when the messages that have arrived are delivered. Safe to repeat."""
+        """Close the connection. `receive` ends after delivering the messages already received. Idempotent."""
         if self.given_up is None:
             self.given_up = why
             self._closing = asyncio.create_task(
@@ -127,7 +129,7 @@ class Session:
         idle = _IdleTimer(idle_timeout_s, self.cut) if idle_timeout_s is not None else None
         age = None
         if max_age_s is not None:
-            why = f"the last one was open for {max_age_s:.0f} s"
+            why = f"the previous connection was open for {max_age_s:.0f} s"
             age = asyncio.get_running_loop().call_later(max_age_s, self.reconnect, why)
         try:
             await receiving(idle)
@@ -153,7 +155,7 @@ class Session:
         try:
             await self._fill(queue, delivering, idle)
         except ConnectionClosed:
-            # Messages that arrived before are delivered first, so the next connection goes on after them.
+            # Deliver queued messages first, so that the next connection resumes after them.
             emptied = asyncio.create_task(queue.until_done())
             try:
                 await asyncio.wait({delivering, emptied}, return_when=asyncio.FIRST_COMPLETED)
@@ -172,7 +174,7 @@ class Session:
             if delivering.done():
                 delivering.result()
             if queue.full:
-                # Several messages may arrive at once; give the task that delivers a turn before one is dropped.
+                # Several messages may arrive at once; yield to the delivery task before dropping one.
                 await asyncio.sleep(0)
             if not queue.full:
                 queue.put(data)
@@ -181,7 +183,7 @@ class Session:
                 queue.put(data)
                 self._counts.overflowed_messages += 1
             else:
-                self.cut(f"{self._endpoint.options.queue} messages wait for the callback, and one more came")
+                self.cut(f"queue overflow: {self._endpoint.options.queue} messages are waiting for the callback")
                 raise ConnectionClosedError(None, None)
 
     async def _deliver_all(self, queue: _Queue) -> None:
@@ -190,7 +192,7 @@ class Session:
             queue.done()
 
     async def _deliver(self, data: str | bytes) -> None:
-        """Decode *data* and call the callback. Raises Fenced if the hold is over by then."""
+        """Decode *data* and call the callback. Raises Fenced if the hold has ended."""
         message: object = data
         if self._endpoint.options.decodes:
             try:
@@ -199,8 +201,8 @@ class Session:
                 self._undecodable(error)
                 return
         try:
-            message_of_it = Message(message, self._hold, connection=self)
-            await call(self._callback, message_of_it, self._counts, logger, let_through=(Reconnect,))
+            wrapped = Message(message, self._hold, connection=self)
+            await call(self._callback, wrapped, self._counts, logger, let_through=(Reconnect,))
         except CallbackFailed:
             return
         except Reconnect as wish:
@@ -213,7 +215,7 @@ class Session:
         if position is None:
             return
         if isinstance(position, int) and not INTEGER_MIN <= position <= INTEGER_MAX:
-            # As text it looks the same in a template.
+            # A string renders the same in a template.
             position = str(position)
         try:
             self._hold.note_checkpoint(position)
@@ -225,7 +227,7 @@ class Session:
         self._warn("a message that is not JSON is dropped: %s", error)
 
     def _warn(self, text: str, error: Exception) -> None:
-        """Log a warning once for each connection, then at level DEBUG: the mistake is often in every message."""
+        """Log a warning once per connection, then at DEBUG level, because the problem often affects every message."""
         logger.log(
             logging.DEBUG if self._warned else logging.WARNING,
             text,
@@ -236,7 +238,7 @@ class Session:
 
 
 async def leave(connection: WebsocketConnection, hold: Hold, *, words: tuple[str, ...] = ()) -> None:
-    """Send *words* and close with a handshake if *hold* is still valid, but not for long; then abort."""
+    """If *hold* is still valid, send *words* and attempt a closing handshake with a short timeout. Then abort."""
     try:
         if hold.valid:
             async with asyncio.timeout(LEAVE_TIMEOUT_S):
@@ -251,7 +253,7 @@ async def leave(connection: WebsocketConnection, hold: Hold, *, words: tuple[str
 
 
 class _Queue:
-    """Messages between the task that reads and the task that delivers."""
+    """A queue of messages between the reading task and the delivery task."""
 
     def __init__(self, size: int) -> None:
         self._size = size
@@ -279,7 +281,7 @@ class _Queue:
         return self._messages.popleft()
 
     def done(self) -> None:
-        """Note that the message taken last is delivered."""
+        """Mark the last message taken as delivered."""
         if not self._messages:
             self._done.set()
 
@@ -289,10 +291,10 @@ class _Queue:
 
 class _IdleTimer:
     """
-    Cuts a connection that has been silent for too long.
+    Aborts a connection that has been idle for too long.
 
-    One timer checks from time to time when the last message came: a timer for each message would cost more than the
-    message.
+    A single timer periodically checks the time of the last message. Resetting a timer for each message would cost more
+    than handling the message.
     """
 
     def __init__(self, timeout_s: float, cut: Callable[[str], None]) -> None:
@@ -304,11 +306,11 @@ class _IdleTimer:
         self._timer = self._loop.call_later(timeout_s, self._look)
 
     def busy(self) -> None:
-        """Note that a callback runs. The connection is not read meanwhile, so it does not count as silent."""
+        """Suspend the timeout while a callback runs, because the connection is not read during that time."""
         self._busy = True
 
     def heard(self) -> None:
-        """Note that a message arrived, or that its callback has returned."""
+        """Restart the timeout after a message arrived or its callback returned."""
         self._heard_at = self._loop.time()
         self._busy = False
 

@@ -155,7 +155,7 @@ def test_a_proxy_that_is_down_stops_nothing_that_goes_directly() -> None:
             with socket.create_server(("127.0.0.1", 0)) as server:
                 closed = server.getsockname()[1]
             by_proxy = Held(kind, Resource("r1", proxy=f"http://127.0.0.1:{closed}", **fields), token=1)
-            await until(lambda: "it keeps failing" in by_proxy.handle.detail)
+            await until(lambda: "circuit breaker open" in by_proxy.handle.detail)
 
             directly = Held(kind, Resource("r2", **fields), token=2)
             await directly.until_open()
@@ -287,7 +287,7 @@ def test_a_long_poll_does_not_wait_as_long_for_its_connection(monkeypatch: pytes
             port = free.getsockname()[1]
         with silence("127.0.0.2", port):
             async with held(resource("http_poll", f"http://127.0.0.2:{port}/", timeout=3600)) as drm:
-                await until(lambda: detail(drm) == f"cannot connect to 127.0.0.2:{port}: no answer within 0.2 s")
+                await until(lambda: detail(drm) == f"cannot connect to 127.0.0.2:{port}: no response within 0.2 s")
 
     play(scene)
 
@@ -320,7 +320,7 @@ def test_polls_go_through_socks_with_a_password(password: str, monkeypatch: pyte
                     await until(lambda: len(at.seen) >= 3)
                     assert proxy.asked == [f"SOCKS5 feed.example:{at.port}"]
                 else:
-                    await until(lambda: "the proxy refused the user or the password" in detail(drm))
+                    await until(lambda: "the proxy rejected the username or password" in detail(drm))
                     assert at.seen == []
 
     play(scene)

@@ -407,7 +407,7 @@ def test_a_pipe_is_no_file_and_keeps_nobody_waiting(tmp_path: Path) -> None:
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
 
-    with pytest.raises(SecretMissing, match="is no file"):
+    with pytest.raises(SecretMissing, match="is not a regular file"):
         read_reference(f"file:{pipe}")
 
 

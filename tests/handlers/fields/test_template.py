@@ -32,13 +32,13 @@ def test_a_name_in_braces_stands_for_a_value(template: str, text: str) -> None:
 @pytest.mark.parametrize(
     ("template", "complaint"),
     [
-        ("{symbl}", r"\{symbl\} is not known here .*symbol"),
-        ("{tags}", "not known"),
+        ("{symbl}", r"\{symbl\} is not defined .*symbol"),
+        ("{tags}", "not defined"),
         ("{id", "brace"),
         ("id}", "brace"),
-        ("{}", "not known"),
-        ("{id.__class__}", "not known"),
-        ("{id[0]}", "not known"),
+        ("{}", "not defined"),
+        ("{id.__class__}", "not defined"),
+        ("{id[0]}", "not defined"),
         ("{id!r}", "plain name"),
         ("{id:>9}", "plain name"),
         ('{"op": 1}', "brace"),

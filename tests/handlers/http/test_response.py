@@ -18,9 +18,9 @@ def raw(data: bytes) -> bytes:
 
 
 def unpacked(body: bytes, coding: str, size: int, bytes_max: int = 10**6) -> bytes:
-    unpacker = Decompressor(coding)
-    chunks = [unpacker.feed(body[at : at + size], bytes_max) for at in range(0, len(body), size)]
-    return b"".join([*chunks, unpacker.end()])
+    decompressor = Decompressor(coding)
+    chunks = [decompressor.feed(body[at : at + size], bytes_max) for at in range(0, len(body), size)]
+    return b"".join([*chunks, decompressor.end()])
 
 
 @pytest.mark.parametrize("size", [1, 2, 7, 10**6])
@@ -51,7 +51,7 @@ def test_a_part_of_a_body_is_never_the_whole(coding: str) -> None:
     body = gzip.compress(TEXT) if coding == "gzip" else zlib.compress(TEXT)
 
     for length in (3, 100, len(body) - 1):
-        with pytest.raises(ValueError, match=f"{coding} data is cut short"):
+        with pytest.raises(ValueError, match=f"{coding} data is truncated"):
             unpacked(body[:length], coding, 64)
 
 

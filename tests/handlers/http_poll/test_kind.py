@@ -545,7 +545,7 @@ def test_a_response_that_stays_fresh_for_long_shows_why_there_are_few_polls() ->
         async with site() as at:
             at.answer = says(b"fresh", Cache_Control="max-age=2591034")
             held = Held(Inbox().kind, resource(at, interval=0.5))
-            await until(lambda: "the server says how long a response is fresh" in held.handle.detail)
+            await until(lambda: "the response is still fresh" in held.handle.detail)
             assert held.handle.condition is Condition.OPEN
             await held.release()
 
@@ -823,12 +823,16 @@ def test_a_body_is_unpacked_if_it_is_packed(body: bytes, coding: str) -> None:
         (says(b"x" * 101), {"max_bytes": 100}, "the body has 101 bytes, more than 100"),
         (says(gzip.compress(b"x" * 10_000), Content_Encoding="gzip"), {"max_bytes": 1000}, "more than 1000 bytes"),
         (says(gzip.compress(b"x" * 10_000), Content_Encoding="x-gzip"), {"max_bytes": 1000}, "more than 1000 bytes"),
-        (says(gzip.compress(b"x")[:-1], Content_Encoding="x-gzip"), {}, "its gzip data is cut short"),
-        (says(gzip.compress(b"x")[:-1], Content_Encoding="gzip"), {}, "its gzip data is cut short"),
-        (says(gzip.compress(b"x")[:3] + b"xyz", Content_Encoding="gzip"), {}, "the body is malformed: it is no gzip"),
+        (says(gzip.compress(b"x")[:-1], Content_Encoding="x-gzip"), {}, "its gzip data is truncated"),
+        (says(gzip.compress(b"x")[:-1], Content_Encoding="gzip"), {}, "its gzip data is truncated"),
+        (
+            says(gzip.compress(b"x")[:3] + b"xyz", Content_Encoding="gzip"),
+            {},
+            "the body is malformed: invalid gzip data",
+        ),
         (says(b"{"), {"decode": "json"}, "the body is not json"),
         (says(b"\xff"), {"decode": "text"}, "the body is not text"),
-        (says_late(5), {"timeout": 0.1}, "no answer within 0.1 s"),
+        (says_late(5), {"timeout": 0.1}, "no response within 0.1 s"),
     ],
 )
 def test_what_cannot_be_used_shows_as_retrying_with_its_reason(answer: Any, fields: Any, detail: str) -> None:

@@ -78,7 +78,7 @@ def test_after_a_refusal_the_next_address_is_tried_at_once(monkeypatch: pytest.M
 def test_addresses_that_do_not_answer_are_named_after_the_timeout() -> None:
     async def scene(port: int) -> None:
         hold: Any = Guard()
-        with pytest.raises(TimeoutError, match=r"no answer from 127\.0\.0\.2 within 0\.4 s"):
+        with pytest.raises(TimeoutError, match=r"no response from 127\.0\.0\.2 within 0\.4 s"):
             await dial(hold, "127.0.0.2,127.0.0.3", port, timeout_s=0.4)
         assert {sock.fileno() for sock in hold.sockets} == {-1}
 
@@ -101,7 +101,7 @@ def test_a_hold_that_is_over_ends_all_tries() -> None:
 def test_ipv6_and_ipv4_take_turns() -> None:
     six, four = [(socket.AF_INET6, (f"::{n}", 1, 0, 0)) for n in (1, 2, 3)], [(socket.AF_INET, ("127.0.0.1", 1))]
 
-    assert dialling._in_turns([*six, *four]) == [six[0], four[0], six[1], six[2]]
+    assert dialling._interleave([*six, *four]) == [six[0], four[0], six[1], six[2]]
 
 
 def test_after_a_failure_the_hold_has_a_probe_for_the_same_address() -> None:

@@ -69,7 +69,7 @@ def test_what_was_asked_of_a_lost_connection_is_not_expected_of_the_next_one(tmp
             await asyncio.to_thread(server.start)
             await subject.subscribe(after, HOLD)
 
-            await subject.leave(after, politely=True)
+            await subject.leave(after, graceful=True)
             await subject.close()
 
     asyncio.run(scene())

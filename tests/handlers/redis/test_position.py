@@ -38,8 +38,8 @@ def test_what_was_cut_off_unread_is_counted_as_far_as_the_server_counts(
 def test_ids_are_compared_as_numbers() -> None:
     info = StreamInfo(first="9-2", last="10-11", length=5, added=5)
 
-    assert not info.is_another(Mark("10-9", 4))
-    assert info.is_another(Mark("100-0", 4))
+    assert not info.ends_before(Mark("10-9", 4))
+    assert info.ends_before(Mark("100-0", 4))
 
 
 @pytest.mark.parametrize(
@@ -58,8 +58,8 @@ def test_ids_are_compared_as_numbers() -> None:
 def test_a_stream_without_its_newest_entries_is_not_another(last: str, added: int, mark: Mark, same: bool) -> None:
     info = StreamInfo(first="1-1", last=last, length=1, added=added)
 
-    assert info.is_another(mark)
-    assert info.lacks_newest(mark) is same
+    assert info.ends_before(mark)
+    assert info.lost_newest(mark) is same
 
 
 @pytest.mark.parametrize(("start", "mark"), [("$", Mark("10-0", 10)), ("0", Mark(NONE, 7)), ("9-0", Mark("9-0", 0))])

@@ -263,7 +263,7 @@ def test_in_a_cluster_a_stream_is_read_on_the_node_that_has_it(tmp_path: Path) -
             channels = RedisPubsubKind(Callbacks(), clock=SystemClock(), random=random.Random(7))
             held = Held(channels, Resource("r1", kind="redis_pubsub", url=url, sharded="c"))
             await until(lambda: held.handle.condition is Condition.RETRYING)
-            assert held.handle.detail == f"another node of the Redis cluster has it, 127.0.0.1:{second.port}"
+            assert held.handle.detail == f"the key is on another Redis Cluster node, 127.0.0.1:{second.port}"
             await held.release()
 
     with redis_cluster_node(tmp_path / "a") as first, redis_cluster_node(tmp_path / "b") as second:

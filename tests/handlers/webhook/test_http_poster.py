@@ -90,7 +90,7 @@ def test_a_request_that_was_not_answered_is_lost_and_one_that_never_left_is_not_
             return web.Response()
 
         receiver.answer = hang
-        with pytest.raises(OutcomeUnknown, match=r"no answer within 0\.2 s"):
+        with pytest.raises(OutcomeUnknown, match=r"no response within 0\.2 s"):
             await poster.post(HOLD, post_to(receiver.url, timeout_s=0.2))
         with pytest.raises(NotSent):
             await poster.post(HOLD, post_to("http://127.0.0.1:1/"))

@@ -274,12 +274,12 @@ def test_an_error_of_the_hook_shows_neither_what_it_gave_nor_the_query_of_a_url(
 @pytest.mark.parametrize(
     ("name", "value", "shown"),
     [
-        ("url", "https://feed.example/secret", "does not begin with ws:// or wss://"),
-        ("url", "ws://feed.example/a\r\nX-Secret: 1", "or has spaces"),
-        ("url", None, "does not begin with ws:// or wss://"),
+        ("url", "https://feed.example/secret", "expected ws:// or wss://"),
+        ("url", "ws://feed.example/a\r\nX-Secret: 1", "no spaces"),
+        ("url", None, "expected ws:// or wss://"),
         ("headers", {"X-Key": "secret\r\nHost: x"}, "X-Key must be printable ASCII"),
-        ("headers", "secret", "must be an object"),
-        ("subscribe", {"secret": object()}, "cannot be sent as JSON"),
+        ("headers", "secret", "must be a mapping"),
+        ("subscribe", {"secret": object()}, "not JSON serializable"),
     ],
 )
 def test_what_cannot_be_used_is_named_and_not_shown(name: str, value: Any, shown: str) -> None:
@@ -311,7 +311,7 @@ def test_a_hook_that_does_not_return_is_cancelled_after_the_open_timeout() -> No
         held = Held(kind_with(account), resource("ws://127.0.0.1:1/", open_timeout=0.05))
         await until(lambda: bool(held.told))
 
-        assert held.told[0][1] == "on_connect 'account' was not done within 0.05 s"
+        assert held.told[0][1] == "on_connect 'account' timed out after 0.05 s"
         assert ended
         await held.release()
 
@@ -413,7 +413,7 @@ def test_a_third_party_that_is_held_back_while_the_hook_runs_gets_no_connection(
             await held.until_open()
             await held.release()
 
-        assert held.told[0][1] == "the third party was held back while on_connect ran"
+        assert held.told[0][1] == "a rate limit cooldown began while on_connect was running"
 
     play(scene)
 
@@ -474,7 +474,7 @@ def test_a_name_is_registered_once() -> None:
 
     kind = kind_with(account)
 
-    with pytest.raises(ConfigurationError, match="'account' is registered already"):
+    with pytest.raises(ConfigurationError, match="'account' is already registered"):
         kind.hooks.register("account", account)
 
 

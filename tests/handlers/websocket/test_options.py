@@ -240,7 +240,7 @@ def test_a_refusal_that_is_no_proper_http_1_1_is_understood(answer: bytes) -> No
             await until(lambda: held.handle.condition is Condition.RETRYING)
             await held.release()
 
-            assert held.handle.detail == "refused with HTTP status 429, to be tried again after 30 s"
+            assert held.handle.detail == "refused with HTTP status 429, retrying after 30 s"
 
     play(scene)
 
@@ -259,7 +259,7 @@ def test_a_proxy_that_says_not_now_is_understood_too() -> None:
             await held.release()
 
             assert "429" in held.handle.detail
-            assert held.handle.detail.endswith("to be tried again after 30 s")
+            assert held.handle.detail.endswith("retrying after 30 s")
 
     play(scene)
 
@@ -270,7 +270,7 @@ def test_what_is_gone_for_good_is_not_tried_again() -> None:
             held = Held(Inbox().kind, resource(url))
             await until(lambda: held.handle.condition is Condition.FAILED)
 
-            assert held.handle.detail == "refused with HTTP status 410: gone for good"
+            assert held.handle.detail == "refused with HTTP status 410: permanently gone"
             await held.release()
 
     play(scene)
@@ -521,7 +521,7 @@ def test_a_full_queue_disconnects_if_it_is_told_to_and_delivers_what_it_has() ->
             await held.release()
 
             assert inbox.data[:4] == ["0", "1", "2", "3"]
-            assert held.told[1][1] == "connection lost: 3 messages wait for the callback, and one more came"
+            assert held.told[1][1] == "connection lost: queue overflow: 3 messages are waiting for the callback"
 
     play(scene)
 

@@ -1,13 +1,12 @@
 """
-`connect`: makes a connection with the package `picows` (extra "fast"), which parses frames in C.
+Opens connections with `picows` (extra "fast"), which parses frames in C.
 
 picows has a connection class with the interface of `websockets`. This module passes it the resource's fields, and
 converts its errors into those of `websockets`.
 
-Resources with a proxy or with compression get a connection by `websockets` instead, and so do those at a server whose
-answer picows does not take. With a proxy, picows connects a
-socket before a hold can guard it. With compression, it does not limit the size to which a fragment is unpacked once
-`max_size` is used up.
+It falls back to `websockets` for resources with a proxy or compression, and for servers whose handshake response picows
+cannot parse. With a proxy, picows connects the socket before a hold can guard it. With compression, it does not limit
+the decompressed size of a fragment once `max_size` is used up.
 """
 
 from __future__ import annotations
@@ -40,13 +39,13 @@ from pydrm.handlers.websocket.transports.connection import (
     FRAME_BYTES,
     LEAVE_TIMEOUT_S,
     WebsocketConnection,
-    offer_of,
+    split_subprotocols,
     write_limit,
 )
 from pydrm.handlers.websocket.transports.pings import PING, Pings, pings_for
 from pydrm.system.log import get_logger
 
-# picows makes a child of each logger that it is given, which would log again; it does not do so with an adapter.
+# picows derives a child from a Logger, and the child would not be disabled. It uses an adapter as is.
 _logger = get_logger("pydrm.handlers.websocket.by_picows.connection")
 _logger.disabled = True
 _silent = logging.LoggerAdapter(_logger, {})
@@ -54,15 +53,15 @@ _silent = logging.LoggerAdapter(_logger, {})
 # Any status but 101.
 _REFUSAL = re.compile(r"HTTP/1\.[01] (?!101)([1-5][0-9][0-9])(?: |$)")
 
-# The server has granted the connection, or will, but picows does not take the answer. It wants "Connection: Upgrade"
-# with nothing more in that line, no preliminary answers such as 103, and 16 KiB of headers at most.
+# Matches a handshake that succeeded, or is about to, although picows rejected the response. picows requires exactly
+# "Connection: Upgrade", no informational responses such as 103, and at most 16 KiB of headers.
 _GRANT = re.compile(rb"HTTP/1\.1 1[0-9][0-9]")
 
-# The servers of such answers, by host and port. The next connections to them are made by `websockets`.
+# The host and port of servers that sent such a response. Later connections to them use `websockets`.
 _unreadable: set[tuple[str, int]] = set()
 _UNREADABLE_MAX = 1000
 
-# The first size of a connection's buffer, which grows when needed. picows' default, 16 KiB, is much for an idle one.
+# The initial size of a connection's buffer, which grows as needed. The default of 16 KiB is wasteful when idle.
 _BUFFER_BYTES = 2048
 
 _PING_BYTES = len(PING)
@@ -74,7 +73,7 @@ async def connect(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) ->
         return await by_websockets.connect(hold, endpoint, tls)
     # If this is cancelled below, the socket is closed by the hold, which shuts what it guards when the run ends.
     sock = await dial(hold, endpoint.uri.host, endpoint.uri.port, timeout_s=endpoint.options.open_timeout_s)
-    subprotocols, headers = offer_of(endpoint)
+    subprotocols, headers = split_subprotocols(endpoint)
     _complete(headers, endpoint, subprotocols)
     uri = endpoint.uri
     try:
@@ -102,12 +101,12 @@ async def connect(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) ->
     except picows.WSError as error:
         raise InvalidHandshake(str(error)) from None
     if not isinstance(connection, _ClientConnection):
-        raise InvalidMessage("the connection was lost before there was an answer")
+        raise InvalidMessage("the connection was lost before the handshake response")
     return _PicowsConnection(transport, connection, endpoint)
 
 
 def _complete(headers: dict[str, str], endpoint: Endpoint, subprotocols: Sequence[str]) -> None:
-    """Add to *headers* those that picows does not send by itself."""
+    """Add the headers that picows does not send itself."""
     names = {name.lower() for name in headers}
     if "user-agent" not in names:
         headers["User-Agent"] = f"picows/{PICOWS}"
@@ -133,7 +132,7 @@ def _listener(response: picows.WSUpgradeResponse, endpoint: Endpoint, subprotoco
         # `Pings` sends them: those of picows time out while a callback is slow.
         ping_interval=None,
         ping_timeout=None,
-        # Its own timeout would leave queued data to the kernel; `leave` and `fail` abort instead.
+        # Its own timeout would leave queued data in the kernel; `leave` and `fail` abort instead.
         close_timeout=None,
         # `_ClientConnection` limits it.
         max_queue=None,
@@ -151,23 +150,25 @@ _process_frame = ClientConnection.on_ws_frame
 
 class _ClientConnection(ClientConnection):
     """
+    A picows connection with a read-ahead limit and custom pings.
+
     Attributes:
-        ahead_bytes_max: How much may wait before reading stops; see `reading_ahead`.
-        has_none: Whether a message is waited for, so no frame waits.
-        paused: The transport that is not read; None if it is.
+        ahead_bytes_max: The number of buffered bytes at which reading pauses; see `connection`.
+        is_waiting: Whether `recv` is waiting, which means that no frame is buffered.
+        paused: The transport while reading is paused, otherwise None.
     """
 
     ahead_bytes_max = AHEAD_BYTES_MAX
-    has_none = True
+    is_waiting = True
     paused: asyncio.Transport | None = None
     pings: Pings | None = None
     _ahead_bytes = 0
 
     def on_ws_frame(self, transport: picows.WSTransport, frame: picows.WSFrame) -> None:
-        # This is called for each frame. `msg_type` takes long, and most frames have a larger size.
+        # Hot path: check the size first, because `msg_type` is slow and most frames are larger.
         size = frame.payload_size
         if size < 2 and frame.msg_type == picows.WSMsgType.CLOSE:
-            # picows would answer a close frame without a code by the code 0, which is none.
+            # picows would reply to a close frame without a code with the invalid code 0.
             transport.send(picows.WSMsgType.CLOSE, b"")
             transport.disconnect()
             return
@@ -176,8 +177,8 @@ class _ClientConnection(ClientConnection):
                 self.pings.note_pong()
             return
         _process_frame(self, transport, frame)
-        if self.has_none:
-            self.has_none = False
+        if self.is_waiting:
+            self.is_waiting = False
             self._ahead_bytes = 0
             return
         self._ahead_bytes = ahead_bytes = self._ahead_bytes + size + FRAME_BYTES
@@ -185,7 +186,7 @@ class _ClientConnection(ClientConnection):
             self.paused = transport.underlying_transport
             self.paused.pause_reading()
 
-    def read_on(self) -> None:
+    def resume_reading(self) -> None:
         if self.paused is not None:
             self.paused.resume_reading()
             self.paused = None
@@ -207,15 +208,15 @@ class _PicowsConnection:
 
     async def recv(self) -> str | bytes:
         connection = self._connection
-        self.reads = connection.has_none = True
+        self.reads = connection.is_waiting = True
         # The event loop calls it only if there is no message yet.
-        reading_on = asyncio.get_running_loop().call_soon(connection.read_on) if connection.paused else None
+        reading_on = asyncio.get_running_loop().call_soon(connection.resume_reading) if connection.paused else None
         try:
             return await connection.recv()
         except Closed as closed:
             _raise_lost(closed)
         finally:
-            self.reads = connection.has_none = False
+            self.reads = connection.is_waiting = False
             if reading_on is not None:
                 reading_on.cancel()
 
@@ -252,7 +253,7 @@ class _PicowsConnection:
 
 
 def _refused(error: picows.WSHandshakeError) -> InvalidHandshake:
-    """Convert *error* into that of `websockets`."""
+    """Convert *error* into the equivalent `websockets` exception."""
     response = error.response
     if isinstance(error, picows.WSInvalidStatusError) and response is not None:
         return InvalidStatus(Response(int(response.status), response.status.phrase, Headers(response.headers.items())))
@@ -266,13 +267,13 @@ def _refused(error: picows.WSHandshakeError) -> InvalidHandshake:
 
 
 def _raise_lost(closed: Closed) -> NoReturn:
-    """Raise *closed* as an error of `websockets`."""
+    """Re-raise *closed* as the equivalent `websockets` exception."""
     received, sent = (
         Close(int(frame.code) or CloseCode.NO_STATUS_RCVD, frame.reason or "") if frame is not None else None
         for frame in (closed.rcvd, closed.sent)
     )
     if received is not None and received.code == CloseCode.NO_STATUS_RCVD:
-        # `_ClientConnection` has answered in the same way, which picows does not note.
+        # `_ClientConnection` replied with an empty close frame, which picows does not record.
         sent = sent or received
     order = bool(closed.rcvd_then_sent) if received is not None and sent is not None else None
     raise ConnectionClosedError(received, sent, order) from None

@@ -1,8 +1,8 @@
 """
-`connect`: makes a connection with the package `websockets`, which supports every field of a resource.
+Opens connections with `websockets`, which supports every field of a resource.
 
-The Sans-I/O layer of `websockets` checks the handshake, and does frames, compression, pongs and close codes. This
-module joins it to a transport of asyncio, as its guide "Integrate the Sans-I/O layer" describes.
+The Sans-I/O layer of `websockets` validates the handshake and handles frames, compression, pongs and close codes. This
+module connects it to an asyncio transport, following the guide "Integrate the Sans-I/O layer".
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ from pydrm.handlers.websocket.transports.connection import (
     LEAVE_TIMEOUT_S,
     ReceiveBuffer,
     WebsocketConnection,
-    offer_of,
+    split_subprotocols,
     write_limit,
 )
-from pydrm.handlers.websocket.transports.handshake import NO_ANSWER, AnswerReader, request_of
+from pydrm.handlers.websocket.transports.handshake import INVALID_RESPONSE, ResponseParser, request_of
 from pydrm.handlers.websocket.transports.pings import PING, Pings, pings_for
 from pydrm.system.log import get_logger
 
@@ -42,14 +42,14 @@ _DATA = (Opcode.TEXT, Opcode.BINARY, Opcode.CONT)
 
 
 async def connect(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) -> WebsocketConnection:
-    """Connect. Redirects are not followed: they would take the headers, and the secrets in them, to another server."""
+    """Open a connection. Redirects are not followed, because they would send secret headers to another server."""
     uri = endpoint.uri
-    subprotocols, headers = offer_of(endpoint)
+    subprotocols, headers = split_subprotocols(endpoint)
     protocol = ClientProtocol(
         uri,
         subprotocols=cast("Any", subprotocols or None),
         extensions=enable_client_permessage_deflate(None) if endpoint.options.compresses else None,
-        # It gets only the bytes after the answer to the handshake.
+        # The protocol only receives the bytes that follow the handshake response.
         state=_OPEN,
         max_size=endpoint.options.max_size,
         logger=_silent,
@@ -70,14 +70,14 @@ async def connect(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) ->
 
 
 class _WebsocketsConnection(asyncio.Protocol):
-    """A `WebsocketConnection`. A task that waits is woken by each event of the transport, and looks again."""
+    """A `WebsocketConnection`. Each transport event wakes all waiting tasks, which then recheck their condition."""
 
     def __init__(self, protocol: ClientProtocol, endpoint: Endpoint) -> None:
         self.reads = False
         self._protocol = protocol
         self._endpoint = endpoint
         self._loop = asyncio.get_running_loop()
-        self._answer: AnswerReader | None = AnswerReader(protocol)  # until the handshake has succeeded
+        self._answer: ResponseParser | None = ResponseParser(protocol)  # until the handshake has succeeded
         self._refusal: InvalidHandshake | None = None
         self._pings: Pings | None = None
         self._cut_off: asyncio.TimerHandle | None = None
@@ -92,12 +92,12 @@ class _WebsocketsConnection(asyncio.Protocol):
         return self._protocol.state is _OPEN
 
     async def handshake(self, request: bytes) -> None:
-        """Send *request*, and return when the server has granted it. Raises InvalidHandshake."""
+        """Send *request* and wait until the server accepts the upgrade. Raises InvalidHandshake."""
         if not self._transport.is_closing():
             self._transport.write(request)
         while self._answer is not None:
             if self._is_lost:
-                raise self._refusal or InvalidMessage(NO_ANSWER)
+                raise self._refusal or InvalidMessage(INVALID_RESPONSE)
             await self._next_event()
 
     async def recv(self) -> str | bytes:
@@ -166,7 +166,7 @@ class _WebsocketsConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self._answer is not None:
-            data = self._read_answer(self._answer, data)
+            data = self._read_response(self._answer, data)
             if not data:
                 return
         self._protocol.receive_data(data)
@@ -203,8 +203,8 @@ class _WebsocketsConnection(asyncio.Protocol):
 
     # --- helpers -----------------------------------------------------------------------------------------------------
 
-    def _read_answer(self, reader: AnswerReader, data: bytes) -> bytes:
-        """Go on with the handshake; return the bytes after an answer that grants it."""
+    def _read_response(self, reader: ResponseParser, data: bytes) -> bytes:
+        """Feed *data* to the handshake, and return any bytes that follow a successful response."""
         try:
             rest = reader.read(data) if self._refusal is None else None
         except InvalidHandshake as refusal:
@@ -219,7 +219,7 @@ class _WebsocketsConnection(asyncio.Protocol):
         return rest
 
     def _flush(self) -> None:
-        """Write the frames that are due. Once the connection is closing, give it `LEAVE_TIMEOUT_S` to end."""
+        """Write pending frames. Once the connection is closing, abort it after `LEAVE_TIMEOUT_S`."""
         for data in self._protocol.data_to_send():
             # Empty data means the end of the stream. A client sends that only after the server's.
             if data and not self._transport.is_closing():
@@ -228,7 +228,7 @@ class _WebsocketsConnection(asyncio.Protocol):
             self._cut_off = self._loop.call_later(LEAVE_TIMEOUT_S, self.abort)
 
     async def _loss(self) -> ConnectionClosed:
-        """Wait until the connection, which is closing, has ended; return the error that names the reason."""
+        """Wait until the closing connection is closed, and return the exception with the close reason."""
         while not self._is_lost:
             await self._next_event()
         return self._protocol.close_exc

@@ -25,6 +25,6 @@ def connect_by(transport: Transport) -> Connect:
     try:
         from pydrm.handlers.websocket.transports import by_picows
     except ImportError as error:
-        message = f"\"picows\" needs the package picows: pip install 'pydrm[fast]' ({error})"
+        message = f"\"picows\" requires the picows package: pip install 'pydrm[fast]' ({error})"
         raise ConfigurationError(message, field="websocket_transport") from None
     return by_picows.connect

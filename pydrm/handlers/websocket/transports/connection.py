@@ -21,8 +21,8 @@ from websockets.frames import Frame, Opcode
 from pydrm.agent.handles.hold import Hold
 from pydrm.handlers.websocket.endpoint import Endpoint
 
-# How long a third party may take to answer a close. The next holder waits meanwhile, and an abort frees the connection
-# just as well.
+# The timeout for the closing handshake. It is short because the next holder is waiting, and an abort releases the
+# connection just as well.
 LEAVE_TIMEOUT_S = 0.25
 
 
@@ -32,24 +32,24 @@ class WebsocketConnection(Protocol):
         """Whether data can be sent. False once either side has begun to close."""
 
     async def recv(self) -> str | bytes:
-        """Return the next message. Without calls, reading stops when the queue is full, so the third party waits."""
+        """Return the next message. If it is not called, reading pauses when the queue is full."""
 
     async def send(self, data: str | bytes) -> None:
-        """Return once the operating system has *data*; for wss, once the TLS layer has it."""
+        """Send *data*, and wait until it is handed to the operating system, or to the TLS layer for wss."""
 
     async def close(self) -> None:
         """Close with a handshake, or without one after `LEAVE_TIMEOUT_S`."""
 
     def abort(self) -> None:
-        """Close at once; safe to repeat."""
+        """Close the connection immediately. Idempotent."""
 
 
-# Connects for a hold. The hold guards the socket, and shuts it if connecting is cancelled halfway.
+# Opens a connection for a hold. The hold guards the socket, and shuts it down if connecting is cancelled.
 Connect = Callable[[Hold, Endpoint, ssl.SSLContext | None], Awaitable[WebsocketConnection]]
 
 
 def write_limit(endpoint: Endpoint) -> int:
-    """Return the high-water mark of the transport with which `send` waits for all of its data."""
+    """Return the write buffer's high-water mark at which `send` waits until all data is flushed."""
     # A plain transport of asyncio pauses above the mark. One with TLS pauses at the mark, so with 0 also when it is
     # empty, and until the third party sends something (`_control_app_writing` in asyncio.sslproto).
     return 1 if endpoint.uri.secure else 0
@@ -58,12 +58,12 @@ def write_limit(endpoint: Endpoint) -> int:
 _SUBPROTOCOL_HEADER = "sec-websocket-protocol"
 
 
-def offer_of(endpoint: Endpoint) -> tuple[list[str], dict[str, str]]:
+def split_subprotocols(endpoint: Endpoint) -> tuple[list[str], dict[str, str]]:
     """
-    Return the subprotocols to offer, each once, and the other headers of the definition.
+    Return the unique subprotocols to offer, and the remaining headers of the definition.
 
-    A definition may name subprotocols in a header, too. The server may choose one of these as well, so they are offered
-    after those of the field (RFC 6455, section 11.3.4, has several headers as one list).
+    Subprotocols may also be given in a header. The server may choose those too, so they are offered after the ones in
+    the `subprotocols` field (RFC 6455, section 11.3.4, treats repeated headers as one list).
     """
     offered, headers = dict.fromkeys(endpoint.options.subprotocols), {}
     for name, value in endpoint.headers.items():
@@ -76,16 +76,16 @@ def offer_of(endpoint: Endpoint) -> tuple[list[str], dict[str, str]]:
 
 AHEAD_BYTES_MAX = 1024 * 1024
 
-# What Python needs for a frame beside its data.
+# The approximate memory overhead of a frame in Python.
 FRAME_BYTES = 200
 
 
 class ReceiveBuffer:
     """
-    Puts the frames of `websockets` together, and queues the messages. Stops reading while the queue is full.
+    Reassembles `websockets` frames into messages and queues them. Pauses reading while the queue is full.
 
     Attributes:
-        messages: Each whole message as one frame, the oldest first.
+        messages: Complete messages, one frame each, oldest first.
     """
 
     __slots__ = ("_begun", "_bytes", "_paused", "_size", "_transport", "messages")

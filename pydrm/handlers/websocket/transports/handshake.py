@@ -1,9 +1,9 @@
 """
-The HTTP of an opening handshake: `request_of` writes the request, and `AnswerReader` reads the answer. Sans I/O.
+The HTTP part of the opening handshake: `request_of` builds the request, `ResponseParser` parses the response. Sans I/O.
 
-The reader of `websockets` refuses answers that some servers send. HAProxy and others refuse with HTTP/1.0. Some name no
-length of the body and leave the connection open. Others send preliminary answers such as 103 first, no reason phrase, a
-policy of more than 8 KiB in one header, or lines that end in LF alone, which a client may take (RFC 9112, section 2.2).
+The parser in `websockets` rejects responses that some servers send. HAProxy and others send errors as HTTP/1.0. Some
+omit the body length and leave the connection open. Others send informational responses such as 103 first, no reason
+phrase, a policy header over 8 KiB, or bare LF line endings, which clients may accept (RFC 9112, section 2.2).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from websockets.http11 import USER_AGENT, Response
 from websockets.utils import accept_key
 
 HEAD_BYTES_MAX = 256 * 1024
-NO_ANSWER = "did not receive a valid HTTP response"
+INVALID_RESPONSE = "did not receive a valid HTTP response"
 
 _OF_UPGRADES = ("connection", "upgrade", "sec-websocket-")
 _HTTP = b"HTTP/1."
@@ -35,7 +35,7 @@ _host = lru_cache(maxsize=256)(build_host)
 
 
 def request_of(protocol: ClientProtocol, given: Mapping[str, str]) -> bytes:
-    """Return the request of RFC 6455, section 4.1. The headers *given* are checked already, and replace the usual."""
+    """Build the request (RFC 6455, section 4.1). The already validated headers *given* override the defaults."""
     uri = protocol.uri
     headers = {"Host": _host(uri.host, uri.port, uri.secure)}
     if uri.user_info:
@@ -59,8 +59,8 @@ def request_of(protocol: ClientProtocol, given: Mapping[str, str]) -> bytes:
     return f"GET {uri.resource_name} HTTP/1.1\r\n{lines}\r\n\r\n".encode("latin-1")
 
 
-class AnswerReader:
-    """Reads the status and the headers of the answer to the request of *protocol*. A refusal's body is not used."""
+class ResponseParser:
+    """Parses the status and headers of the handshake response. The body of an error response is ignored."""
 
     __slots__ = ("_protocol", "_unread")
 
@@ -70,10 +70,10 @@ class AnswerReader:
 
     def read(self, data: bytes) -> bytes | None:
         """
-        Return the bytes after an answer that grants the request; None if the answer is not complete yet.
+        Consume *data*. Return the bytes after a successful response, or None if the response is incomplete.
 
         Raises:
-            InvalidHandshake: The answer is a refusal, or cannot be read.
+            InvalidHandshake: The server rejected the upgrade, or the response is malformed.
         """
         unread = self._unread
         searched = max(len(unread) - 2, 0)
@@ -83,20 +83,20 @@ class AnswerReader:
             del unread[: end.end()]
             status, headers = _STATUS.match(head), _HEADER.findall(head)
             if status is None or 1 + len(headers) != head.count("\n"):
-                raise InvalidMessage(NO_ANSWER)
-            # Any number of preliminary answers may come first (RFC 9110, section 15.2).
+                raise InvalidMessage(INVALID_RESPONSE)
+            # Any number of informational responses may come first (RFC 9110, section 15.2).
             if (code := int(status[1])) == 101 or code >= 200:
                 self._check(code, headers)
                 return bytes(unread)
             searched = 0
         if not _HTTP.startswith(unread[: len(_HTTP)]):
-            raise InvalidMessage(NO_ANSWER)
+            raise InvalidMessage(INVALID_RESPONSE)
         if len(unread) >= HEAD_BYTES_MAX:
             raise InvalidMessage(f"the headers of the response take more than {HEAD_BYTES_MAX // 1024} KiB")
         return None
 
     def _check(self, status: int, headers: list[tuple[str, str]]) -> None:
-        """Have `websockets` judge the answer and take its extensions, unless it is the usual grant to the letter."""
+        """Validate the response and negotiate extensions. Skipped for a plain 101."""
         own = sorted([(low, value) for name, value in headers if (low := name.lower()).startswith(_OF_UPGRADES)])
         accept = ("sec-websocket-accept", f" {accept_key(self._protocol.key)}")
         if status != 101 or own != [("connection", " Upgrade"), accept, ("upgrade", " websocket")]:

@@ -19,28 +19,28 @@ from websockets.frames import CloseCode
 from pydrm.handlers.websocket.options import WebsocketOptions
 from pydrm.handlers.websocket.transports.connection import WebsocketConnection
 
-# The data of each ping. A pong with other data was not asked for, and does not show that the third party reads.
+# The payload of each ping. A pong with another payload is unsolicited, and does not prove that the server is reading.
 PING = b"pydrm"
 
-# The timeout is divided into this many parts. A part counts if the reader waits for data at its end. So a blocked event
-# loop uses up one part at most.
+# The timeout is divided into this many slices. A slice only counts if the reader is waiting for data when it ends, so a
+# blocked event loop uses up at most one.
 _PARTS = 10
 
 
 class Pinged(Protocol):
     @property
     def reads(self) -> bool:
-        """Whether the reader has taken all messages, and waits for more."""
+        """Whether the reader has consumed all messages and is waiting for more."""
 
     def ping(self) -> None:
         """Send `PING`, unless the connection is closing."""
 
     def fail(self, code: int, reason: str) -> None:
-        """Begin to close the connection."""
+        """Start closing the connection with an error."""
 
 
 def pings_for(connection: Pinged, options: WebsocketOptions) -> Pings | None:
-    """Begin to ping, unless *options* turn that off. Call `stop` in the end."""
+    """Start sending pings, unless *options* disable them. Call `stop` on the result when done."""
     if options.ping_interval_s is None:
         return None
     return Pings(connection, options.ping_interval_s, options.ping_timeout_s)
@@ -56,7 +56,7 @@ class Pings:
         self._rest()
 
     def note_pong(self) -> None:
-        """Note that a pong with the data `PING` has arrived."""
+        """Record that a pong with the payload `PING` arrived."""
         if self._parts_left:
             self._timer.cancel()
             self._rest()
@@ -89,12 +89,12 @@ class Pings:
 
 
 def with_text_pings(connection: WebsocketConnection, options: WebsocketOptions) -> WebsocketConnection:
-    """Return *connection* with the text pings of *options*; *connection* itself if there are none."""
+    """Wrap *connection* in `TextPings` if *options* configure text pings or pongs."""
     return TextPings(connection, options) if options.text_ping or options.text_pongs else connection
 
 
 class TextPings:
-    """A `WebsocketConnection`. Abort it, because a task may send pings until then."""
+    """A `WebsocketConnection` wrapper for text keepalives. Always call `abort`, which stops the ping task."""
 
     def __init__(self, connection: WebsocketConnection, options: WebsocketOptions) -> None:
         self._connection = connection

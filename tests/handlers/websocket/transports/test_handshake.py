@@ -15,7 +15,7 @@ from websockets.utils import accept_key
 from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.websocket.kind import WebsocketKind
-from pydrm.handlers.websocket.transports.handshake import HEAD_BYTES_MAX, AnswerReader, request_of
+from pydrm.handlers.websocket.transports.handshake import HEAD_BYTES_MAX, ResponseParser, request_of
 from pydrm.testing.held import Held
 
 HINTS = b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>; rel=preload\r\n\r\n" * 2
@@ -77,7 +77,7 @@ def test_an_answer_may_arrive_cut_anywhere_and_with_the_first_frames():
     answer, frames = HINTS + grant, b"\x81\x04\r\n\r\n"
 
     for cut in range(1, len(answer)):
-        reader = AnswerReader(protocol)
+        reader = ResponseParser(protocol)
         assert (reader.read(answer[:cut]), reader.read(answer[cut:] + frames)) == (None, frames)
 
 
@@ -99,9 +99,9 @@ def test_a_grant_with_a_mistake_is_refused_with_the_reason(right, wrong, reason)
     protocol, grant = granted()
 
     with pytest.raises(InvalidHandshake, match=reason):
-        AnswerReader(protocol).read(grant.replace(right, wrong))
+        ResponseParser(protocol).read(grant.replace(right, wrong))
 
 
 def test_the_greeting_of_another_protocol_is_refused_at_once():
     with pytest.raises(InvalidHandshake, match="valid HTTP response"):
-        AnswerReader(granted()[0]).read(b"220 mail ready\r\n")
+        ResponseParser(granted()[0]).read(b"220 mail ready\r\n")
