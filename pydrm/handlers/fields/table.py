@@ -19,11 +19,11 @@ import difflib
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cache, lru_cache
-from typing import Any, Literal
+from typing import Any, Literal, cast
 
 import attrs
 
-from pydrm.core.state.records.resource import Resource
+from pydrm.core.state.records.resource import Json, Resource
 from pydrm.handlers.fields.reader import COMMON_FIELDS, FieldReader, InvalidField, Read
 from pydrm.handlers.fields.template import TemplateError, is_in_template
 from pydrm.kinds.described import DescribedResource, fields_of
@@ -65,7 +65,7 @@ class Field:
         """Return why the value of this field in *resource* is invalid, or an empty string."""
         try:
             if self.check is None:
-                self.read(whole(resource[name]), {})
+                self.read(_value(resource, name), {})
             else:
                 self.check(resource)
         except (InvalidField, TemplateError) as error:
@@ -117,7 +117,7 @@ class FieldTable:
                 if problem := field.problem(resource, name):
                     raise reader.wrong(name, problem)
             if field.check is None:
-                value = whole(resource[name]) if field.applies(resource, name) else None
+                value = _value(resource, name) if field.applies(resource, name) else None
                 values[field.attribute or name] = field.read(value, {})
         return values
 
@@ -139,6 +139,11 @@ class FieldTable:
                     yield f"{name!r} is a field of {foreign[name]} and not of {resource.kind}, which ignores it"
             elif (suggestion := _suggestion(name, self.lenient)) and not is_in_template(resource, name):
                 yield f"ignoring unknown field {name!r}; did you mean {suggestion!r}?"
+
+
+def _value(resource: Resource, name: str) -> Json:
+    """Return a field with 10.0 converted to 10, as `add` does for strict fields."""
+    return cast("Json", whole(resource[name]))
 
 
 def _is_option(resource: Resource, name: str) -> bool:
