@@ -1,20 +1,20 @@
 """
-All errors of pydrm, ordered by the way out for the caller.
+The exceptions of pydrm, organized by what the caller can do about them.
 
     DrmError
-    +-- ConfigurationError     fix the configuration or the definition named in `.field`
+    +-- ConfigurationError     fix the setting or definition named in `.field`
     |   +-- InvalidResource    ... of the resource named in `.resource`; nothing was added
-    +-- ClusterRefused         the cluster said no; `.reason` says why
-    |   +-- Superseded         another process runs under this node's name: stop this one
-    |   +-- Outdated           this version of pydrm is too old for the cluster: start a newer one here
-    +-- Unavailable            no majority answered in time: the outcome is unknown, repeat
-    +-- DiskFailed             the data directory cannot be trusted any more: this node stopped
-    +-- Fenced                 the lease is over: stop what you do for this resource now
-    +-- HandlerError           raised BY handlers, to control the next try
-        +-- Temporary          try again after `.delay` seconds
-        |   +-- Elsewhere      ... on another node, at once: this one cannot
-        +-- Permanent          do not try again until the definition changes
-        +-- Reconnect          open another connection: nothing has failed
+    +-- ClusterRefused         the cluster rejected the request; see `.reason`
+    |   +-- Superseded         another process is running under this node's name: stop this one
+    |   +-- Outdated           this version of pydrm is too old for the cluster: upgrade it
+    +-- Unavailable            no quorum before the timeout: the outcome is unknown, retry
+    +-- DiskFailed             the data directory is no longer reliable: this node has stopped
+    +-- Fenced                 the lease has expired: stop working on this resource immediately
+    +-- HandlerError           raised by handlers to control the next attempt
+        +-- Temporary          retry after `.delay` seconds
+        |   +-- Elsewhere      retry immediately on another node
+        +-- Permanent          don't retry until the definition changes
+        +-- Reconnect          open a new connection; not a failure
 """
 
 from __future__ import annotations
@@ -38,15 +38,15 @@ __all__ = [
 
 
 class DrmError(Exception):
-    """The base of every exception that pydrm raises on purpose."""
+    """Base class for all exceptions defined by pydrm."""
 
 
 class ConfigurationError(DrmError):
     """
-    A setting cannot be used; nothing was changed.
+    Raised when a setting or an argument is invalid. Nothing was changed.
 
     Attributes:
-        field: The setting's name as the configuration file spells it, or "".
+        field: The name of the setting as spelled in the configuration file, or "".
     """
 
     def __init__(self, message: str, *, field: str = "") -> None:
@@ -56,11 +56,11 @@ class ConfigurationError(DrmError):
 
 class InvalidResource(ConfigurationError):
     """
-    A resource's definition does not fit; nothing was added.
+    Raised when the definition of a resource is invalid. Nothing was added.
 
     Attributes:
-        resource: The resource's id, as far as it could be read.
-        field: The field at fault.
+        resource: The id of the resource, if it could be determined.
+        field: The name of the invalid field.
     """
 
     def __init__(self, message: str, *, resource: str, field: str) -> None:
@@ -71,10 +71,10 @@ class InvalidResource(ConfigurationError):
 
 class ClusterRefused(DrmError):
     """
-    The cluster decided against a request; it changed nothing.
+    Raised when the cluster rejects a request. Nothing was changed.
 
     Attributes:
-        reason: A short word for programs, such as "not-found".
+        reason: A machine-readable code, such as "not-found".
     """
 
     def __init__(self, message: str, *, reason: str) -> None:
@@ -83,15 +83,14 @@ class ClusterRefused(DrmError):
 
 
 class Superseded(ClusterRefused):
-    """Another process has joined under this node's name. This one holds no resources any more and must stop."""
+    """Raised when another process joins under this node's name. This one has lost its resources and must stop."""
 
 
 class Outdated(ClusterRefused):
     """
-    The log has, or may have, commands that this version of pydrm cannot apply. This node holds no resources and must
-    stop.
+    Raised when the Raft log contains, or may contain, commands that this version of pydrm can't apply.
 
-    A newer version can use the data directory as it is.
+    This node holds no resources and must stop. A newer version can reuse its data directory as is.
     """
 
     def __init__(self, message: str, *, reason: str = "too-old") -> None:
@@ -100,14 +99,14 @@ class Outdated(ClusterRefused):
 
 class Unavailable(DrmError):
     """
-    No majority answered within the deadline.
+    Raised when a request isn't confirmed before its timeout, usually because there is no quorum.
 
-    The request may still take effect, even after a later request that has succeeded, and can then undo that one. Add
-    and remove are idempotent: repeat the call until it succeeds before you make another change to the same resource.
+    The request may still take effect, even after a later request has succeeded, and may then undo that one. Adding and
+    removing are idempotent: retry the call until it succeeds before making another change to the same resource.
 
     Attributes:
-        unsent: Whether the request was certainly never sent, so that it will never take effect.
-        stopped: Whether this node was stopped, so that another try here is in vain.
+        unsent: True if the request was definitely not sent and will never take effect.
+        stopped: True if this node has stopped, so retrying on it won't help.
     """
 
     unsent = False
@@ -116,27 +115,27 @@ class Unavailable(DrmError):
 
 class DiskFailed(DrmError):
     """
-    Writing or syncing the data directory failed, so this node can acknowledge no more entries.
+    Raised when writing or syncing the data directory fails. This node can no longer acknowledge log entries.
 
-    A failed fdatasync is never repeated: the kernel may have dropped the pages already
-    (Rebello et al., "Can Applications Recover from fsync Failures?", USENIX ATC 2020).
+    A failed fdatasync is never retried, because the kernel may already have dropped the pages (Rebello et al., "Can
+    Applications Recover from fsync Failures?", USENIX ATC 2020).
     """
 
 
 class Fenced(DrmError):
-    """The lease or the assignment that this action depends on is over."""
+    """Raised when the lease or assignment that an action depends on has ended."""
 
 
 class HandlerError(DrmError):
-    """The base of the exceptions by which a handler controls the next try."""
+    """Base class for exceptions that a handler raises to control the next attempt."""
 
 
 class Temporary(HandlerError):
     """
-    Opening failed for now.
+    Raise this when opening a resource failed and should be retried.
 
     Attributes:
-        delay: Seconds until the next try, a day at most; None leaves it to the backoff.
+        delay: Seconds until the next attempt, up to one day. If None, exponential backoff applies.
     """
 
     def __init__(self, message: str = "", *, delay: float | None = None) -> None:
@@ -145,17 +144,17 @@ class Temporary(HandlerError):
 
 
 class Elsewhere(Temporary):
-    """This node cannot open the resource, but another one may. This node gives it up at once."""
+    """Raise this when another node may be able to open the resource. This node releases it immediately."""
 
 
 class Permanent(HandlerError):
-    """Opening cannot succeed with this definition. There are no more tries until it changes."""
+    """Raise this when the resource can't be opened as defined. It isn't retried until its definition changes."""
 
 
 class Reconnect(HandlerError):
     """
-    The connection is of no use any more: close it, and open another one.
+    Raise this from a handler or a websocket callback to close the connection and open a new one.
 
-    A callback of a websocket raises it, or a handler. It does not count as a failure. If the connection was open for
-    less than 5 s, the next one waits as after a failure.
+    This doesn't count as a failure. However, if the connection was open for less than 5 seconds, the usual backoff
+    applies.
     """

@@ -1,7 +1,7 @@
 """
-The values that calls of `ResourceManager` and `Client` return.
+The return types of `ResourceManager` and `Client` methods.
 
-They stand apart from what makes them, so that a client can return them without importing a node.
+They live in a separate module so that the client can use them without importing the node.
 """
 
 from __future__ import annotations
@@ -42,13 +42,13 @@ class AssignmentView:
         resource: The id of the resource.
         slot: Always 0.
         state: "waiting", "opening", "open", "retrying", "failed", "stuck", "releasing", "removing", "paused" or
-            "quarantined"; "closed" if the holder is the node that was asked, and has closed the resource because its
-            lease is over; "unknown" instead of "open" if that node has no lease and another one was the holder.
+            "quarantined". A node whose lease has expired reports "closed" for the resources that it held, and "unknown"
+            instead of "open" for those held by other nodes.
         holder: The name of the node that holds the resource; None if no node does.
         token: The holder's fencing token; None without a holder.
-        detail: The last error, the reason of a pause or a quarantine, or why no node can hold the resource; or "".
-        next_try: When the holder of a "retrying" resource tries again, in seconds since the epoch; None if that is
-            soon.
+        detail: The last error, the reason for a pause or quarantine, why no node can hold the resource, or "".
+        next_try: The time of the next attempt for a "retrying" resource, in seconds since the epoch; None if it is
+            imminent.
     """
 
     resource: str
@@ -63,8 +63,10 @@ class AssignmentView:
 @attrs.frozen
 class Delivered:
     """
+    The result of sending data over a resource's connection.
+
     Attributes:
-        node, token: The node that sent the data, and the fencing token under which it did.
+        node, token: The node that sent the data, and its fencing token.
     """
 
     node: str
@@ -77,9 +79,9 @@ class Publication:
     The result of publishing an event.
 
     Attributes:
-        event_id: The id by which receivers know the event.
-        matched: How many subscriptions matched when the event was published first.
-        duplicate: Whether the event had been published before. Then this call did nothing.
+        event_id: The id that receivers see.
+        matched: The number of subscriptions that matched when the event was first published.
+        duplicate: Whether the event was already published, in which case this call had no effect.
     """
 
     event_id: str
@@ -90,14 +92,14 @@ class Publication:
 @attrs.frozen
 class FailedDelivery:
     """
-    A delivery that the cluster does not try any more.
+    A webhook delivery that is no longer retried (a dead letter).
 
     Attributes:
         resource: The id of the webhook.
-        event: The number of the event in this cluster.
-        event_id: The id of the event that receivers get.
-        attempts: The number of attempts, as far as it is known.
-        reason: Why there are no more attempts, in words.
+        event: The sequence number of the event in this cluster.
+        event_id: The id that receivers see.
+        attempts: The number of known attempts.
+        reason: Why the delivery was abandoned.
     """
 
     resource: str
@@ -113,7 +115,7 @@ class ResourceRow(TypedDict):
     A resource in a listing.
 
     Attributes:
-        source: The id of the source that brought the resource; None if the app added it.
+        source: The id of the source that owns the resource; None if the app added it.
         state, holder, token, detail, next_try: As in `AssignmentView`.
     """
 
@@ -129,13 +131,13 @@ class ResourceRow(TypedDict):
 
 class ReleaseRow(TypedDict):
     """
-    A release by force.
+    A forced release in the audit log.
 
     Attributes:
-        number: Counts the releases of the cluster.
+        number: The sequence number of the release in this cluster.
         id: The id of the resource.
-        node, token: The node that held it, and the fencing token under which it did.
-        reason: Why, in the words of who released it.
+        node, token: The previous holder and its fencing token.
+        reason: The reason given by the operator.
     """
 
     number: int
@@ -147,13 +149,13 @@ class ReleaseRow(TypedDict):
 
 class ResourceCounts(TypedDict):
     """
-    How many resources there are. Each is held, unheld, moving or parked.
+    The number of resources in each state. Every resource is either held, unheld, moving or parked.
 
     Attributes:
-        open, failing: Of the held ones: those that work; those that are retried, failed for good, or stuck.
-        unheld: Those that wait for a holder.
-        moving: Those that their holder closes, or that a new one opens.
-        parked: Those that are paused or quarantined.
+        open, failing: Held resources that are working, and those that are retrying, permanently failed or stuck.
+        unheld: Resources waiting for a holder.
+        moving: Resources being closed by their old holder or opened by a new one.
+        parked: Paused or quarantined resources.
     """
 
     total: int
@@ -170,13 +172,13 @@ class NodeRow(TypedDict):
     A node in a listing.
 
     Attributes:
-        state: "absent" is a voter that never joined.
+        state: The state of the node; "absent" for a voter that never joined.
         votes: Whether the node is a voter.
-        incarnation: Counts the joins of the cluster; 0 if the node never joined.
+        incarnation: The cluster-wide sequence number of the node's latest join; 0 if it never joined.
         held: The number of resources that are assigned to the node.
-        cordon: "cordoned" if an operator has it get nothing new, "drained" if it is to hand over its resources, too; or
+        cordon: "cordoned" if the node receives no new resources, "drained" if it also hands over its current ones, or
             "".
-        detail: Why the node does not have its share of the resources, in words; or "".
+        detail: Why the node holds less than its share of the resources, or "".
     """
 
     node: str
@@ -193,8 +195,8 @@ class LeftRow(TypedDict):
     A resource that a drained node still holds.
 
     Attributes:
-        goes_on: Whether it is on its way, or about to be.
-        why: Why it is still there, in words.
+        goes_on: Whether the resource is moving or about to move.
+        why: Why the resource is still on the node.
     """
 
     id: str
@@ -204,16 +206,16 @@ class LeftRow(TypedDict):
 
 class Plan(TypedDict):
     """
-    The handover of a node that would stop now.
+    The predicted effect of stopping a node now.
 
     Attributes:
-        without: The node.
-        is_safe: Whether it may stop now: `problems` is empty.
-        problems: What would go wrong, in words.
-        ids: The resources that it holds, sorted.
-        to: How many of them go to which node, by name.
-        unheld: Those that no other node may hold, sorted.
-        seconds: How long that takes by the budgets of their groups, and on machines that are not busy.
+        without: The name of the node.
+        is_safe: Whether the node can be stopped safely, that is, `problems` is empty.
+        problems: Descriptions of what would go wrong.
+        ids: The sorted ids of the resources that the node holds.
+        to: The number of resources that each other node would receive, by name.
+        unheld: The sorted ids of the resources that no other node can hold.
+        seconds: The estimated duration, given the budgets and assuming that the machines aren't busy.
     """
 
     without: str
@@ -226,12 +228,14 @@ class Plan(TypedDict):
 
 
 class LeaseRow(TypedDict):
+    """The state of a node's lease."""
+
     valid: bool
     incarnation: int
 
 
 class MessageCounts(TypedDict):
-    """The messages that callbacks of a node did not get, by reason: see `pydrm.handlers.delivery.counters.Counts`."""
+    """Messages that a node's callbacks missed, by cause. See `pydrm.handlers.delivery.counters.Counts`."""
 
     callback_failures: int
     dropped_messages: int
@@ -242,7 +246,7 @@ class MessageCounts(TypedDict):
 
 class SharedSettings(TypedDict):
     """
-    The settings that all nodes share. Times are in seconds.
+    Cluster-wide settings. Durations are in seconds.
 
     Attributes:
         lease_ttl: How long a node's lease lasts; None before the cluster is formed.
@@ -253,12 +257,12 @@ class SharedSettings(TypedDict):
 
 class ProtocolRow(TypedDict):
     """
-    Which commands nodes of different versions use together.
+    The protocol version, which determines the commands that nodes of different versions may use.
 
     Attributes:
-        in_force: The protocol that the cluster uses; 0 before it is formed.
-        newest: The newest one that the node can apply.
-        waits_for: Why that one is not in force, in words; or "".
+        in_force: The active protocol; 0 before the cluster is formed.
+        newest: The newest protocol that this node supports.
+        waits_for: Why the newest protocol isn't active yet, or "".
     """
 
     in_force: int
@@ -268,16 +272,16 @@ class ProtocolRow(TypedDict):
 
 class ClusterStatus(TypedDict):
     """
-    How a node sees its cluster.
+    One node's view of its cluster.
 
     Attributes:
-        leader: None while there is none.
-        term: The term of the Raft group.
-        applied: The newest entry of the log that this node has applied.
+        leader: The name of the leader, or None if there is none.
+        term: The current Raft term.
+        applied: The index of the last Raft log entry that this node has applied.
         tolerated_voter_failures: How many more voters may fail before the cluster loses its quorum. Voters that are
-            down, stopping or not linked with this node count as failed; 0 without quorum.
-        digest: A hash of the state as of entry `applied`. Nodes that have applied the same entry have the same one.
-        problem: What keeps the node or its cluster from working, in words; or "".
+            down, stopping or not connected to this node count as failed; 0 without quorum.
+        digest: A hash of the state at index `applied`. It is identical on all nodes at the same index.
+        problem: A description of any problem with the node or the cluster, or "".
     """
 
     node: str
@@ -299,8 +303,10 @@ class ClusterStatus(TypedDict):
 
 class HoldbackRow(TypedDict):
     """
+    The cooldown of a rate-limited group.
+
     Attributes:
-        seconds: The whole length.
+        seconds: The total duration of the cooldown.
     """
 
     seconds: float
@@ -309,15 +315,15 @@ class HoldbackRow(TypedDict):
 
 class BudgetRow(TypedDict):
     """
-    A group of resources that has limits, or is held back.
+    A group of resources that has limits or is in a cooldown.
 
     Attributes:
-        connects_per_second, connections, requests_per_second, sessions_per_day, connections_per_node: Its limits; None:
-            no limit.
-        resources: The number of its resources that are assigned to a node. One that moves counts at both nodes.
-        connected: The number of permits to connect that are in use.
-        sessions: The number of connections that have begun in the last 24 to 25 hours; 0 without that limit.
-        held_back: None if the group is not held back.
+        connects_per_second, connections, requests_per_second, sessions_per_day, connections_per_node: The limits of the
+            group; None means unlimited.
+        resources: The number of assigned resources. A moving resource counts on both nodes.
+        connected: The number of connection permits in use.
+        sessions: The number of connections opened in the last 24 to 25 hours; 0 unless `sessions_per_day` is set.
+        held_back: The current cooldown, or None.
     """
 
     group: str
@@ -334,18 +340,18 @@ class BudgetRow(TypedDict):
 
 class HistoryEntry(TypedDict):
     """
-    Something that has happened to a resource.
+    An event in the history of a resource.
 
     Attributes:
-        number: Counts the entries of the cluster. They have the same numbers on every node.
-        at: When, in seconds since the epoch and to half a second or so; None if that is unknown.
-        happened: "added", "changed", "moves", "assigned", "waits", "open", "fails", "parked", "removed"; or "missing",
-            for entries that are not kept any more.
-        cause: Why, in one word.
-        by: The node that joined, stopped or died, or that was asked for it; None if there is none.
+        number: The sequence number of the entry, identical on every node.
+        at: The time in seconds since the epoch, accurate to about half a second; None if unknown.
+        happened: "added", "changed", "moves", "assigned", "waits", "open", "fails", "parked" or "removed"; "missing"
+            stands for discarded entries.
+        cause: A machine-readable code for the cause.
+        by: The node that joined, stopped, crashed or received the request, if any.
         node, token: The holder and its fencing token; None without a holder.
-        detail: The error, or the reason of a pause or a quarantine; or "".
-        text: All this in words.
+        detail: The error, the reason for a pause or quarantine, or "".
+        text: A human-readable description of the entry.
     """
 
     number: int
@@ -362,13 +368,14 @@ class HistoryEntry(TypedDict):
 
 class Explanation(TypedDict):
     """
-    Why a resource is where it is, and why it is not open.
+    Why a resource is on its current node, and why it isn't open.
 
     Attributes:
-        since: When its holder got it, in seconds since the epoch; None without a holder, or if that is unknown.
-        here: Why that node holds it, in words; or "".
-        because: Why it is not open, in words; "" if it is.
-        remedy: What would change that, in words; or "".
+        since: When the resource was assigned to its holder, in seconds since the epoch; None if it has no holder or the
+            time is unknown.
+        here: Why that node holds it, or "".
+        because: Why it isn't open, or "" if it is.
+        remedy: How to fix that, or "".
     """
 
     id: str

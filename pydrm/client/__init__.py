@@ -1,7 +1,7 @@
 """
-`Client`: asks the nodes of a cluster from a process that runs none, over their admin API.
+A synchronous client for the admin API, for processes that don't run a node.
 
-Importing it must stay fast: it imports neither aiohttp nor, before it is needed, attrs.
+Importing it must stay fast: it never imports aiohttp, and imports attrs only when needed.
 """
 
 from pydrm.client.client import Client

@@ -1,4 +1,4 @@
-"""`Applied`: adds and removes resources for `pydrm apply`, which has to know later which of them it has added."""
+"""The namespaces of `Client`, such as `client.budgets` and `client.voters`."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ if TYPE_CHECKING:
     from pydrm.core.state.records.resource import Resource
     from pydrm.results import BudgetRow, FailedDelivery, SharedSettings
 
-# How many ids one request has.
+# The maximum number of ids per request.
 PART_IDS_MAX = 2000
 
 
 class Applied:
-    """The type of `Client.applied`. The methods are those of `ResourceManager.applied`."""
+    """Resources managed by `pydrm apply`, available as `Client.applied`. Mirrors `ResourceManager.applied`."""
 
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
@@ -31,13 +31,13 @@ class Applied:
         timeout: Timeout = OF_CLIENT,
         on_progress: Callable[[str, int], object] | None = None,
     ) -> None:
-        """Add *resources*, or replace their definitions. The arguments and the errors are those of `Client.add`."""
+        """Add *resources*, or replace their definitions. See `Client.add` for arguments and exceptions."""
         from pydrm.client.bulk_add import add_in_parts
 
         add_in_parts(self._nodes, resources, timeout, on_progress, path="/v1/applied")
 
     def remove(self, *ids: str | Resource, timeout: Timeout = OF_CLIENT) -> list[str]:
-        """Remove those resources among *ids* that `pydrm apply --prune` may remove; return their ids."""
+        """Remove those of *ids* that `pydrm apply --prune` may remove, and return their ids."""
         removed: list[str] = []
         for start in range(0, len(ids), PART_IDS_MAX):
             part = [id_of(id) for id in ids[start : start + PART_IDS_MAX]]
@@ -45,7 +45,7 @@ class Applied:
         return removed
 
     def configured(self) -> list[str]:
-        """Return the ids of the resources that nodes added from their configuration, and nobody else since."""
+        """Return the ids of resources that were last added from a node's configuration."""
         try:
             ids: list[str] = self._nodes.get("/v1/applied/configured")["ids"]
         except ClusterRefused as refused:
@@ -57,7 +57,7 @@ class Applied:
 
 
 class Budgets:
-    """The type of `Client.budgets`. The methods are those of `ResourceManager.budgets`."""
+    """Rate limits and quotas, available as `Client.budgets`. Mirrors `ResourceManager.budgets`."""
 
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
@@ -74,11 +74,11 @@ class Budgets:
         timeout: Timeout = OF_CLIENT,
     ) -> tuple[str, ...]:
         """
-        Set the limits of *group*, which replace all that it had; return the groups that are limited now.
+        Set the limits of *group*, replacing all previous ones, and return the groups that were limited.
 
         Raises:
             ConfigurationError: A limit is out of range, or none is given; nothing was changed.
-            Unavailable: No majority answered in time. The limits may still take effect; repeat the call.
+            Unavailable: No quorum before the timeout. The limits may still take effect; retry the call.
         """
         limits = {
             "connects_per_second": connects_per_second,
@@ -88,30 +88,30 @@ class Budgets:
             "connections_per_node": connections_per_node,
         }
         given = {name: limit for name, limit in limits.items() if limit is not None}
-        answer = self._nodes.post("/v1/budgets", {"group": group, **given}, timeout)
-        # A node of an older version answers with the name only.
-        return tuple(answer.value.get("groups", (group,)))
+        response = self._nodes.post("/v1/budgets", {"group": group, **given}, timeout)
+        # Older nodes only return the name.
+        return tuple(response.value.get("groups", (group,)))
 
     def remove(self, group: str, *, timeout: Timeout = OF_CLIENT) -> bool:
         """
-        Remove all limits of *group*; return whether it had any.
+        Remove all limits of *group* and return whether it had any.
 
         Raises:
-            Unavailable: No majority answered in time. The limits may still be removed; repeat the call.
+            Unavailable: No quorum before the timeout. The limits may still be removed; retry the call.
         """
         return self._changed("/v1/budgets/remove", group, timeout)
 
     def resume(self, group: str, *, timeout: Timeout = OF_CLIENT) -> bool:
         """
-        End the time for which all nodes leave *group* alone; return whether they did.
+        End the cooldown of a rate-limited *group* and return whether it had one.
 
         Raises:
-            Unavailable: No majority answered in time. The time may still be ended; repeat the call.
+            Unavailable: No quorum before the timeout. The cooldown may still be ended; retry the call.
         """
         return self._changed("/v1/budgets/resume", group, timeout)
 
     def list(self) -> list[BudgetRow]:
-        """Return the groups that have a limit or are held back, as `ResourceManager.budgets.list` does."""
+        """Return the groups that have a limit or are in a cooldown, sorted by name."""
         rows: list[BudgetRow] = self._nodes.get("/v1/budgets")
         return rows
 
@@ -127,24 +127,24 @@ class Budgets:
 
 
 class Settings:
-    """The type of `Client.settings`. The methods are those of `ResourceManager.settings`."""
+    """Cluster-wide settings, available as `Client.settings`. Mirrors `ResourceManager.settings`."""
 
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
 
     def get(self) -> SharedSettings:
-        """Return the settings by name. Times are in seconds."""
+        """Return the current settings, by name. Durations are in seconds."""
         settings: SharedSettings = self._nodes.get("/v1/settings")
         return settings
 
     def set(self, *, lease_ttl: float | timedelta | str, timeout: Timeout = OF_CLIENT) -> None:
         """
-        Change settings. No resource is closed or moved for it. Safe to repeat.
+        Change the settings without closing or moving any resource. Idempotent.
 
         Raises:
             ConfigurationError: A value is out of range; nothing was changed.
             ClusterRefused: A node is too old (reason "unsupported"); see `Client.finish_upgrade`.
-            Unavailable: No majority answered in time. The settings may still change; repeat the call.
+            Unavailable: No quorum before the timeout. The settings may still change; retry the call.
         """
         value = lease_ttl.total_seconds() if isinstance(lease_ttl, timedelta) else lease_ttl
         self._nodes.post("/v1/settings", {"lease_ttl": value}, timeout)
@@ -152,11 +152,10 @@ class Settings:
 
 class Voters:
     """
-    The type of `Client.voters`. The methods are those of `ResourceManager.voters`.
+    The voting members of the cluster, available as `Client.voters`. Mirrors `ResourceManager.voters`.
 
-    They are safe to repeat, and raise:
-        ClusterRefused: The node cannot get or lose a vote now; `.reason` tells why.
-        Unavailable: No majority answered in time, or the node is not ready: repeat the call.
+    All changes are idempotent. They raise `ClusterRefused` if the node can't be added or removed now; see its `reason`.
+    They raise `Unavailable` if there is no quorum or the node isn't ready; retry the call in that case.
     """
 
     def __init__(self, nodes: Nodes) -> None:
@@ -167,26 +166,26 @@ class Voters:
         return sorted(self._nodes.get("/v1/status")["voters"])
 
     def add(self, name: str, *, timeout: Timeout = OF_CLIENT) -> None:
-        """Give the running node *name* a vote."""
+        """Make the running node *name* a voter."""
         self._nodes.post("/v1/voters/add", {"name": name}, timeout)
 
     def remove(self, name: str, *, timeout: Timeout = OF_CLIENT) -> None:
-        """Take the vote of the node *name* away. If the node runs, it goes on without a vote."""
+        """Remove the node *name* from the voters. If it is running, it continues without a vote."""
         self._nodes.post("/v1/voters/remove", {"name": name}, timeout, is_done_if="not-found")
 
     def replace(self, name: str, *, timeout: Timeout = 60) -> None:
-        """Give a node that lost its data directory a new vote under its old name."""
+        """Restore a voter that lost its data directory, under the same name."""
         self._nodes.post("/v1/voters/replace", {"name": name}, timeout)
 
 
 class Webhooks:
-    """The type of `Client.webhooks`. The methods are those of `ResourceManager.webhooks`."""
+    """Failed webhook deliveries, available as `Client.webhooks`. Mirrors `ResourceManager.webhooks`."""
 
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
 
     def failed(self, resource: str | None = None) -> list[FailedDelivery]:
-        """Return the failed deliveries of the webhook *resource*, or of all; the newest is the last."""
+        """Return the failed deliveries of the webhook *resource*, or of all webhooks, oldest first."""
         from pydrm.results import FailedDelivery
 
         query = f"?resource={quote(resource, safe='')}" if resource is not None else ""
@@ -196,26 +195,26 @@ class Webhooks:
         self, resource: str | None = None, *, event_ids: Sequence[str] | None = None, timeout: Timeout = OF_CLIENT
     ) -> int:
         """
-        Try the failed deliveries of the webhook *resource* again, or of all; return their number.
+        Retry the failed deliveries of the webhook *resource*, or of all webhooks, and return how many there are.
 
         Args:
-            event_ids: Try only the deliveries of these events.
+            event_ids: Only retry the deliveries of these events.
 
         Raises:
-            Unavailable: No majority answered in time. Some deliveries may be tried; repeat the call.
+            Unavailable: No quorum before the timeout. Some deliveries may still be replayed; retry the call.
         """
-        asked = {"resource": resource, "event_ids": None if event_ids is None else list(event_ids)}
-        answer = self._nodes.post("/v1/webhooks/replay", asked, timeout, may_repeat=False)
-        return int(answer.value["replayed"])
+        body = {"resource": resource, "event_ids": None if event_ids is None else list(event_ids)}
+        response = self._nodes.post("/v1/webhooks/replay", body, timeout, may_repeat=False)
+        return int(response.value["replayed"])
 
 
 def id_of(value: object) -> str:
-    """Return *value* if it can be the id of a resource; the id of a `Resource`. Raises ConfigurationError."""
+    """Return *value* if it is a valid resource id, or its id if it is a `Resource`. Raises ConfigurationError."""
     id = getattr(value, "id", value)
     try:
         if isinstance(id, str) and id.encode():
             return id
     except UnicodeEncodeError:
-        # A word of a command line that is not UTF-8.
+        # A command-line argument that isn't valid UTF-8.
         pass
     raise ConfigurationError(f"must be the id of a resource, not {value!r}", field="id")

@@ -1,4 +1,4 @@
-"""Adds resources to a cluster, or compares them with those that it has; many of them in several requests."""
+"""Adds or compares resources, splitting large numbers of them across several requests."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from pydrm.text.timeouts import Timeout
 
 logger = get_logger("pydrm.client")
 
-# The size of one request: a node reads it in some hundredths of a second.
+# Size limits for one request, which a node parses in a few tens of milliseconds.
 PART_MAX = 2000
 PART_BYTES_MAX = 1024 * 1024
 
@@ -31,39 +31,39 @@ def add_in_parts(
     *,
     path: str = "/v1/resources",
 ) -> list[dict[str, Any]]:
-    """Send *resources* to *path*, after a node has checked all of them; return the answers."""
+    """Send *resources* to *path* after a node has validated all of them, and return the responses."""
     parts = list(_parts(resources))
     count = sum(map(len, parts))
     report = on_progress if on_progress is not None and len(parts) > 1 else _report_nothing
     if len(parts) > 1:
         report("checking", 0)
-        # A node of an older version has no such route, and checks each part when it is added.
+        # Older nodes lack this route and validate each batch as it is added.
         with suppress(ClusterRefused):
             for done, _ in _each("/v1/resources/compare", parts, nodes, timeout):
                 report("checking", done)
-    answers = []
+    responses = []
     done = 0
     try:
-        for done, answer in _each(path, parts, nodes, timeout):
-            answers.append(answer)
-            for remark in answer.get("remarks", ()):
+        for done, response in _each(path, parts, nodes, timeout):
+            responses.append(response)
+            for remark in response.get("remarks", ()):
                 logger.warning("%s", remark, extra=event("client.remark"))
             report("adding", done)
     except DrmError as error:
         if done:
-            error.args = (f"{error}; {done} of {count} resources were added before, so repeat it",)
+            error.args = (f"{error}; {done} of {count} resources were already added; retry to add the rest",)
         raise
-    return answers
+    return responses
 
 
 def compare_in_parts(nodes: Nodes, resources: Resources, timeout: Timeout) -> dict[str, list[str] | None]:
     """Compare *resources* with those of the cluster, as `Client.compare` does."""
     differing: dict[str, list[str] | None] = {}
     try:
-        for _, answer in _each("/v1/resources/compare", list(_parts(resources)), nodes, timeout):
-            differing |= dict.fromkeys(answer["new"]) | answer["changed"]
+        for _, response in _each("/v1/resources/compare", list(_parts(resources)), nodes, timeout):
+            differing |= dict.fromkeys(response["new"]) | response["changed"]
     except ClusterRefused as error:
-        message = "the node is of an older version, which cannot compare; ask one of this version"
+        message = "the node runs an older version, which cannot compare; use an upgraded node"
         raise ClusterRefused(message, reason=error.reason) from error
     return differing
 
@@ -75,16 +75,16 @@ def _report_nothing(doing: str, done: int) -> None:
 def _each(
     path: str, parts: Sequence[Sequence[object]], nodes: Nodes, timeout: Timeout
 ) -> Iterator[tuple[int, dict[str, Any]]]:
-    """Send each part to *path*; yield how many resources were sent up to now, and the answer."""
+    """Send each batch to *path*, and yield the number of resources sent so far and the response."""
     done = 0
     for part in parts:
-        answer = nodes.post(path, part, timeout).value
+        response = nodes.post(path, part, timeout).value
         done += len(part)
-        yield done, answer
+        yield done, response
 
 
 def _parts(resources: Resources) -> Iterator[list[dict[str, Json]]]:
-    """Cut *resources* into parts of which each fits into one request. Raises InvalidResource."""
+    """Split *resources* into batches that each fit in one request. Raises InvalidResource."""
     part: list[dict[str, Json]] = []
     size = 0
     seen = set()
@@ -105,11 +105,11 @@ def _parts(resources: Resources) -> Iterator[list[dict[str, Json]]]:
         yield part
 
 
-def views_in(nodes: Nodes, answers: Sequence[Mapping[str, Any]], ids: Iterable[str]) -> list[AssignmentView]:
-    """Return the assignments in *answers*, which are those for the resources with *ids*."""
-    if all("assignments" in answer for answer in answers):
-        return [AssignmentView(**view) for answer in answers for view in answer["assignments"]]
-    # A node of an older version answers only how many it has added.
+def views_in(nodes: Nodes, responses: Sequence[Mapping[str, Any]], ids: Iterable[str]) -> list[AssignmentView]:
+    """Return the assignments of the resources *ids* from *responses*."""
+    if all("assignments" in response for response in responses):
+        return [AssignmentView(**view) for response in responses for view in response["assignments"]]
+    # Older nodes only return the number of resources added.
     rows = {row["id"]: row for row in nodes.get("/v1/resources")}
     names = ("state", "holder", "token", "detail", "next_try")
     return [AssignmentView(id, 0, **{name: rows[id][name] for name in names}) for id in ids if id in rows]

@@ -1,6 +1,4 @@
-"""
-`Client`: changes and shows the resources of a cluster from a process that runs no node.
-"""
+"""The `Client` class. tests/client/test_parity.py keeps it in line with `ResourceManager`."""
 
 from __future__ import annotations
 
@@ -39,42 +37,43 @@ if TYPE_CHECKING:
 
 ADMIN_DEFAULT = "http://127.0.0.1:8001"
 
-# How long a node waits for news before it answers that there are none. Shorter than the time limits of most clients.
+# How long a node holds a long poll open. This is shorter than the timeout of most clients.
 WATCH_WAIT_S = 4.0
 
-# A node is asked again and again, so that another one can answer if it dies meanwhile.
-_LOOK_AGAIN_S = 0.2
-_ASK_S = 2.0
+# `drain` polls with short requests, so that it can fail over if a node goes down.
+_DRAIN_POLL_S = 0.2
+_DRAIN_REQUEST_S = 2.0
 
-# A node needs a second to list 100,000 resources, and has to hand them over meanwhile.
+# The maximum fraction of time that a draining node spends listing resources; 100,000 take a second.
 _LISTING_PART_MAX = 0.2
 
 
 class Client:
     """
-    Asks the nodes of a cluster, over their admin API, from a process that runs none: a web worker or a script.
+    A synchronous client for a cluster's admin API, for scripts and other processes that don't run a node.
 
         with pydrm.Client() as client:
             client.add(Resource("btc", kind="websocket", url="wss://example.com/btc"))
 
-    The methods have the names, arguments, results and errors of those of `ResourceManager`, and wait for the answer.
-    All threads may use one client, and a forked child may go on with it. It keeps no connection between two calls.
+    Its methods have the same names, arguments, results and exceptions as those of `ResourceManager`, but they block
+    until the node responds. A client keeps no connections open between calls, so it can be shared between threads and
+    used after a fork.
 
-    With several addresses, a client goes on to the next node if one does not answer. It does not repeat what would do
-    harm if the first node has done it already: `send`, `reconnect`, `force_release`, `publish` without an `event_id`,
-    and `webhooks.replay` raise Unavailable then.
+    Given several addresses, the client fails over to the next node when one doesn't respond. Calls that aren't
+    idempotent are not retried if the first node may have received them: `send`, `reconnect`, `force_release`,
+    `webhooks.replay` and `publish` without an `event_id` raise `Unavailable` instead.
 
     Args:
-        admin: The admin API of one node, or of several: http://host:port, host:port or a port of this machine. Default:
-            `PYDRM_ADMIN` in the environment, with commas between several, or http://127.0.0.1:8001.
-        timeout: The time limit of each call that has none of its own: seconds, a timedelta, a text such as "5s", or
-            None for the longest that nodes allow, ten minutes.
-        token_file: A file with the token that the nodes ask for. Default: `PYDRM_ADMIN_TOKEN_FILE`.
-        tls_cert, tls_key, tls_ca: PEM files for addresses with https://. Default: `PYDRM_TLS_CERT`, `PYDRM_TLS_KEY` and
+        admin: The admin API address of one or more nodes: http://host:port, host:port, or a local port. Defaults to the
+            comma-separated list in `PYDRM_ADMIN`, or else http://127.0.0.1:8001.
+        timeout: The default timeout for each call: seconds, a timedelta, a string such as "5s", or None for the maximum
+            that nodes allow, ten minutes.
+        token_file: A file containing the admin token. Defaults to `PYDRM_ADMIN_TOKEN_FILE`.
+        tls_cert, tls_key, tls_ca: PEM files for https:// addresses. Default to `PYDRM_TLS_CERT`, `PYDRM_TLS_KEY` and
             `PYDRM_TLS_CA`.
 
     Raises:
-        ConfigurationError: An address is none, or a certificate comes without its key.
+        ConfigurationError: An address is invalid, or only one of *tls_cert* and *tls_key* is given.
     """
 
     def __init__(
@@ -106,7 +105,7 @@ class Client:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Do nothing: each call has closed its connection."""
+        """Do nothing, since each call closes its own connection."""
 
     # --- changes -----------------------------------------------------------------------------------------------------
 
@@ -117,101 +116,104 @@ class Client:
         on_progress: Callable[[str, int], object] | None = None,
     ) -> list[AssignmentView]:
         """
-        Add *resources* to the cluster; return their assignments, as `ResourceManager.add` does.
+        Add *resources* to the cluster and return their assignments, like `ResourceManager.add`.
 
-        More than some thousand resources are sent in parts, after a node has checked all.
+        More than a few thousand resources are sent in batches, after a node has validated all of them.
 
         Args:
-            timeout: The time limit for each part.
-            on_progress: Is called before and after each of several parts, with "checking" or "adding", and the number
-                of resources for which that is done.
+            timeout: The timeout for each batch.
+            on_progress: If there are several batches, called before and after each with the phase, "checking" or
+                "adding", and the number of resources processed so far.
 
         Raises:
-            InvalidResource: A definition does not fit its kind; nothing was added.
-            Unavailable: No majority answered in time. Resources may still be added; repeat the call.
+            InvalidResource: A definition is invalid; nothing was added.
+            Unavailable: No quorum before the timeout. Resources may still be added; retry the call.
         """
         from pydrm.client.bulk_add import add_in_parts, views_in
         from pydrm.core.state.records.resource import flatten
 
         flat = flatten(resources)
-        answers = add_in_parts(self._nodes, flat, timeout, on_progress, path="/v1/resources?assignments=true")
-        return views_in(self._nodes, answers, [resource.id for resource in flat])
+        responses = add_in_parts(self._nodes, flat, timeout, on_progress, path="/v1/resources?assignments=true")
+        return views_in(self._nodes, responses, [resource.id for resource in flat])
 
     def remove(self, *ids: str | Resource, timeout: Timeout = OF_CLIENT) -> list[str]:
         """
-        Remove resources from the cluster; return the ids that it had. Safe to repeat.
+        Remove resources from the cluster and return the ids of those that existed. Idempotent.
 
         Raises:
-            Unavailable: No majority answered in time. The resources may still be removed; repeat the call.
+            Unavailable: No quorum before the timeout. The resources may still be removed; retry the call.
         """
         return self._for_each(ids, "remove", {}, timeout, if_repeated=True)
 
     def pause(self, *ids: str | Resource, reason: str = "", timeout: Timeout = OF_CLIENT) -> list[str]:
         """
-        Leave resources without a holder until `resume`; return the ids that the cluster has. Safe to repeat.
+        Pause resources until `resume` is called, and return the ids of those that exist. Idempotent.
 
         Args:
-            reason: A text for people, shown with the resources.
+            reason: A note for operators, displayed with the resources.
 
         Raises:
-            Unavailable: No majority answered in time. The resources may still be paused; repeat the call.
+            Unavailable: No quorum before the timeout. The resources may still be paused; retry the call.
         """
         return self._for_each(ids, "pause", {"reason": reason}, timeout)
 
     def resume(self, *ids: str | Resource, timeout: Timeout = OF_CLIENT) -> list[str]:
         """
-        End the pause or the quarantine of resources; return the ids that the cluster has. Safe to repeat.
+        Resume paused or quarantined resources and return the ids of those that exist. Idempotent.
 
         Raises:
-            Unavailable: No majority answered in time. The resources may still be resumed; repeat the call.
+            Unavailable: No quorum before the timeout. The resources may still be resumed; retry the call.
         """
         return self._for_each(ids, "resume", {}, timeout)
 
     def force_release(self, id: str | Resource, *, reason: str, timeout: Timeout = OF_CLIENT) -> None:
         """
-        Take a resource from a holder that does not close it. Another node may open it while the old one still has it.
+        Take a resource away from a holder that fails to close it.
+
+        Another node may open the resource while the old holder still has it open.
 
         Args:
-            reason: A text for people, shown by `audit`.
+            reason: A note for operators, recorded in `audit`.
 
         Raises:
-            ClusterRefused: The cluster has no such resource (reason "not-found"), or it has no holder or a new one
-                ("stale").
-            Unavailable: No majority answered in time. The resource may still be released.
+            ClusterRefused: There is no such resource (reason "not-found"), or it has no holder or its holder has
+                changed ("stale").
+            Unavailable: No quorum before the timeout. The resource may still be released.
         """
-        asked = {"id": id_of(id), "reason": reason}
-        self._nodes.post("/v1/resources/release", asked, timeout, may_repeat=False)
+        body = {"id": id_of(id), "reason": reason}
+        self._nodes.post("/v1/resources/release", body, timeout, may_repeat=False)
 
     def reconnect(self, id: str | Resource, *, reason: str = "", timeout: Timeout = OF_CLIENT) -> None:
         """
-        Have the holder of a resource close its connection and open another one.
+        Make the holder of a resource close its connection and open a new one.
 
         Args:
-            reason: A text for people, shown with the resource.
+            reason: A note for operators, displayed with the resource.
 
         Raises:
             ClusterRefused: Nothing was closed; `ResourceManager.reconnect` lists the reasons.
-            Unavailable: The holder did not answer in time. It may still open another connection.
+            Unavailable: The holder did not respond in time. It may still reconnect.
         """
-        asked = {"id": id_of(id), "reason": reason}
-        self._nodes.post("/v1/resources/reconnect", asked, timeout, may_repeat=False)
+        body = {"id": id_of(id), "reason": reason}
+        self._nodes.post("/v1/resources/reconnect", body, timeout, may_repeat=False)
 
     def publish(
         self, topic: str, payload: bytes | str | Json, *, event_id: str | None = None, timeout: Timeout = OF_CLIENT
     ) -> Publication:
         """
-        Publish an event: the cluster delivers it to each webhook whose topics match.
+        Publish an event, which the cluster delivers to every webhook with a matching topic.
 
         Args:
-            topic: Words with dots between them, such as "orders.created".
+            topic: Dot-separated words, such as "orders.created".
             payload: Bytes, a string, or JSON values; at most 262,144 bytes.
-            event_id: The id that receivers get. With one, the call is safe to repeat; `pydrm.event_id` makes it.
+            event_id: The id that receivers see. It makes the call idempotent. You can generate one with
+                `pydrm.event_id`.
 
         Raises:
-            ConfigurationError: The topic, the payload or the id cannot be used; nothing was published.
+            ConfigurationError: The topic, payload or id is invalid; nothing was published.
             ClusterRefused: The cluster has no room for the event (reason "full"), or too many webhooks match
                 ("invalid").
-            Unavailable: No majority answered in time. The event may still be published; repeat the call if it has an
+            Unavailable: No quorum before the timeout. The event may still be published; retry the call if it has an
                 *event_id*.
         """
         from pydrm.results import Publication
@@ -219,19 +221,19 @@ class Client:
         event: dict[str, object] = {"topic": topic, "payload": payload, "event_id": event_id}
         if isinstance(payload, (bytes, bytearray, memoryview)):
             event |= {"payload": None, "base64": base64.b64encode(payload).decode()}
-        answer = self._nodes.post("/v1/events", event, timeout, may_repeat=event_id is not None)
-        return Publication(**answer.value)
+        response = self._nodes.post("/v1/events", event, timeout, may_repeat=event_id is not None)
+        return Publication(**response.value)
 
     def send(self, id: str | Resource, data: str | bytes, *, timeout: Timeout = OF_CLIENT) -> Delivered:
         """
-        Send *data* over the connection that the holder of a resource has open; return the holder and its token.
+        Send *data* over a resource's connection, and return the holder and its fencing token.
 
         Args:
             data: At most 1 MiB; a str is sent as text, bytes as binary.
 
         Raises:
             ClusterRefused: Nothing was sent; `ResourceManager.send` lists the reasons.
-            Unavailable: The holder did not answer in time. If `unsent` is true, nothing was sent; otherwise *data* may
+            Unavailable: The holder did not respond in time. If `unsent` is true, nothing was sent; otherwise *data* may
                 have been sent.
         """
         from pydrm.results import Delivered
@@ -239,28 +241,30 @@ class Client:
         if not isinstance(data, (str, bytes)):
             raise ConfigurationError(f"must be str or bytes, not {type(data).__name__}", field="data")
         value = {"text": data} if isinstance(data, str) else {"base64": base64.b64encode(data).decode()}
-        answer = self._nodes.post("/v1/send", {"id": id_of(id), **value}, timeout, may_repeat=False)
-        return Delivered(**answer.value)
+        response = self._nodes.post("/v1/send", {"id": id_of(id), **value}, timeout, may_repeat=False)
+        return Delivered(**response.value)
 
     # --- maintenance -------------------------------------------------------------------------------------------------
 
     def cordon(self, node: str, *, timeout: Timeout = OF_CLIENT) -> None:
         """
-        Have a node get nothing new until `uncordon`, also after restarts. It keeps its resources. Safe to repeat.
+        Stop assigning new resources to *node* until `uncordon` is called. Idempotent.
+
+        The node keeps its current resources. The cordon persists across restarts.
 
         Raises:
             ClusterRefused: There is no such node (reason "not-found"), or a node is too old ("unsupported").
-            Unavailable: No majority answered in time. The node may still be cordoned; repeat the call.
+            Unavailable: No quorum before the timeout. The node may still be cordoned; retry the call.
         """
         self._nodes.post("/v1/nodes/cordon", {"name": node}, timeout)
 
     def uncordon(self, node: str, *, timeout: Timeout = OF_CLIENT) -> None:
         """
-        Let a node get resources again. Safe to repeat.
+        Allow resources to be assigned to *node* again. Idempotent.
 
         Raises:
             ClusterRefused: There is no such node (reason "not-found"), or a node is too old ("unsupported").
-            Unavailable: No majority answered in time. The cordon may still end; repeat the call.
+            Unavailable: No quorum before the timeout. The node may still be uncordoned; retry the call.
         """
         self._nodes.post("/v1/nodes/uncordon", {"name": node}, timeout)
 
@@ -272,64 +276,64 @@ class Client:
         on_progress: Callable[[int], object] | None = None,
     ) -> list[LeftRow]:
         """
-        Cordon a node, and have it hand over its resources, while its process goes on. Safe to repeat.
+        Cordon *node* and move its resources to other nodes, without stopping its process. Idempotent.
 
-        Return when it holds nothing, when nothing more can be moved, or when *timeout* is over.
+        This returns when the node is empty, when nothing else can be moved, or when *timeout* elapses.
 
         Args:
-            on_progress: Is called now and then with the number of resources that the node still holds.
+            on_progress: Called periodically with the number of resources that the node still holds.
 
         Returns:
             The resources that the node still holds, and why.
 
         Raises:
             ClusterRefused: There is no such node (reason "not-found"), or a node is too old ("unsupported").
-            Unavailable: No majority answered in time. The node may still be drained; repeat the call.
+            Unavailable: No quorum before the timeout. The node may still be drained; retry the call.
         """
         deadline_s = time.monotonic() + self._nodes.seconds_of(timeout)
         left = self._begin_drain(node, deadline_s)
-        pause_s = _LOOK_AGAIN_S
+        pause_s = _DRAIN_POLL_S
         while any(row["goes_on"] for row in left) and time.monotonic() < deadline_s:
             if on_progress is not None:
                 on_progress(len(left))
             time.sleep(min(pause_s, max(deadline_s - time.monotonic(), 0.0)))
-            asked_at_s = time.monotonic()
+            sent_at_s = time.monotonic()
             left = self.left_at(node)
-            pause_s = max(_LOOK_AGAIN_S, (time.monotonic() - asked_at_s) / _LISTING_PART_MAX)
+            pause_s = max(_DRAIN_POLL_S, (time.monotonic() - sent_at_s) / _LISTING_PART_MAX)
         return left
 
     def _begin_drain(self, node: str, deadline_s: float) -> list[LeftRow]:
         while True:
             left_s = deadline_s - time.monotonic()
             try:
-                answer = self._nodes.post("/v1/nodes/drain", {"name": node}, min(left_s, _ASK_S))
+                response = self._nodes.post("/v1/nodes/drain", {"name": node}, min(left_s, _DRAIN_REQUEST_S))
             except Unavailable as error:
-                if error.unsent or left_s <= _ASK_S:
+                if error.unsent or left_s <= _DRAIN_REQUEST_S:
                     raise
             else:
-                left: list[LeftRow] = answer.value["left"]
+                left: list[LeftRow] = response.value["left"]
                 return left
 
     def left_at(self, node: str) -> list[LeftRow]:
-        """Return the resources that a drained node still holds, and why, as the node that is asked knows it."""
+        """Return the resources that the drained *node* still holds, with the reason for each."""
         rows: list[LeftRow] = self._nodes.get(f"/v1/nodes/left?{urlencode({'name': node})}")
         return rows
 
     def move(self, id: str | Resource, node: str, *, timeout: Timeout = OF_CLIENT) -> None:
         """
-        Have a node hold a resource. Safe to repeat.
+        Move a resource to *node*. Idempotent.
 
-        Returns when that is decided; the present holder keeps the resource until *node* is ready to open it.
+        This returns once the move is committed. The current holder keeps the resource until *node* is ready to open it.
 
         Raises:
-            ClusterRefused: The node may not hold it; `ResourceManager.move` lists the reasons.
-            Unavailable: No majority answered in time. The resource may still be moved; repeat the call.
+            ClusterRefused: The move was rejected; `ResourceManager.move` lists the reasons.
+            Unavailable: No quorum before the timeout. The resource may still be moved; retry the call.
         """
         self._nodes.post("/v1/resources/move", {"id": id_of(id), "node": node}, timeout)
 
     def plan(self, *, without: str) -> Plan:
         """
-        Tell which resources a node hands over when it stops, how long that takes, and whether it is safe now.
+        Report what stopping the node *without* would move, how long it would take, and whether it is safe.
 
         Raises:
             ClusterRefused: There is no such node (reason "not-found").
@@ -339,46 +343,46 @@ class Client:
 
     def balance(self, *, timeout: Timeout = OF_CLIENT) -> None:
         """
-        Give each node its share of the resources now, and not when no node has joined for `even_after`.
+        Rebalance resources across the nodes now, instead of waiting for `even_after`.
 
         Raises:
-            ClusterRefused: A node is too old (reason "unsupported"): then each node gets its share when it joins.
-            Unavailable: No majority answered in time. Resources may still be moved; repeat the call.
+            ClusterRefused: A node is too old (reason "unsupported"). Such a cluster rebalances whenever a node joins.
+            Unavailable: No quorum before the timeout. Resources may still be moved; retry the call.
         """
         self._nodes.post("/v1/balance", {}, timeout)
 
     def forget_node(self, name: str, *, timeout: Timeout = OF_CLIENT) -> None:
         """
-        Drop a node without a vote that has left from the list of nodes. It may come back.
+        Remove a stopped, non-voting node from the list of nodes. It may rejoin later.
 
         Raises:
-            ClusterRefused: There is no such node (reason "not-found"); or it runs, has a vote, or may still have
+            ClusterRefused: There is no such node (reason "not-found"), or it is running, is a voter, or may still have
                 resources open ("invalid").
-            Unavailable: No majority answered in time. The node may still be dropped; repeat the call.
+            Unavailable: No quorum before the timeout. The node may still be removed; retry the call.
         """
         self._nodes.post("/v1/nodes/forget", {"name": name}, timeout, is_done_if="not-found")
 
     def finish_upgrade(self, *, timeout: Timeout = OF_CLIENT) -> int:
         """
-        Put the newest protocol that all nodes can apply in force now, and return its number. Safe to repeat.
+        Activate the newest protocol that all nodes support, and return its number. Idempotent.
 
         Raises:
             ClusterRefused: A node is too old (reason "unsupported"); the error names it.
-            Unavailable: No majority answered in time. The protocol may still come into force; repeat the call.
+            Unavailable: No quorum before the timeout. The protocol may still be activated; retry the call.
         """
         return int(self._nodes.post("/v1/upgrade/finish", {}, timeout).value["protocol"])
 
     # --- queries -----------------------------------------------------------------------------------------------------
 
     def get(self, id: str | Resource) -> Resource | None:
-        """Return the definition of a resource; None if there is none, or it is being removed."""
+        """Return the definition of a resource, or None if it doesn't exist or is being removed."""
         from pydrm.core.state.records.resource import Resource
 
         found = self._nodes.get(f"/v1/resources/definition?id={quote(id_of(id), safe='')}")["definition"]
         return None if found is None else Resource.from_dict(found)
 
     def resources(self) -> list[ResourceRow]:
-        """Return all resources, sorted by id, as the node that is asked knows them."""
+        """Return all resources known to the responding node, sorted by id."""
         rows: list[ResourceRow] = self._nodes.get("/v1/resources")
         return rows
 
@@ -386,15 +390,15 @@ class Client:
         self, *resources: Resource | Iterable[Resource], timeout: Timeout = OF_CLIENT
     ) -> dict[str, list[str] | None]:
         """
-        Return how *resources* differ from those of the cluster, and change nothing.
+        Compare *resources* with their definitions in the cluster, without changing anything.
 
         Returns:
-            By id the names of the fields that differ; None for a resource that the cluster lacks. A resource that does
-            not differ is left out.
+            A mapping from ids to the names of the fields that differ, or to None for resources that don't exist in the
+            cluster. Unchanged resources are omitted.
 
         Raises:
-            InvalidResource: A definition does not fit its kind.
-            ClusterRefused: The node is of an older version, which cannot compare (reason "not-found").
+            InvalidResource: A definition is invalid.
+            ClusterRefused: The node is too old to support this call (reason "not-found").
         """
         from pydrm.client.bulk_add import compare_in_parts
 
@@ -403,20 +407,20 @@ class Client:
     def history(
         self, id: str | Resource | None = None, *, after: int | None = None, since: float | None = None
     ) -> list[HistoryEntry]:
-        """Return the history of a resource, or of all, the oldest entry first; see `ResourceManager.history`."""
+        """Return the history of a resource, or of all resources, oldest first. See `ResourceManager.history`."""
         return self._history(id, after=after, since=since)
 
     def watch(self, id: str | Resource | None = None, *, after: int | None = None) -> Iterator[HistoryEntry]:
         """
-        Yield new entries of the history of a resource, or of all, until you stop it.
+        Yield new history entries for a resource, or for all resources if *id* is None, indefinitely.
 
-        If the node dies, the client goes on at the next one, with nothing missing and nothing twice.
+        If the node goes down, the client continues on the next one without skipping or repeating entries.
 
         Args:
-            after: The `number` of the last entry that you have seen. None: begin now.
+            after: The `number` of the last entry that you received. By default, start from now.
 
         Raises:
-            Unavailable: No node answers.
+            Unavailable: No node responds.
         """
         if after is None:
             after = max((entry["number"] for entry in self._history(None)), default=0)
@@ -433,7 +437,7 @@ class Client:
 
     def why(self, id: str | Resource) -> Explanation:
         """
-        Explain which node holds a resource and why, why it is not open, and how to change that.
+        Explain why a resource is on its current node and, if it isn't open, the cause and the remedy.
 
         Raises:
             ClusterRefused: There is no such resource (reason "not-found").
@@ -442,12 +446,12 @@ class Client:
         return found
 
     def audit(self) -> list[ReleaseRow]:
-        """Return the releases by force, the oldest first. The cluster keeps the newest 1,000."""
+        """Return the forced releases, oldest first. The cluster keeps the latest 1,000."""
         rows: list[ReleaseRow] = self._nodes.get("/v1/audit")
         return rows
 
     def status(self) -> ClusterStatus:
-        """Return how the node that is asked sees the cluster, as `pydrm status --json` prints it."""
+        """Return the responding node's view of the cluster, as printed by `pydrm status --json`."""
         seen: ClusterStatus = self._nodes.get("/v1/status")
         return seen
 
@@ -461,19 +465,18 @@ class Client:
         if_repeated: bool = False,
     ) -> list[str]:
         """
-        Return those of *ids* that the cluster had.
+        Apply *verb* to *ids* in batches, and return the ids that existed.
 
         Args:
-            if_repeated: After a second try, count those as had that the cluster does not have: the first one may have
-                removed them.
+            if_repeated: After a retry, also count missing resources, since the first attempt may have removed them.
         """
         wanted = list(dict.fromkeys(map(id_of, ids)))
         done: set[str] = set()
         for start in range(0, len(wanted), PART_IDS_MAX):
             part = wanted[start : start + PART_IDS_MAX]
-            answer = self._nodes.post(f"/v1/resources/{verb}?missing=skip", {"ids": part, **more}, timeout)
-            # A node of an older version has refused the request if it lacks any.
-            done.update(part if if_repeated and answer.is_second else answer.value.get("ids", part))
+            response = self._nodes.post(f"/v1/resources/{verb}?missing=skip", {"ids": part, **more}, timeout)
+            # Older nodes don't return the ids; they reject the request if any is missing.
+            done.update(part if if_repeated and response.is_retry else response.value.get("ids", part))
         return [id for id in wanted if id in done]
 
 

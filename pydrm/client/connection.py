@@ -1,8 +1,8 @@
 """
-`Connection`: sends one request to the admin API of one node.
+One request to the admin API of one node: address, credentials, connection and error mapping.
 
-It uses http.client. With aiohttp a command would take more than twice as long, and urllib would send a request for
-127.0.0.1 to the proxy that the environment names.
+This uses http.client. With aiohttp, a CLI command would take more than twice as long, and urllib would send requests
+for 127.0.0.1 to the proxy configured in the environment.
 """
 
 from __future__ import annotations
@@ -22,21 +22,21 @@ from pydrm.system.unix_socket import connected
 
 _TLS_HINTS = {
     "CERTIFICATE_VERIFY_FAILED": "; PYDRM_TLS_CA must name the file with the CA of its certificate",
-    "WRONG_VERSION_NUMBER": "; it has no TLS there, so write http://",
+    "WRONG_VERSION_NUMBER": "; it does not use TLS, so use http://",
 }
-_ADMIN_HINT = "; a node listens there if it runs and its setting `admin` has this address"
+_ADMIN_HINT = "; check that the node is running and that its `admin` setting has this address"
 _PORT_HINT = "; without a port this is port {port}, and most nodes have the admin API at 8001"
 
-_UNKNOWN = ("no-majority", "timeout", "unsent")
+_UNAVAILABLE_REASONS = ("no-majority", "timeout", "unsent")
 
 
 class Address(NamedTuple):
     """
-    Where a node has its admin API.
+    The address of a node's admin API.
 
     Attributes:
         port: None if *url* has none.
-        path: That of a Unix socket; "" for TCP.
+        path: The path of a Unix socket, or "" for TCP.
     """
 
     url: str
@@ -48,7 +48,7 @@ class Address(NamedTuple):
     @classmethod
     def read(cls, text: str) -> Address:
         """
-        Read a URL, host:port, the port of a node on this machine, or unix:PATH.
+        Parse a URL, host:port, a local port, or unix:PATH.
 
         Raises:
             ConfigurationError: *text* is none of these.
@@ -69,8 +69,10 @@ class Address(NamedTuple):
 
 class HttpRequest(NamedTuple):
     """
+    A request to the admin API.
+
     Attributes:
-        path: With the query, but for the time limit.
+        path: Path and query, without the timeout parameter.
         may_repeat, is_done_if: See `Nodes.post`.
     """
 
@@ -82,11 +84,7 @@ class HttpRequest(NamedTuple):
 
 
 class HttpConnection:
-    """
-    A connection for one request. It is closed by `close`, or when a method raises.
-
-    The methods raise Unanswered.
-    """
+    """A connection for a single request. If a method raises Unanswered, the connection is closed."""
 
     def __init__(self, address: Address, credentials: Credentials, *, timeout_s: float) -> None:
         self._address = address
@@ -122,11 +120,11 @@ class HttpConnection:
 
     def exchange(self, request: HttpRequest, *, timeout_s: float, grace_s: float) -> tuple[int, bytes]:
         """
-        Send *request*; return the status and the body of the answer.
+        Send *request* and return the status and body of the response.
 
         Args:
-            timeout_s: How long the node may take. It answers a change only then if it has no majority, so the client
-                waits *grace_s* longer.
+            timeout_s: How long the node may take. Without quorum, it responds to a change only after this timeout, so
+                the client waits *grace_s* longer.
         """
         url = self._address.url
         self._http.sock.settimeout(timeout_s + grace_s)
@@ -139,10 +137,10 @@ class HttpConnection:
             response = self._http.getresponse()
             return response.status, response.read()
         except TimeoutError as error:
-            raise Unanswered(f"no answer from {url} within {timeout_s:g} s", reason="timeout") from error
+            raise Unanswered(f"no response from {url} within {timeout_s:g} s", reason="timeout") from error
         except (OSError, http.client.HTTPException) as error:
-            hint = "" if self._address.is_secure else "; if it expects TLS, write https://"
-            raise Unanswered(f"{url} gave no answer: {error}{hint}", reason="unreachable") from error
+            hint = "" if self._address.is_secure else "; if it expects TLS, use https://"
+            raise Unanswered(f"{url} did not respond: {error}{hint}", reason="unreachable") from error
         finally:
             self.close()
 
@@ -161,18 +159,18 @@ class _LocalConnection(http.client.HTTPConnection):
 
 
 def _shown(url: str) -> str:
-    """Return *url* for an error, without a password."""
+    """Return *url* with any credentials redacted, for use in error messages."""
     return repr(url if "@" not in url else f"{url.partition('://')[0]}://...@{url.rpartition('@')[2]}")
 
 
 class Credentials:
     """
-    The files are read for each request, so they may be replaced.
+    A client's admin token and TLS files. They are read for each request, so they can be rotated.
 
     Args:
-        token_file: Its first line is the token.
-        cert, key, ca: PEM files for https. Without *ca*, servers need a certificate for their host name from a CA that
-            this machine trusts.
+        token_file: A file whose first line is the admin token.
+        cert, key, ca: PEM files for https. Without *ca*, the server's certificate must match its host name and be
+            signed by a CA that the system trusts.
     """
 
     def __init__(
@@ -184,12 +182,14 @@ class Credentials:
         ca: Path | None = None,
     ) -> None:
         if (cert is None) != (key is None):
-            raise ConfigurationError("tls_cert and tls_key belong together", field="tls_key" if cert else "tls_cert")
+            raise ConfigurationError(
+                "tls_cert and tls_key must be set together", field="tls_key" if cert else "tls_cert"
+            )
         self._token_file = token_file
         self._cert, self._key, self._ca = cert, key, ca
 
     def headers(self) -> dict[str, str]:
-        """Return the header with the token, if there is one. Raises ConfigurationError if its file has none."""
+        """Return the Authorization header, if any. Raises ConfigurationError if the token file has no token."""
         if self._token_file is None:
             return {}
         return {"Authorization": f"Bearer {tokens_in(self._token_file, 'admin_token_file')[0]}"}
@@ -204,14 +204,14 @@ class Credentials:
         return context
 
     def check_server(self, connected: Any) -> None:
-        """Refuse a server that has a certificate of the CA and is no node. Raises Unanswered."""
+        """Raise Unanswered if the server's certificate is signed by the CA but doesn't identify a node."""
         if self._ca is not None and not node_named_in(connected.getpeercert())[1]:
             raise Unanswered("its certificate names no node", reason="unreachable", unsent=True)
 
 
 class Unanswered(Unavailable):
     """
-    No node has carried the request out, or none has confirmed it.
+    No node executed the request, or none confirmed it.
 
     Attributes:
         reason: "unreachable", "timeout", "no-majority" or "unsent".
@@ -225,28 +225,28 @@ class Unanswered(Unavailable):
 
 
 def failure_of(status: int, content: bytes, url: str) -> DrmError:
-    """Return the error for an answer with a *status* other than 200, from the node at *url*."""
+    """Convert an error response from the node at *url* to the exception that `ResourceManager` would raise."""
     try:
-        answer: Any = json.loads(content)
-        text, reason = str(answer["error"]), str(answer["reason"])
-        resource, field = str(answer.get("resource") or ""), str(answer.get("field") or "")
+        error: Any = json.loads(content)
+        text, reason = str(error["error"]), str(error["reason"])
+        resource, field = str(error.get("resource") or ""), str(error.get("field") or "")
     except (ValueError, TypeError, KeyError, AttributeError):
         return ConfigurationError(f"{url} is not the admin API of a node", field="admin")
     if status == HTTPStatus.UNAUTHORIZED:
-        way_out = "PYDRM_ADMIN_TOKEN_FILE must name a file with its token"
+        hint = "PYDRM_ADMIN_TOKEN_FILE must name a file with its token"
         if url.startswith("https"):
-            way_out += ", or PYDRM_TLS_CERT, PYDRM_TLS_KEY and PYDRM_TLS_CA a certificate of its CA"
-        return ConfigurationError(f"{url} does not know this client: {way_out}", field="admin_token_file")
+            hint += ", or PYDRM_TLS_CERT, PYDRM_TLS_KEY and PYDRM_TLS_CA a certificate of its CA"
+        return ConfigurationError(f"{url} rejected this client's credentials: {hint}", field="admin_token_file")
     if status == HTTPStatus.FORBIDDEN:
         return ConfigurationError(text, field="admin")
-    if reason in _UNKNOWN:
+    if reason in _UNAVAILABLE_REASONS:
         return Unanswered(text, reason=reason, unsent=reason == "unsent")
     if status in (HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT):
         return ClusterRefused(text, reason=reason)
     if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
         return DrmError(text)
     if resource:
-        # The class writes the beginning itself.
+        # InvalidResource adds this prefix itself.
         return InvalidResource(
             text.removeprefix(f"resource {resource!r}, field {field!r}: "), resource=resource, field=field
         )

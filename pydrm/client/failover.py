@@ -1,12 +1,12 @@
 """
-`Nodes`: the nodes that a client may ask.
+Failover between the nodes that a client knows.
 
-    Rule 1.  The node that answered last is asked first, and then the others in their order.
-    Rule 2.  If a node was not reached, or says that it has sent nothing, the next one is asked.
-    Rule 3.  If a request may have taken effect, the next node is asked only if a second time does no harm.
-    Rule 4.  Any other answer counts, refusals too.
+    Rule 1.  The node that responded last is tried first, then the others in order.
+    Rule 2.  If a node is unreachable or reports that it didn't send the request on, the next one is tried.
+    Rule 3.  If a request may have taken effect, the next node is only tried if the request is idempotent.
+    Rule 4.  Any other response is final, including a rejection.
 
-Each request has a connection of its own, and no lock is needed. So a client works in any thread, and after a fork.
+Each request uses its own connection and no lock is needed, so a client is thread-safe and survives a fork.
 """
 
 from __future__ import annotations
@@ -21,31 +21,35 @@ from pydrm.client.connection import Address, Credentials, HttpConnection, HttpRe
 from pydrm.errors import ClusterRefused, ConfigurationError
 from pydrm.text.timeouts import Timeout, seconds_of
 
-# The default of `timeout` in the calls of a client; `help` shows it.
+# The default `timeout` of client methods, as shown by `help`.
 OF_CLIENT = "that of the client"
 
-# A node without a majority answers a change only after its time limit, so the client waits a little longer.
+# Without quorum, a node responds to a change only after the timeout, so the client waits a little longer.
 GRACE_S = 2.0
 
-# The longest and the shortest time that a node may be given for a request.
+# The range of timeouts that nodes accept.
 _TIMEOUT_MAX_S = 600.0
 _TIMEOUT_MIN_S = 0.001
 
 
-class NodeAnswer(NamedTuple):
+class NodeResponse(NamedTuple):
     """
+    A decoded response.
+
     Attributes:
-        is_second: Whether a node was asked before, which may have done it already.
+        is_retry: Whether an earlier attempt on another node may already have taken effect.
     """
 
     value: Any
-    is_second: bool
+    is_retry: bool
 
 
 class Nodes:
     """
+    Sends requests to the first node that responds.
+
     Args:
-        timeout: The time limit of requests that have none of their own.
+        timeout: The default timeout for requests.
     """
 
     def __init__(self, addresses: Sequence[Address], credentials: Credentials, *, timeout: Timeout) -> None:
@@ -55,40 +59,40 @@ class Nodes:
         self._preferred = 0
 
     def get(self, path: str) -> Any:
-        """Return the answer of a node to a GET of *path*. Raises as `ask` does."""
-        return self.ask(HttpRequest("GET", path), timeout_s=self._timeout_s).value
+        """Send a GET request for *path* and return the decoded response. See `request` for exceptions."""
+        return self.request(HttpRequest("GET", path), timeout_s=self._timeout_s).value
 
     def post(
         self, path: str, value: object, timeout: Timeout, *, may_repeat: bool = True, is_done_if: str = ""
-    ) -> NodeAnswer:
+    ) -> NodeResponse:
         """
-        Have a node change something.
+        Send *value* as JSON in a POST request to *path*.
 
         Args:
-            may_repeat: Whether a second try does no harm if the first one took effect.
-            is_done_if: The reason of a refusal which, after a second try, means that the first one took effect.
+            may_repeat: Whether the request is idempotent.
+            is_done_if: A rejection reason that, on a retry, means that the first attempt succeeded.
 
         Raises:
             ConfigurationError: *value* is not a JSON value.
-            DrmError: As for `ask`.
+            DrmError: As for `request`.
         """
         try:
             body = json.dumps(value, allow_nan=False).encode()
         except (TypeError, ValueError, RecursionError) as error:
             raise ConfigurationError(f"cannot be sent as JSON: {error}") from error
-        return self.ask(HttpRequest("POST", path, body, may_repeat, is_done_if), timeout_s=self.seconds_of(timeout))
+        return self.request(HttpRequest("POST", path, body, may_repeat, is_done_if), timeout_s=self.seconds_of(timeout))
 
     def seconds_of(self, timeout: Timeout) -> float:
-        """Return *timeout* in seconds, or that of the client if it is `OF_CLIENT`."""
+        """Return *timeout* in seconds, or the client's default if it is `OF_CLIENT`."""
         return self._timeout_s if timeout == OF_CLIENT else seconds_of(timeout)
 
-    def ask(self, request: HttpRequest, *, timeout_s: float) -> NodeAnswer:
+    def request(self, request: HttpRequest, *, timeout_s: float) -> NodeResponse:
         """
-        Send *request* to one node after the other until one answers; return that answer.
+        Send *request* to each node in turn, and return the first response.
 
         Raises:
-            Unanswered: No node has answered. Its `unsent` tells whether *request* may have taken effect.
-            DrmError: A node has refused the request; the error is that of `ResourceManager`.
+            Unanswered: No node responded. Unless `unsent` is true, the request may have taken effect.
+            DrmError: A node rejected the request, with the same exception as `ResourceManager`.
         """
         left_s = min(max(timeout_s, _TIMEOUT_MIN_S), _TIMEOUT_MAX_S)
         deadline_s = time.monotonic() + left_s
@@ -97,25 +101,25 @@ class Nodes:
         first = self._preferred
         for turn in range(count):
             number = (first + turn) % count
-            is_second = not all(failure.unsent for failure in failures)
+            is_retry = not all(failure.unsent for failure in failures)
             try:
-                value = self._ask(self._addresses[number], request, left_s, is_last=turn == count - 1)
+                value = self._request_at(self._addresses[number], request, left_s, is_last=turn == count - 1)
             except Unanswered as failure:
                 failures.append(failure)
                 if not (failure.unsent or request.may_repeat):
                     break
                 left_s = max(deadline_s - time.monotonic(), _TIMEOUT_MIN_S)
             except ClusterRefused as refused:
-                if is_second and refused.reason == request.is_done_if:
-                    return NodeAnswer({}, is_second)
+                if is_retry and refused.reason == request.is_done_if:
+                    return NodeResponse({}, is_retry)
                 raise
             else:
                 self._preferred = number
-                return NodeAnswer(value, is_second)
-        raise _most_telling(failures)
+                return NodeResponse(value, is_retry)
+        raise _combined(failures)
 
-    def _ask(self, address: Address, request: HttpRequest, left_s: float, *, is_last: bool) -> Any:
-        # Half of the time, so that some is left for the next node.
+    def _request_at(self, address: Address, request: HttpRequest, left_s: float, *, is_last: bool) -> Any:
+        # Use half of the remaining time, leaving the rest for the next node.
         share_s = left_s if is_last else left_s / 2
         connection = HttpConnection(address, self._credentials, timeout_s=share_s)
         connection.open()
@@ -129,8 +133,8 @@ class Nodes:
             raise ConfigurationError(f"{address.url} is not the admin API of a node", field="admin") from error
 
 
-def _most_telling(failures: Sequence[Unanswered]) -> Unanswered:
-    """Return one error for all *failures*: that of a node that was reached, if any was."""
+def _combined(failures: Sequence[Unanswered]) -> Unanswered:
+    """Combine *failures* into one error, preferring the reason from a node that was reachable."""
     if len(failures) == 1:
         return failures[0]
     reached = [failure for failure in failures if failure.reason != "unreachable"]

@@ -1,6 +1,4 @@
-"""
-The class that an app uses, and the node behind it.
-"""
+"""`ResourceManager` and the node that it runs."""
 
 import sys
 

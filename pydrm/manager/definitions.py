@@ -1,6 +1,4 @@
-"""
-`DefinitionBuilder`: checks the resources that `add` gets, and makes the definitions that the cluster keeps.
-"""
+"""Validates resources and converts them to the definitions that the cluster stores."""
 
 from __future__ import annotations
 
@@ -29,26 +27,26 @@ from pydrm.text.parsing import duration_s, whole
 
 logger = get_logger(__name__)
 
-# The bounds of one command. It must fit into an entry of the log, and be applied fast enough not to delay others: on a
-# busy machine a renewal behind four commands of 500 resources comes too late for the lease.
+# Size limits for one command. It must fit in a Raft log entry and apply quickly: on a busy machine, a lease renewal
+# queued behind four commands of 500 resources arrives too late.
 PART_DEFINITIONS_MAX = 200
 PART_BYTES_MAX = 256 * 1024
 
-# The size of a definition in a command without its id, kind and fields: the names of its members, and some spare.
+# The encoded size of a definition apart from its id, kind and fields: member names, plus a margin.
 DEFINITION_OVERHEAD_BYTES = 64
 
-# How many resources are checked before the loop has its next turn: some milliseconds' worth.
+# How many resources to validate before yielding to the event loop: a few milliseconds of work.
 TURN_DEFINITIONS_MAX = 50
 
 PRIORITY_MAX = 1_000_000
 
-# How many different remarks on definitions are remembered, so as to log each once.
+# How many distinct warnings to remember, so that each is logged only once.
 REMARKS_MAX = 1000
 
-# The similarity, by `difflib`, from which a name counts as a misspelt other one.
-SLIP_RATIO = 0.8
+# The `difflib` similarity above which a field name is considered a typo.
+TYPO_RATIO = 0.8
 
-# The kinds whose field `url` may have fields of the resource in it.
+# The kinds whose `url` field is a template.
 URL_TEMPLATE_KINDS = ("websocket", "http_poll")
 
 _SPECIAL_IN_URL = frozenset("&#%+")
@@ -56,25 +54,25 @@ _SPECIAL_IN_URL = frozenset("&#%+")
 
 class DefinitionBuilder:
     """
-    Each method raises InvalidResource, with the field, for a resource that does not fit its kind.
+    Builds definitions from resources. Its methods raise InvalidResource, naming the field, for invalid ones.
 
     Args:
-        state: Returns the state of the cluster; None while the node does not run.
+        state: Returns the cluster state, or None while the node isn't running.
     """
 
     def __init__(self, kinds: Kinds, state: Callable[[], State | None] = lambda: None) -> None:
         self._kinds = kinds
         self._state = state
-        # The fields that a warning has named.
+        # Fields that `_warn_of_raw_values` has already reported.
         self._raw: set[str] = set()
         self._remarks: set[str] = set()
 
     def validate(self, resource: Resource) -> None:
-        """Check *resource*: its kind must have a handler on this node, which must accept its fields."""
+        """Check that this node has a handler for the kind of *resource* and that the handler accepts its fields."""
         self.definition(resource)
 
     def definition(self, resource: Resource) -> Definition:
-        """Check *resource* as `validate` does; return the definition that the cluster keeps."""
+        """Validate *resource* and return the definition to store."""
         if not isinstance(resource, Resource):
             raise _no_resource(resource)
         kind = self._kinds.get(resource.kind)
@@ -83,30 +81,30 @@ class DefinitionBuilder:
             message = f"no handler is registered for {resource.kind!r} (registered: {registered}); {see('handlers')}"
             raise InvalidResource(message, resource=resource.id, field="kind")
         interfaces = self._kinds.interfaces(resource.kind)
-        _refuse_slips(resource, interfaces.fields)
+        _reject_typos(resource, interfaces.fields)
         resource = _validated(resource, kind)
         if (state := self._state()) is not None:
-            self._look_at_id(resource, state)
+            self._check_id(resource, state)
         self._warn_of_raw_values(resource)
         self._warn_of(self._kinds.remark_on(resource), resource)
         self._warn_of(_remark_on_requires(resource), resource)
         if not isinstance(resource.get("apart", ""), str):
-            self._warn_of("the field `apart` is no text, and keeps nothing apart", resource)
+            self._warn_of("ignoring the field `apart`: expected a string", resource)
         topics = interfaces.subscriber.topics(resource) if interfaces.subscriber is not None else ()
         group = _group(resource, interfaces.grouped)
         return definition_of(resource, topics=topics, group=group)
 
-    def _look_at_id(self, resource: Resource, state: State) -> None:
-        """Refuse an id that older nodes cannot add again. Warn if people take it for that of another resource."""
+    def _check_id(self, resource: Resource, state: State) -> None:
+        """Reject an id that older nodes can't add again, and warn if it is easily confused with an existing one."""
         # Before the node has joined, the protocol is unknown.
         if not resource.id.isprintable() and state.settings is not None and not in_force(state.settings, 2):
-            message = "has characters that older nodes refuse. `pydrm upgrade` tells when all nodes can have them"
+            message = "has characters that older nodes reject; `pydrm upgrade` shows when all nodes support them"
             raise InvalidResource(message, resource=resource.id, field="id")
         if resource.id not in state.records:
             self._warn_of(remark_on_id(resource.id, state.records.__contains__), resource)
 
     def _warn_of(self, remark: str, resource: Resource) -> None:
-        """Log *remark* on *resource* unless the same one was logged before: thousands of resources may deserve it."""
+        """Log the warning *remark* only once, since it may apply to thousands of resources."""
         if remark and remark not in self._remarks:
             if len(self._remarks) >= REMARKS_MAX:
                 self._remarks.clear()
@@ -114,7 +112,7 @@ class DefinitionBuilder:
             logger.warning("%s", remark, extra=event("resource.remark", resource=resource.id))
 
     def _warn_of_raw_values(self, resource: Resource) -> None:
-        """Log, once for each field, that its value changes the url in which it stands, such as the "&" of "R&D"."""
+        """Warn once per field if its value has characters that are special in a URL, such as the "&" in "R&D"."""
         url = resource.get("url")
         if resource.kind not in URL_TEMPLATE_KINDS or not isinstance(url, str) or "{" not in url:
             return
@@ -124,7 +122,7 @@ class DefinitionBuilder:
                 continue
             self._raw.add(name)
             logger.warning(
-                "the field %r stands in the url as it is, and its value has one of %s: write {field:%s} if it is text",
+                "the field %r is inserted into the url unescaped and contains one of %s: use {field:%s} to escape it",
                 name,
                 " ".join(sorted(_SPECIAL_IN_URL)),
                 name,
@@ -132,15 +130,15 @@ class DefinitionBuilder:
             )
 
     def parts(self, definitions: Iterable[Definition]) -> Iterator[tuple[Definition, ...]]:
-        """See the function `parts`."""
+        """Split *definitions* into batches; see the module-level `parts`."""
         return parts(definitions)
 
     async def definitions(self, resources: Iterable[Resource]) -> list[Definition]:
         """
-        Check all *resources*, which need different ids; return their definitions.
+        Validate *resources*, which must have distinct ids, and return their definitions.
 
         Raises:
-            InvalidResource: For the first resource that does not fit.
+            InvalidResource: For the first invalid resource.
         """
         made: dict[str, Definition] = {}
         for number, resource in enumerate(resources, 1):
@@ -149,27 +147,26 @@ class DefinitionBuilder:
                 raise InvalidResource("is given twice in one call", resource=resource.id, field="id")
             self._warn_of(remark_on_id(resource.id, made.__contains__), resource)
             made[resource.id] = definition
-            # Ten thousand resources take tenths of a second; meanwhile the loop must deliver messages of others.
+            # Validating 10,000 resources takes hundreds of milliseconds; let the loop deliver messages meanwhile.
             if number % TURN_DEFINITIONS_MAX == 0:
                 await asyncio.sleep(0)
         return list(made.values())
 
 
 def _no_resource(value: object) -> InvalidResource:
-    way_out = "; Resource.from_dict makes one of it" if isinstance(value, dict) else ""
-    return InvalidResource(f"must be a Resource, not {value!r}{way_out}", resource=repr(value)[:40], field="id")
+    hint = "; use Resource.from_dict to convert it" if isinstance(value, dict) else ""
+    return InvalidResource(f"must be a Resource, not {value!r}{hint}", resource=repr(value)[:40], field="id")
 
 
 def _validated(resource: Resource, kind: Kind) -> Resource:
     """
-    Return *resource* as *kind* accepts it: with 10 for "10s" where it wants seconds, and for 10.0 where it wants a
-    whole number.
+    Validate *resource*, converting "10s" to 10 where *kind* expects seconds, and 10.0 where it expects an integer.
 
-    The cluster keeps the number, which nodes of older versions can read too. A kind of the app's own gets its fields as
-    they are: it may take such values, and mean to refuse this one.
+    The cluster stores the number, which older nodes can read too. Fields of custom kinds aren't converted: such a kind
+    may accept values of this form and be rejecting this one deliberately.
 
     Raises:
-        InvalidResource: A field cannot be used.
+        InvalidResource: A field is invalid.
     """
     while True:
         try:
@@ -179,37 +176,37 @@ def _validated(resource: Resource, kind: Kind) -> Resource:
             return resource
         except InvalidResource as error:
             value = resource.get(error.field)
-            meant: object = value
+            converted: object = value
             if error.field in COMMON_FIELDS:
-                meant = whole(value)
+                converted = whole(value)
             elif resource.kind in BUILT_IN:
-                meant = _seconds(value) if isinstance(value, str) else whole(value)
-            if meant is value:
+                converted = _seconds(value) if isinstance(value, str) else whole(value)
+            if converted is value:
                 raise
             before = error
-        resource = Resource.from_dict({**resource.to_dict(), before.field: meant})
+        resource = Resource.from_dict({**resource.to_dict(), before.field: converted})
 
 
 def _seconds(text: str) -> float | str:
-    """Return the seconds in a text with a unit, such as "10s"; any other text as it is."""
+    """Convert a duration with a unit, such as "10s", to seconds. Return any other string unchanged."""
     seconds = None if text.strip()[-1:].isdigit() else duration_s(text)
     return text if seconds is None else seconds
 
 
-def _refuse_slips(resource: Resource, known: frozenset[str]) -> None:
+def _reject_typos(resource: Resource, known: frozenset[str]) -> None:
     for name in resource.fields:
-        meant = _meant(name, known) if known else ""
-        if meant:
-            message = f"is unknown to {resource.kind}; did you mean {meant!r}? A field for templates needs another name"
+        suggestion = _suggestion(name, known) if known else ""
+        if suggestion:
+            message = f"is unknown to {resource.kind}; did you mean {suggestion!r}? Rename it if it is for templates"
             raise InvalidResource(message, resource=resource.id, field=name)
 
 
 @lru_cache(maxsize=1024)
-def _meant(name: str, known: frozenset[str]) -> str:
-    """Return the known field that *name* probably misspells; "" if *name* is known, or resembles none."""
+def _suggestion(name: str, known: frozenset[str]) -> str:
+    """Return the known field that *name* is probably a typo of, or "" if it is known or resembles none."""
     if name in known or name in COMMON_FIELDS:
         return ""
-    return next(iter(difflib.get_close_matches(name, sorted(known), n=1, cutoff=SLIP_RATIO)), "")
+    return next(iter(difflib.get_close_matches(name, sorted(known), n=1, cutoff=TYPO_RATIO)), "")
 
 
 def _validate_give_up_after(resource: Resource) -> None:
@@ -220,13 +217,13 @@ def _validate_give_up_after(resource: Resource) -> None:
 
 
 def _remark_on_requires(resource: Resource) -> str:
-    """Tell that `requires` requires nothing; apps may have had a field of this name for a purpose of their own."""
+    """Return a warning if `requires` has no effect. It isn't an error, as apps may already use this field name."""
     value = resource.get("requires")
     if value is None or value == {} or labels_of(value) is not None:
         return ""
     if any("{requires}" in text for text in resource.fields.values() if isinstance(text, str)):
         return ""
-    return f'the field `requires` is no table of labels, such as {{"region": "eu"}}, and requires nothing: {value!r}'
+    return f'ignoring the field `requires`: expected a mapping of labels, such as {{"region": "eu"}}, not {value!r}'
 
 
 def _validate_priority(resource: Resource) -> None:
@@ -238,10 +235,10 @@ def _validate_priority(resource: Resource) -> None:
 
 def checked_id(value: object) -> str:
     """
-    Return *value* if it can be the id of a resource; the id of a `Resource`.
+    Return *value* if it is a valid resource id, or its id if it is a `Resource`.
 
     Raises:
-        ConfigurationError: It is not a string, or not valid Unicode.
+        ConfigurationError: *value* isn't a string, or isn't valid Unicode.
     """
     if isinstance(value, Resource):
         return value.id
@@ -252,10 +249,10 @@ def checked_id(value: object) -> str:
 
 def checked_reason(value: object) -> str:
     """
-    Return the text *value* as the cluster keeps it: shortened, and with "?" for characters that UTF-8 does not have.
+    Return *value* as the cluster stores it: truncated, with "?" for characters that UTF-8 can't encode.
 
     Raises:
-        ConfigurationError: It is not a string.
+        ConfigurationError: *value* isn't a string.
     """
     if not isinstance(value, str):
         raise ConfigurationError(f"must be a string, not {value!r}", field="reason")
@@ -263,7 +260,7 @@ def checked_reason(value: object) -> str:
 
 
 def parts(definitions: Iterable[Definition]) -> Iterator[tuple[Definition, ...]]:
-    """Cut *definitions* into as few parts as possible, in order; each part fits into one command."""
+    """Split *definitions*, in order, into as few batches as possible that each fit in one command."""
     part: list[Definition] = []
     part_bytes = 0
     for definition in definitions:
@@ -284,7 +281,7 @@ def _bytes_of(definition: Definition) -> int:
 
 
 def _group(resource: Resource, kind: Grouped | None) -> str:
-    """Return the group whose budget limits *resource*: its field `budget`, or else the choice of its kind; or ""."""
+    """Return the budget group of *resource*: its `budget` field, or else its kind's default, or else ""."""
     has_field = "budget" in resource.fields
     group: object = ""
     if has_field:

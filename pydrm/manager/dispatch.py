@@ -1,6 +1,4 @@
-"""
-How the methods of `ResourceManager` may be called: from any event loop, and with any form of a time limit.
-"""
+"""Decorators that route manager calls to the node's event loop, or to the web worker that runs the node."""
 
 from __future__ import annotations
 
@@ -23,7 +21,7 @@ T = TypeVar("T")
 
 
 class RunsElsewhere(Unavailable):
-    """This worker has no node. `worker` has."""
+    """The node runs in another web worker, which is reachable through `worker`."""
 
     def __init__(self, worker: RemoteNode) -> None:
         super().__init__("the node runs in another worker of this web server")
@@ -31,11 +29,11 @@ class RunsElsewhere(Unavailable):
 
 
 class HasNode(Protocol):
-    # Under which name `ResourceManager` has this object; "" for itself.
+    # The attribute of `ResourceManager` that holds this object, or "" for the manager itself.
     _part: str
 
     def _running(self) -> Any:
-        """Return the node that runs. Raises Unavailable if none does."""
+        """Return the running node, or raise Unavailable if there is none."""
 
 
 S = TypeVar("S", bound=HasNode)
@@ -45,15 +43,14 @@ def on_node_loop(
     method: Callable[Concatenate[S, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T]]:
     """
-    Have *method* run on the event loop of the node, whichever loop it is called on.
+    Run *method* on the node's event loop, regardless of which loop calls it.
 
-    An app with threads calls `asyncio.run(drm.add(...))` in one of them. On that loop the answer of the node would
-    never wake the caller.
+    A threaded app may call `asyncio.run(drm.add(...))`. The node's response would never wake a caller on that loop.
     """
 
     async def call_here(self: S, /, *args: P.args, **kwargs: P.kwargs) -> T:
         with contextlib.suppress(Unavailable):
-            # A web server starts without waiting for its node, and may get requests before the node can take any.
+            # A web server doesn't wait for its node to start, so requests may arrive before the node is ready.
             await self._running().until_begun(seconds_of(cast(Timeout, kwargs.get("timeout", 10))))
         return await method(self, *args, **kwargs)
 
@@ -69,8 +66,8 @@ def on_node_loop(
             return await call_here(self, *args, **kwargs)
         if not loop.is_running():
             raise Unavailable(
-                "the event loop on which this manager was started does not run now, and its node needs it: keep it "
-                "running, for example by loop.run_forever() in a thread of its own"
+                "the event loop on which this manager was started is not running: keep it running, for example with "
+                "loop.run_forever() in a dedicated thread"
             )
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call_here(self, *args, **kwargs), loop))
 
@@ -79,9 +76,9 @@ def on_node_loop(
 
 def forward_to_node(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], T]:
     """
-    Make *method*, which is not async, work in each worker of a web server: it asks the one that is the node.
+    Forward the synchronous *method* to the web worker that runs the node, if that is another process.
 
-    If that one does not answer, *method* returns the same as without a node.
+    If that worker doesn't respond, *method* behaves as if no node were running.
     """
 
     @wraps(method)
@@ -105,5 +102,5 @@ def _loop_of(owner: HasNode) -> asyncio.AbstractEventLoop | None:
     except RunsElsewhere:
         raise
     except Unavailable:
-        # The method reports that in its own words, after its other checks.
+        # The method raises its own error, after its other checks.
         return None

@@ -1,7 +1,8 @@
 """
-`ResourceManager`: the class that an app uses.
+The `ResourceManager` class.
 
-Managers share nothing, so one process can have several, each with handlers of its own.
+Its methods are thin: they check arguments and delegate to `proposer`, `views` or the running node. Managers share no
+state, so a process can run several, each with its own handlers.
 """
 
 from __future__ import annotations
@@ -44,10 +45,10 @@ from pydrm.manager.api.voters import Voters
 from pydrm.manager.api.webhooks import Webhooks
 from pydrm.manager.definitions import DefinitionBuilder, checked_id, checked_reason
 from pydrm.manager.dispatch import RunsElsewhere, Timeout, forward_to_node, on_node_loop, seconds_of
-from pydrm.manager.lifecycle.node import RunningNode, refuse_green_threads
+from pydrm.manager.lifecycle.node import RunningNode, reject_green_threads
 from pydrm.manager.lifecycle.seeding import add_configured
-from pydrm.manager.lifecycle.signals import LeavingAtSignal, until_signal
-from pydrm.manager.proposer import CallersProposer
+from pydrm.manager.lifecycle.signals import CancelOnSignal, until_signal
+from pydrm.manager.proposer import Proposer
 from pydrm.manager.views.history import history_of, watch
 from pydrm.manager.views.plan import left_at, plan_of
 from pydrm.manager.views.rows import AssignmentView, assignment_views, audit_rows, defined_resource, resource_rows
@@ -67,7 +68,7 @@ if TYPE_CHECKING:
     from pydrm.monitoring.sample import Reading
 
 
-# How many assignments `add` reads before the loop has its next turn: about a millisecond's worth.
+# How many assignments `add` reads before yielding to the event loop: about a millisecond of work.
 VIEWS_MAX = 100
 
 # How often `drain` checks its progress.
@@ -84,29 +85,31 @@ P = TypeVar("P", bound=Callable[[], object])
 
 class ResourceManager:
     """
-    A node of a cluster. Each resource of the cluster is held by exactly one of its nodes.
+    A node in a cluster. Each resource in the cluster is held by exactly one node.
 
         drm = ResourceManager(cluster="orders", node="a")
         async with drm:
             await drm.add(Resource("btc", kind="websocket", url="wss://example.com/btc"))
 
-    Register handlers, callbacks and sources before `start`. The other methods may be called from any thread, as in
-    `asyncio.run(drm.add(...))`: the node goes on with them on the event loop on which `start` ran.
+    Register handlers, callbacks and sources before calling `start`. The other methods may be called from any thread, as
+    in `asyncio.run(drm.add(...))`; they run on the event loop where `start` was called.
 
-    Methods that are not async answer from this node's state, which may lag behind the cluster. The
-    async ones that change something return once a majority of the voters has the change on disk and this node knows it.
-    Cancelling such a call does not take the change back: it may still happen. Every `timeout` is in seconds, or a
-    timedelta, or None for no limit.
+    Synchronous methods read this node's copy of the state, which may lag behind the cluster. Coroutines that make a
+    change return once a quorum of voters has written it to disk and this node has applied it. Cancelling such a call
+    doesn't undo the change, which may still take effect.
+
+    Every `timeout` is a number of seconds, a timedelta, or None to wait indefinitely. Methods that take the id of a
+    resource also accept the `Resource` itself.
+
+    All arguments except *host* are settings; see `pydrm.config.Config` for their meaning and defaults. A single-node
+    cluster only needs `cluster` and `node`. A voter with peers also needs `bind`, `peers`, `data_dir` and, unless it
+    stays on loopback, TLS files. To read settings from a file or the environment, use `load`.
 
     Args:
-        host: Gives the node its clock, random numbers, disk and network; for simulations.
-
-    Each other argument is a setting: `pydrm.config.Config` describes them, with their defaults. A cluster of one needs
-    `cluster` and `node`. A voter with peers also needs `bind`, `peers`, `data_dir` and, beyond loopback, TLS files.
-    Neither a file nor the environment is read; `load` reads them.
+        host: Provides the clock, random numbers, disk and network. Intended for simulations.
 
     Raises:
-        ConfigurationError: A setting is missing or cannot be used; the error names it.
+        ConfigurationError: A setting is missing or invalid; the error names it.
     """
 
     _part = ""
@@ -152,13 +155,13 @@ class ResourceManager:
     @classmethod
     def from_config(cls, config: Config, *, close_timeout: float = CLOSE_TIMEOUT_DEFAULT) -> Self:
         """
-        Make a manager with the settings in *config*, which `Config.load` has checked.
+        Create a manager from *config*, as returned by `Config.load`.
 
         Args:
-            close_timeout: Replaces that of *config*, unless it is the default.
+            close_timeout: Overrides the value in *config*, unless it is left at its default.
 
         Raises:
-            ConfigurationError: *close_timeout* is not above 0.
+            ConfigurationError: *close_timeout* isn't positive.
         """
         if close_timeout != CLOSE_TIMEOUT_DEFAULT:
             checked = RawSettings(close_timeout=close_timeout).seconds_above_0("close_timeout")
@@ -170,14 +173,16 @@ class ResourceManager:
     @classmethod
     def load(cls, path: Path | str | None = None, **arguments: Any) -> Self:
         """
-        Make a manager with the settings that `pydrm run` reads. Its node has the admin API, too, if `admin` is set.
+        Create a manager from a configuration file and the environment, like `pydrm run`.
+
+        If `admin` is set, the node also serves the admin API.
 
         Args:
-            path: A TOML file; None: the one that PYDRM_CONFIG names, if any.
-            arguments: Settings by name. They count before those in `PYDRM_*`, which count before those in the file.
+            path: A TOML file. Defaults to the file named by `PYDRM_CONFIG`, if any.
+            arguments: Settings by name. They override `PYDRM_*` variables, which override the file.
 
         Raises:
-            ConfigurationError: A setting is missing or cannot be used; the error names it.
+            ConfigurationError: A setting is missing or invalid; the error names it.
         """
         self = cls.__new__(cls)
         self._prepare(Config.load(path, os.environ, **arguments), SystemHost())
@@ -212,7 +217,7 @@ class ResourceManager:
             random=host.random,
             readable=SecretPolicy(directories=config.readable_directories),
         )
-        self._proposer = CallersProposer(self._running, self._clock)
+        self._proposer = Proposer(self._running, self._clock)
         self.applied = Applied(self._running, self._proposer, self._builder, self._clock)
         self.budgets = Budgets(self._running, self._proposer)
         self.settings = Settings(self._running, self._proposer)
@@ -223,7 +228,7 @@ class ResourceManager:
         self._start_failure: DrmError | None = None
         self._process_stops = False
         self._workers: Workers | None = None
-        self._other_worker: RemoteNode | None = None
+        self._remote_node: RemoteNode | None = None
         self._worker_port: LocalServer | None = None
 
     # --- registering callbacks, hooks, handlers and sources ----------------------------------------------------------
@@ -234,13 +239,13 @@ class ResourceManager:
     def on_message(self, name: C) -> C: ...
     def on_message(self, name: Any) -> Any:
         """
-        Register the decorated async function for the messages of resources whose field `on_message` is *name*.
+        Register an async function as the message callback for resources whose `on_message` field is *name*.
 
-        Register it on each node: the cluster keeps only the name. Without a name, `@drm.on_message`, the function's own
-        name counts.
+        Use it as a decorator: `@drm.on_message("ticks")`, or `@drm.on_message` to use the function's name. Register the
+        callback on every node, because the cluster only stores its name.
 
         Raises:
-            ConfigurationError: The function is not async, or *name* is taken.
+            ConfigurationError: The function isn't async, or *name* is already registered.
         """
 
         if callable(name):
@@ -258,15 +263,18 @@ class ResourceManager:
     def on_connect(self, name: H) -> H: ...
     def on_connect(self, name: Any) -> Any:
         """
-        Register the decorated function for the connections of websockets whose field `on_connect` is *name*.
+        Register a function as the connect hook for websockets whose `on_connect` field is *name*.
 
-        It gets a `Connect` before each connection, and may change the url, the headers and the first messages. An async
-        function ends before the connection is made. An async generator with one `yield` encloses the connection.
+        The hook receives a `Connect` before each connection and may change the URL, the headers and the first messages.
+        An async function completes before the connection opens. An async generator with a single `yield` wraps the
+        connection, like a context manager.
 
-        Register it on each node: the cluster keeps only the name. Without a name, the function's own name counts.
+        Use it as a decorator; *name* defaults to the function's name. Register the hook on every node, because the
+        cluster only stores its name.
 
         Raises:
-            ConfigurationError: The function is neither, or *name* is taken.
+            ConfigurationError: The function is neither a coroutine function nor an async generator, or *name* is
+                already registered.
         """
         if callable(name):
             return self.on_connect(_own_name(name))(name)
@@ -283,9 +291,10 @@ class ResourceManager:
     def on_assigned(self) -> Callable[[A], A]: ...
     def on_assigned(self, hook: Any = None) -> Any:
         """
-        Register the decorated async function to be called with the `Hold` of each resource that this node gets.
+        Register an async function to be called with the `Hold` of each resource assigned to this node.
 
-        It ends before the first connection is made. If it raises, this was a failed try to open the resource.
+        Use it as a decorator. The hook completes before the first connection opens. If it raises an exception, that
+        counts as a failed attempt to open the resource.
 
         Raises:
             ConfigurationError: The function is not async.
@@ -301,11 +310,11 @@ class ResourceManager:
     def on_released(self) -> Callable[[A], A]: ...
     def on_released(self, hook: Any = None) -> Any:
         """
-        Register the decorated async function to be called with the `Hold` of each resource that this node gives up.
+        Register an async function to be called with the `Hold` of each resource that this node releases.
 
-        It is called after the last connection is closed. While `hold.valid`, the next holder waits for it, for
-        `close_timeout` at most, and gets the checkpoint that it notes. If `hold.valid` is false, the lease was over
-        before, and another node may hold the resource already. After a crash it is not called.
+        Use it as a decorator. The hook runs after the last connection is closed. While `hold.valid` is true, the next
+        holder waits for the hook, up to `close_timeout`, and receives any checkpoint that it saves. If `hold.valid` is
+        false, the lease has expired and another node may already hold the resource. The hook doesn't run after a crash.
 
         Raises:
             ConfigurationError: The function is not async.
@@ -323,17 +332,18 @@ class ResourceManager:
     def handler(self, kind: str, handler: object, *, guarded: bool = False) -> object: ...
     def handler(self, kind: Any, handler: object = None, *, guarded: bool = False) -> object:
         """
-        Register the handler that holds resources of *kind*: an async function, or a class or object with hooks.
+        Register the handler for resources of *kind*: an async function, or a class or object with hooks.
 
-        Use it as a decorator, `@drm.handler("mqtt")`, or pass *handler*. Without a name, the function's own counts.
-        `pydrm.handlers.custom` describes handlers.
+        Use it as a decorator, `@drm.handler("mqtt")`, or pass *handler*. *kind* defaults to the function's name. See
+        `pydrm.handlers.custom` for how to write a handler.
 
         Args:
-            guarded: Say that the handler acts on third parties through sockets alone that it gives to `hold.guard`.
-                Then cutting them is enough when the lease ends. For any other handler that goes on, the process ends.
+            guarded: Declare that the handler only reaches third parties through sockets that it passes to `hold.guard`.
+                When the lease expires, force-closing these sockets is then enough. If any other handler keeps running
+                at that point, the process exits.
 
         Raises:
-            ConfigurationError: *handler* cannot be a handler, or *kind* has one already.
+            ConfigurationError: *handler* isn't a valid handler, or *kind* already has one.
         """
         if callable(kind) and handler is None:
             return self.handler(_own_name(kind), kind, guarded=guarded)
@@ -351,14 +361,13 @@ class ResourceManager:
     def source(self, name: str, plugin: Callable[[], object]) -> object: ...
     def source(self, name: Any, plugin: Callable[[], object] | None = None) -> object:
         """
-        Register the class that fetches resources for sources of the kind "source.*name*".
+        Register the class that fetches resources for sources of kind "source.*name*".
 
-        Use it as a decorator, `@drm.source("customers")`, or pass *plugin*, on each node and before `start`. Without a
-        name, that of the class counts.
-        `pydrm.sources.plugin` describes the class.
+        Use it as a decorator, `@drm.source("customers")`, or pass *plugin*. *name* defaults to the name of the class.
+        Register it on every node, before `start`. See `pydrm.sources.plugin` for how to write the class.
 
         Raises:
-            ConfigurationError: *plugin* has no method `fetch_resources`, or *name* is taken.
+            ConfigurationError: *plugin* has no `fetch_resources` method, or *name* is already registered.
         """
         if callable(name) and plugin is None:
             return self.source(_own_name(name), name)
@@ -371,32 +380,32 @@ class ResourceManager:
 
     def validate(self, *resources: Resource) -> None:
         """
-        Check *resources* with their kinds, or those of the settings if none are given. Changes nothing.
+        Validate *resources* without adding them. Without arguments, validate the resources in the configuration.
 
         Raises:
-            InvalidResource: One does not fit its kind, or the kind or a callback is not registered.
+            InvalidResource: A definition is invalid, or its kind or a callback isn't registered.
         """
         for resource in resources or (*self._config.resources, *self._config.sources):
             self._builder.validate(resource)
 
     async def start(self) -> None:
         """
-        Start this node; return when it has joined and the cluster has the resources and budgets of its settings.
+        Start this node and wait until it has joined the cluster and added its configured resources and budgets.
 
-        Joining has no time limit: the node waits for a majority of the voters. Calling `start` again while the node
-        runs waits too, and starts nothing. Cancelling it leaves the node running; `stop` ends it.
+        There is no timeout: the node waits until it reaches a quorum of voters. If the node is already running, `start`
+        only waits. Cancelling the call leaves the node running; use `stop` to shut it down.
 
         Raises:
-            ConfigurationError: An address, the TLS files, the data directory or a configured resource cannot be used,
-                or the cluster has other settings.
-            Superseded: Another process runs under this node's name.
+            ConfigurationError: An address, the TLS files, the data directory or a configured resource is unusable, or
+                the settings don't match those of the cluster.
+            Superseded: Another process is running under this node's name.
             Unavailable: `stop` was called before the node had joined.
         """
         self._start_failure = None
         try:
             await self._start()
         except Unavailable:
-            # The node was stopped meanwhile.
+            # The node was stopped in the meantime.
             raise
         except DrmError as error:
             self._start_failure = error
@@ -404,8 +413,8 @@ class ResourceManager:
 
     async def _start(self) -> None:
         if self._node is None or not self._node.is_running:
-            refuse_green_threads()
-            # Not by `validate`: a subclass may have had a method of this name before there was one here.
+            reject_green_threads()
+            # Don't call `self.validate`: a subclass may have defined that name before this class did.
             for resource in (*self._config.resources, *self._config.sources):
                 self._builder.validate(resource)
             config = self._config
@@ -436,10 +445,10 @@ class ResourceManager:
     @on_node_loop
     async def stop(self) -> None:
         """
-        Hand over this node's resources, end its lease, and return when nothing of the node runs any more.
+        Hand over this node's resources, give up its lease, and wait until the node has shut down.
 
-        Handing over takes `drain_timeout` at most. The node keeps its vote, and can be started again. Does nothing if
-        the node does not run. Cancelling it does not keep the node from stopping.
+        The handover takes at most `drain_timeout`. The node remains a voter and can be started again. This method does
+        nothing if the node isn't running. Cancelling it doesn't interrupt the shutdown.
         """
         if self._workers is not None:
             self._workers.is_over = True
@@ -455,25 +464,27 @@ class ResourceManager:
     @on_node_loop
     async def wait_closed(self) -> None:
         """
-        Return when this node has stopped; at once if it was never started.
+        Wait until this node has stopped. Return immediately if it was never started.
 
         Raises:
-            DrmError: The node stopped by itself, for this reason.
+            DrmError: The error that stopped the node, if it failed.
         """
         if self._node is not None:
             await self._node.wait_closed()
 
     async def run(self) -> None:
         """
-        Start this node if it does not run; return when it has handed over because of SIGTERM, SIGINT or SIGHUP.
+        Run this node until SIGTERM, SIGINT or SIGHUP, then hand over its resources and return.
 
-        For apps that own their process. A second signal ends the process at once. A signal that was ignored when the
-        process started stays ignored, as under `nohup`. In a web server, which has handlers of its own, use
-        `lifespan`.
+        The node is started if it isn't running yet. A second signal exits the process immediately. Signals that were
+        ignored when the process started, as under `nohup`, remain ignored.
+
+        This method is for applications that own their process. In a web server, which installs its own signal handlers,
+        use `lifespan`.
 
         Raises:
-            ConfigurationError: As for `start`; or this is not the main thread, the only one that receives signals.
-            DrmError: The node stopped by itself, for this reason.
+            ConfigurationError: As for `start`, or the caller isn't on the main thread, where signals are delivered.
+            DrmError: The error that stopped the node, if it failed.
         """
         try:
             async with until_signal():
@@ -484,18 +495,18 @@ class ResourceManager:
 
     def lifespan(self, app: object = None, *, hand_over_at_signal: bool = True) -> AbstractAsyncContextManager[None]:
         """
-        Have this node live as long as a web app: `FastAPI(lifespan=drm.lifespan)`.
+        Run this node for the lifetime of a web application: `FastAPI(lifespan=drm.lifespan)`.
 
-        Inside a lifespan of your own, use `async with drm.lifespan(app)`. The server starts without waiting for the
-        cluster. The node hands over at SIGTERM or SIGINT, while the server still waits for its clients. If the node
-        ends by itself, the process sends itself SIGTERM.
+        Inside your own lifespan function, use `async with drm.lifespan(app)`. The server starts without waiting for the
+        cluster. On SIGTERM or SIGINT, the node hands over its resources while the server is still waiting for its
+        clients. If the node fails, the process sends itself SIGTERM.
 
         Args:
-            app: The web app. It is not used.
-            hand_over_at_signal: False: hand over when the lifespan ends, which is after the last client has gone.
+            app: The web application. Ignored.
+            hand_over_at_signal: If false, hand over when the lifespan ends, after the last client has disconnected.
 
         Raises:
-            ConfigurationError: A setting or a configured resource cannot be used.
+            ConfigurationError: A setting or a configured resource is invalid.
         """
         return self._lifespan(hand_over_at_signal=hand_over_at_signal)
 
@@ -508,40 +519,38 @@ class ResourceManager:
             from pydrm.manager.web.remote_node import RemoteNode
 
             self._workers = Workers(self._config.cluster, self._config.node, self._config.data_dir)
-            self._other_worker = RemoteNode(self._workers.socket)
+            self._remote_node = RemoteNode(self._workers.socket)
         try:
-            async with lifespan(
-                self, hand_over_at_signal=hand_over_at_signal, on_signal=self._process_is_asked_to_stop
-            ):
+            async with lifespan(self, hand_over_at_signal=hand_over_at_signal, on_signal=self._on_stop_signal):
                 yield
         finally:
-            if self._workers is not None and self._other_worker is not None:
-                self._other_worker.close()
+            if self._workers is not None and self._remote_node is not None:
+                self._remote_node.close()
                 self._workers.close()
-                self._workers = self._other_worker = None
+                self._workers = self._remote_node = None
 
     async def cleanup_ctx(self, app: object) -> AsyncIterator[None]:
-        """Do the same as `lifespan` for an app of aiohttp: `app.cleanup_ctx.append(drm.cleanup_ctx)`."""
+        """Run this node in an aiohttp application, like `lifespan`: `app.cleanup_ctx.append(drm.cleanup_ctx)`."""
         async with self.lifespan(app):
             yield
 
     def probes(self) -> Probes:
         """
-        Return an ASGI app that answers `/livez`, `/readyz` and `/metrics`, for `app.mount("/drm", drm.probes())`.
+        Return an ASGI app that serves `/livez`, `/readyz` and `/metrics`: `app.mount("/drm", drm.probes())`.
 
-        It changes nothing, and asks for no password. The admin port answers the same paths.
+        The app is read-only and requires no authentication. The admin API serves the same paths.
         """
         from pydrm.monitoring.optional import metrics_text
 
         return Probes(
             lambda: health_of(self._node, self._start_failure, process_stops=self._process_stops),
             lambda: metrics_text(self._reading),
-            lambda: self._other_worker.probe if self._asks_other_worker() and self._other_worker else None,
+            lambda: self._remote_node.probe if self._forwards_calls() and self._remote_node else None,
         )
 
     def collector(self) -> Collector:
         """
-        Return the metrics of this node, for a registry of your own: `REGISTRY.register(drm.collector())`.
+        Return a Prometheus collector for this node's metrics: `REGISTRY.register(drm.collector())`.
 
         Raises:
             ConfigurationError: prometheus-client is missing: `pip install 'pydrm[metrics]'`.
@@ -555,11 +564,11 @@ class ResourceManager:
 
         return reading_of(self._config, self._node, self._built_in.counts, now=self._clock.now())
 
-    def _process_is_asked_to_stop(self) -> None:
+    def _on_stop_signal(self) -> None:
         self._process_stops = True
 
     async def __aenter__(self) -> Self:
-        self._leaving = LeavingAtSignal()
+        self._cancel_on_signal = CancelOnSignal()
         try:
             await self.start()
         except BaseException:
@@ -573,22 +582,24 @@ class ResourceManager:
         try:
             await self.stop()
         finally:
-            self._leaving.over()
+            self._cancel_on_signal.close()
 
     # --- changes -----------------------------------------------------------------------------------------------------
 
     @on_node_loop
     async def add(self, *resources: Resource | Iterable[Resource], timeout: Timeout = 10) -> list[AssignmentView]:
         """
-        Add *resources* to the cluster; return their assignments, which name their holders.
+        Add *resources* to the cluster and return their assignments.
 
-        The holders may not have opened the resources yet. Adding the same definition again changes nothing; another
-        definition with the same id replaces the old one. All definitions are checked first. A call with more than some
-        hundred resources adds them in parts, each of which is added as a whole or not at all.
+        This returns once the change is committed; the holders may not have opened the resources yet. Adding the same
+        definition again has no effect. A different definition with the same id replaces the old one.
+
+        All definitions are validated first. More than a few hundred resources are then added in batches, each of which
+        is atomic.
 
         Raises:
-            InvalidResource: A definition does not fit its kind; nothing was added.
-            Unavailable: No majority answered in time. Resources may still be added; repeat the call.
+            InvalidResource: A definition is invalid; nothing was added.
+            Unavailable: No quorum before the timeout. Resources may still be added; retry the call.
         """
         flat = flatten(resources)
         definitions = await self._builder.definitions(flat)
@@ -605,28 +616,28 @@ class ResourceManager:
     @on_node_loop
     async def remove(self, *ids: str | Resource, timeout: Timeout = 10) -> list[str]:
         """
-        Remove resources from the cluster; return the ids that it had.
+        Remove resources from the cluster and return the ids of those that existed. Idempotent.
 
-        `get` does not find a removed resource any more, but its holder may still be closing it. Safe to repeat.
+        Once this returns, `get` no longer finds the resources, but their holders may still be closing them.
 
         Raises:
-            Unavailable: No majority answered in time. The resources may still be removed; repeat the call.
+            Unavailable: No quorum before the timeout. The resources may still be removed; retry the call.
         """
         return await self._proposer.propose_for(ids, RemoveResources, seconds_of(timeout))
 
     @on_node_loop
     async def pause(self, *ids: str | Resource, reason: str = "", timeout: Timeout = 10) -> list[str]:
         """
-        Leave resources without a holder until `resume`; return the ids that the cluster has.
+        Pause resources until `resume` is called, and return the ids of those that exist. Idempotent.
 
-        Their holders close them as for a handover, and may still be doing so when this returns. A pause outlives
-        restarts and new definitions. Safe to repeat.
+        A paused resource has no holder. The current holders close the resources as in a handover, and may still be
+        doing so when this returns. Resources stay paused across restarts and changes to their definitions.
 
         Args:
-            reason: A text for people, shown with the resources.
+            reason: A note for operators, displayed with the resources.
 
         Raises:
-            Unavailable: No majority answered in time. The resources may still be paused; repeat the call.
+            Unavailable: No quorum before the timeout. The resources may still be paused; retry the call.
         """
         why = checked_reason(reason)
         return await self._proposer.propose_for(ids, lambda part: PauseResources(part, why), seconds_of(timeout))
@@ -634,32 +645,32 @@ class ResourceManager:
     @on_node_loop
     async def resume(self, *ids: str | Resource, timeout: Timeout = 10) -> list[str]:
         """
-        End the pause or the quarantine of resources; return the ids that the cluster has. Safe to repeat.
+        Resume paused or quarantined resources and return the ids of those that exist. Idempotent.
 
         Raises:
-            Unavailable: No majority answered in time. The resources may still be resumed; repeat the call.
+            Unavailable: No quorum before the timeout. The resources may still be resumed; retry the call.
         """
         return await self._proposer.propose_for(ids, ResumeResources, seconds_of(timeout))
 
-    # The names in the Node.js original.
+    # Aliases matching the Node.js original.
     allocate = add
     deallocate = remove
 
     @on_node_loop
     async def force_release(self, id: str | Resource, *, reason: str, timeout: Timeout = 10) -> None:
         """
-        Take a resource from a holder that does not close it, for example one in the state "stuck".
+        Take a resource away from a holder that fails to close it, for example in the "stuck" state.
 
-        This gives up the promise of one holder: another node may open the resource while the old holder still has it
+        This waives the single-holder guarantee: another node may open the resource while the old holder still has it
         open.
 
         Args:
-            reason: A text for people, shown by `audit`.
+            reason: A note for operators, recorded in `audit`.
 
         Raises:
-            ClusterRefused: The cluster has no such resource (reason "not-found"), or it has no holder or a new one
-                ("stale").
-            Unavailable: No majority answered in time. The resource may still be released.
+            ClusterRefused: There is no such resource (reason "not-found"), or it has no holder or its holder has
+                changed ("stale").
+            Unavailable: No quorum before the timeout. The resource may still be released.
         """
         why = checked_reason(reason)
         id = checked_id(id)
@@ -675,20 +686,20 @@ class ResourceManager:
     @on_node_loop
     async def reconnect(self, id: str | Resource, *, reason: str = "", timeout: Timeout = 10) -> None:
         """
-        Have the holder of a resource close its connection and open another one, under the same token.
+        Make the holder of a resource close its connection and open a new one, with the same fencing token.
 
-        Any node can ask. Returns when the holder closes the connection. A callback that runs is not cancelled. Calls
-        for one resource at the same time replace its connection once. Does nothing if there is no connection now,
-        because the next one is another one in any case.
+        You can call this on any node. It returns when the holder closes the connection. Running callbacks aren't
+        cancelled. Concurrent calls for the same resource cause a single reconnection. If the resource isn't connected
+        at the moment, nothing happens, since its next connection will be a new one anyway.
 
         Args:
-            reason: A text for people, shown with the resource.
+            reason: A note for operators, displayed with the resource.
 
         Raises:
-            ClusterRefused: Nothing was closed. The reasons: there is no such resource ("not-found"), no node holds it
-                ("not-held"), it cannot be opened until its definition changes ("not-open"), its kind has no connection
+            ClusterRefused: Nothing was closed, because there is no such resource (reason "not-found"), no node holds it
+                ("not-held"), it can't be opened until its definition changes ("not-open"), its kind has no connection
                 of its own ("no-reconnect"), or the holder's version of pydrm is too old ("unsupported").
-            Unavailable: The holder did not answer in time. It may still open another connection.
+            Unavailable: The holder did not respond in time. It may still reconnect.
         """
         why = checked_reason(reason)
         await self._running().relay.reconnects.request(checked_id(id), why, timeout=seconds_of(timeout))
@@ -706,24 +717,25 @@ class ResourceManager:
         timeout: Timeout = 10,
     ) -> Publication:
         """
-        Publish an event: the cluster delivers it to each webhook whose topics match.
+        Publish an event, which the cluster delivers to every webhook with a matching topic.
 
-        Once this has returned, the event is delivered even if this node dies. With an *event_id* the call is safe to
-        repeat: the cluster ignores an id that it remembers, for 24 hours and among the newest 100,000. Without one, a
-        repeated call publishes another event.
+        Once this returns, the event will be delivered even if this node crashes.
+
+        With an *event_id*, the call is idempotent: the cluster remembers the latest 100,000 ids for up to 24 hours and
+        ignores duplicates. Without one, each call publishes a new event.
 
         Args:
-            topic: Words with dots between them, such as "orders.created".
+            topic: Dot-separated words, such as "orders.created".
             payload: Bytes, a string, or JSON values; at most 262,144 bytes.
-            event_id: The id that receivers get, in printable ASCII; `pydrm.event_id` makes one.
-            hold: The hold of the handler that publishes. Once it is over, the event is refused.
+            event_id: The id that receivers see, in printable ASCII. You can generate one with `pydrm.event_id`.
+            hold: The hold of the publishing handler. The event is rejected if this hold has ended.
 
         Raises:
-            ConfigurationError: The topic, the payload or the id cannot be used; nothing was published.
-            Fenced: *hold* is over; nothing was published.
+            ConfigurationError: The topic, payload or id is invalid; nothing was published.
+            Fenced: *hold* has ended; nothing was published.
             ClusterRefused: The cluster has no room for the event (reason "full"), or too many webhooks match
                 ("invalid").
-            Unavailable: No majority answered in time. The event may still be published; repeat the call if it has an
+            Unavailable: No quorum before the timeout. The event may still be published; retry the call if it has an
                 *event_id*.
         """
         if hold is not None:
@@ -734,22 +746,24 @@ class ResourceManager:
     @on_node_loop
     async def send(self, id: str | Resource, data: str | bytes, *, timeout: Timeout = 10) -> Delivered:
         """
-        Send *data* over the connection that the holder of a resource has open; return the holder and its token.
+        Send *data* over a resource's connection, and return the holder and its fencing token.
 
-        Any node can send. Returns when the holder has given *data* to its operating system, under a hold that was valid
-        before and after. *data* may still be lost with the connection: only the third party knows whether it arrived.
-        Data from one node to one resource is sent in the order of the calls. While the resource moves or opens, *data*
-        waits for the next holder. Nothing is sent twice.
+        You can call this on any node. It returns once the holder has passed *data* to the operating system, under a
+        hold that was valid both before and after the write. This doesn't confirm receipt: *data* may still be lost if
+        the connection drops.
+
+        Messages from one node to one resource are sent in call order, and never twice. While the resource is moving or
+        opening, they wait for the next holder.
 
         Args:
             data: At most 1 MiB; a str is sent as text, bytes as binary.
 
         Raises:
             ConfigurationError: *data* is neither str nor bytes.
-            ClusterRefused: Nothing was sent. The reasons: there is no such resource ("not-found"), no node held it in
-                time ("not-held"), it was not open in time, or is failing ("not-open"), its kind cannot send
-                ("no-send"), its handler refuses ("refused"), or *data* is too long ("too-large").
-            Unavailable: The holder did not answer in time. If `unsent` is true, nothing was sent; otherwise *data* may
+            ClusterRefused: Nothing was sent, because there is no such resource (reason "not-found"), no node held it in
+                time ("not-held"), it didn't open in time or is failing ("not-open"), its kind can't send ("no-send"),
+                its handler rejected the message ("refused"), or *data* is too large ("too-large").
+            Unavailable: The holder did not respond in time. If `unsent` is true, nothing was sent; otherwise *data* may
                 have been sent.
         """
         return await self._running().relay.send(checked_id(id), data, timeout=seconds_of(timeout))
@@ -759,75 +773,76 @@ class ResourceManager:
     @on_node_loop
     async def cordon(self, node: str, *, timeout: Timeout = 10) -> None:
         """
-        Have the node *node* get nothing new until `uncordon`. It keeps its resources. Safe to repeat.
+        Stop assigning new resources to *node* until `uncordon` is called. Idempotent.
 
-        That outlives restarts, and ends a drain of the node. A resource that no other node may hold still goes to it.
+        The node keeps its current resources, and still receives those that no other node can hold. The cordon persists
+        across restarts. If the node is being drained, the drain stops.
 
         Raises:
             ClusterRefused: There is no such node (reason "not-found"), or a node is too old ("unsupported").
-            Unavailable: No majority answered in time. The node may still be cordoned; repeat the call.
+            Unavailable: No quorum before the timeout. The node may still be cordoned; retry the call.
         """
         await self._proposer.propose(Cordon(node), seconds_of(timeout))
 
     @on_node_loop
     async def uncordon(self, node: str, *, timeout: Timeout = 10) -> None:
         """
-        Let the node *node* get resources again. Safe to repeat.
+        Allow resources to be assigned to *node* again. Idempotent.
 
-        It gets its share as a node does that has joined: after `even_after`, or by `balance`.
+        As when a node joins, the cluster rebalances after `even_after`, or when you call `balance`.
 
         Raises:
             ClusterRefused: There is no such node (reason "not-found"), or a node is too old ("unsupported").
-            Unavailable: No majority answered in time. The cordon may still end; repeat the call.
+            Unavailable: No quorum before the timeout. The node may still be uncordoned; retry the call.
         """
         await self._proposer.propose(Uncordon(node), seconds_of(timeout))
 
     @on_node_loop
     async def drain(self, node: str, *, timeout: Timeout = 10) -> list[LeftRow]:
         """
-        Cordon the node *node*, and have it hand over its resources, while its process goes on. Safe to repeat.
+        Cordon *node* and move its resources to other nodes, without stopping its process. Idempotent.
 
-        Return when it holds nothing, when nothing more can be moved, or when *timeout* is over. The rest goes on
-        moving after that, until `uncordon` or `cordon`.
+        This returns when the node is empty, when nothing else can be moved, or when *timeout* elapses. The drain
+        continues in the background until you call `uncordon` or `cordon`.
 
         Returns:
             The resources that the node still holds, and why.
 
         Raises:
             ClusterRefused: There is no such node (reason "not-found"), or a node is too old ("unsupported").
-            Unavailable: No majority answered in time. The node may still be drained; repeat the call.
+            Unavailable: No quorum before the timeout. The node may still be drained; retry the call.
         """
         deadline = self._clock.now() + seconds_of(timeout)
         await self._proposer.propose(Cordon(node, drains=True), seconds_of(timeout))
         while self._clock.now() < deadline and goes_on(self._running().engine.state, node):
             await self._clock.sleep(_DRAIN_POLL_S)
-        # With 100,000 resources that takes a second.
+        # Listing 100,000 resources takes a second.
         return await asyncio.to_thread(self.left_at, node)
 
     @forward_to_node
     def left_at(self, node: str) -> list[LeftRow]:
         """
-        Return the resources that the drained node *node* still holds, and why, as this node knows it.
+        Return the resources that the drained *node* still holds, with the reason for each.
 
         Raises:
-            Unavailable: This manager does not run.
+            Unavailable: This manager is not running.
         """
         return left_at(self._running().engine.state, node)
 
     @on_node_loop
     async def move(self, id: str | Resource, node: str, *, timeout: Timeout = 10) -> None:
         """
-        Have the node *node* hold the resource *id*. Safe to repeat.
+        Move a resource to *node*. Idempotent.
 
-        Returns when that is decided. The present holder keeps the resource until *node* is ready to open it. The
-        resource is not moved for the sake of the load then, until it has had another holder. If it is on its way
-        already, this waits for that.
+        This returns once the move is committed. The current holder keeps the resource until *node* is ready to open it.
+        Rebalancing then leaves the resource in place until its holder changes again. If the resource is already moving,
+        this waits for that move to finish first.
 
         Raises:
-            ClusterRefused: There is no such resource or node (reason "not-found"), or the node may not hold it
-                ("invalid"); the error says why. Or the resource had no holder in time, or was on its way ("stale"); or
-                a node is too old ("unsupported").
-            Unavailable: No majority answered in time. The resource may still be moved; repeat the call.
+            ClusterRefused: There is no such resource or node (reason "not-found"), the node can't hold the resource
+                ("invalid"; the message says why), the resource was still unassigned or moving at the timeout ("stale"),
+                or a node is too old ("unsupported").
+            Unavailable: No quorum before the timeout. The resource may still be moved; retry the call.
         """
         command = Move(checked_id(id), node)
         await self._proposer.propose_fresh(lambda: command, seconds_of(timeout))
@@ -835,13 +850,14 @@ class ResourceManager:
     @forward_to_node
     def plan(self, *, without: str) -> Plan:
         """
-        Tell which resources the node *without* hands over when it stops, how long that takes, and whether it is safe.
+        Report what stopping the node *without* would move, how long it would take, and whether it is safe.
 
-        Changes nothing. It is safe only if this node has quorum, and enough other voters are linked and not stopping.
+        This is a dry run. Stopping is only safe if this node has quorum and enough other voters are connected and not
+        shutting down.
 
         Raises:
             ClusterRefused: There is no such node (reason "not-found").
-            Unavailable: This manager does not run.
+            Unavailable: This manager is not running.
         """
         node = self._running()
         return plan_of(node.engine.state, without, node.quorum)
@@ -849,16 +865,16 @@ class ResourceManager:
     @on_node_loop
     async def balance(self, *, timeout: Timeout = 10) -> None:
         """
-        Give each node its share of the resources now.
+        Rebalance resources across the nodes now.
 
-        The cluster does so by itself when no node has joined for `even_after`, so that a deploy moves each resource as
-        seldom as can be. A node that ends again and again is still passed over.
+        The cluster rebalances automatically once no node has joined for `even_after`; the delay keeps moves during a
+        deployment to a minimum. Nodes that keep crashing are skipped in either case.
 
         Raises:
-            ClusterRefused: A node is too old (reason "unsupported"): then each node gets its share when it joins.
-            Unavailable: No majority answered in time. Resources may still be moved; repeat the call.
+            ClusterRefused: A node is too old (reason "unsupported"). Such a cluster rebalances whenever a node joins.
+            Unavailable: No quorum before the timeout. Resources may still be moved; retry the call.
         """
-        # A node may have joined meanwhile.
+        # Build the command for each attempt, because another node may have joined.
         await self._proposer.propose_fresh(
             lambda: Even(self._running().engine.state.next_incarnation - 1), seconds_of(timeout)
         )
@@ -866,14 +882,14 @@ class ResourceManager:
     @on_node_loop
     async def forget_node(self, name: str, *, timeout: Timeout = 10) -> None:
         """
-        Drop a node without a vote that has left from the list of nodes. It may come back.
+        Remove a stopped, non-voting node from the list of nodes. It may rejoin later.
 
-        The cluster does so by itself with all but the newest 100 of them.
+        The cluster keeps the 100 most recent such nodes and forgets older ones automatically.
 
         Raises:
-            ClusterRefused: There is no such node (reason "not-found"); or it runs, has a vote, or may still have
+            ClusterRefused: There is no such node (reason "not-found"), or it is running, is a voter, or may still have
                 resources open ("invalid").
-            Unavailable: No majority answered in time. The node may still be dropped; repeat the call.
+            Unavailable: No quorum before the timeout. The node may still be removed; retry the call.
         """
         known = self._running().engine.state.nodes.get(name)
         incarnation = known.incarnation if known is not None else 0
@@ -882,14 +898,15 @@ class ResourceManager:
     @on_node_loop
     async def finish_upgrade(self, *, timeout: Timeout = 10) -> int:
         """
-        Put the newest protocol that all nodes can apply in force now, and return its number. Safe to repeat.
+        Activate the newest protocol that all nodes support, and return its number. Idempotent.
 
-        The cluster does so by itself a day after the last node was upgraded. Until then a node can go back to its
-        former version of pydrm, and afterwards it cannot. `status` has the reason for the wait under "protocol".
+        The cluster does this automatically one day after the last node is upgraded. Nodes can be rolled back to their
+        previous version of pydrm until then, but not afterwards. The "protocol" entry of `status` shows what the
+        upgrade is waiting for.
 
         Raises:
             ClusterRefused: A node is too old (reason "unsupported"); the error names it.
-            Unavailable: No majority answered in time. The protocol may still come into force; repeat the call.
+            Unavailable: No quorum before the timeout. The protocol may still be activated; retry the call.
         """
         return await self._proposer.finish_upgrade(seconds_of(timeout))
 
@@ -897,22 +914,22 @@ class ResourceManager:
 
     @forward_to_node
     def get(self, id: str | Resource) -> Resource | None:
-        """Return the definition of a resource; None if there is none, or it is being removed."""
+        """Return the definition of a resource, or None if it doesn't exist or is being removed."""
         return defined_resource(self._node.engine.state, checked_id(id)) if self._node is not None else None
 
     @forward_to_node
     def assignments(self) -> list[AssignmentView]:
-        """Return the assignment of each resource: its holder, state and token."""
+        """Return the assignment of each resource: its holder, state and fencing token."""
         return assignment_views(self._node.engine.state, fenced=self._fenced()) if self._node is not None else []
 
     def holds(self, id: str | Resource) -> bool:
-        """Return whether this node holds a resource now, under a valid lease. It need not be open yet."""
+        """Return whether this node currently holds a resource under a valid lease. It may not be open yet."""
         id = id.id if isinstance(id, Resource) else id
         return self._node is not None and self._node.agent.holds(id)
 
     @forward_to_node
     def resources(self) -> list[ResourceRow]:
-        """Return all resources, sorted by id, as this node knows them."""
+        """Return all resources, sorted by id."""
         return resource_rows(self._node.engine.state, fenced=self._fenced()) if self._node is not None else []
 
     @forward_to_node
@@ -920,24 +937,25 @@ class ResourceManager:
         self, id: str | Resource | None = None, *, after: int | None = None, since: float | None = None
     ) -> list[HistoryEntry]:
         """
-        Return the history of the resource *id*, or of all, the oldest entry first, as this node knows it.
+        Return the history of a resource, or of all resources if *id* is None, oldest entry first.
 
-        The cluster keeps the newest 50 entries of each resource, and 20,000 in all. It begins when protocol 2 is in
-        force.
+        The cluster keeps the latest 50 entries per resource and 20,000 in total. Recording starts once protocol 2 is
+        active.
 
         Args:
-            after: Only entries with a higher `number`. If some of these are not kept any more, one entry tells that.
-            since: Only entries from this time on, in seconds since the epoch.
+            after: Only return entries with a higher `number`. If some of them have been discarded, a single entry marks
+                the gap.
+            since: Only return entries from this time on, in seconds since the epoch.
         """
         id = None if id is None else checked_id(id)
         return history_of(self._node.engine.state, id, after=after, since=since) if self._node is not None else []
 
     async def watch(self, id: str | Resource | None = None, *, after: int | None = None) -> AsyncIterator[HistoryEntry]:
         """
-        Yield new entries of the history of the resource *id*, or of all, until you stop it.
+        Yield new history entries for a resource, or for all resources if *id* is None, indefinitely.
 
         Args:
-            after: The `number` of the last entry that you have seen, also if that was at another node. None: begin now.
+            after: The `number` of the last entry that you received, from any node. By default, start from now.
         """
         id = None if id is None else checked_id(id)
         while True:
@@ -958,28 +976,28 @@ class ResourceManager:
     @forward_to_node
     def why(self, id: str | Resource) -> Explanation:
         """
-        Explain which node holds the resource *id* and why, why it is not open, and how to change that.
+        Explain why a resource is on its current node and, if it isn't open, the cause and the remedy.
 
         Raises:
             ClusterRefused: There is no such resource (reason "not-found").
-            Unavailable: This manager does not run.
+            Unavailable: This manager is not running.
         """
         return why_of(self._running().engine.state, checked_id(id), fenced=self._fenced())
 
     @forward_to_node
     def audit(self) -> list[ReleaseRow]:
-        """Return the releases by force, the oldest first. The cluster keeps the newest 1,000."""
+        """Return the forced releases, oldest first. The cluster keeps the latest 1,000."""
         return audit_rows(self._node.engine.state) if self._node is not None else []
 
     @forward_to_node
     def status(self) -> ClusterStatus:
-        """Return how this node sees its cluster, as JSON values; `pydrm status --json` prints them."""
+        """Return this node's view of the cluster, as printed by `pydrm status --json`."""
         return status_of(self._config, self._node, self._built_in.counts, now=self._clock.now())
 
     # --- internals ---------------------------------------------------------------------------------------------------
 
     def _fenced(self) -> str:
-        """Return the name of this node if it has closed everything because its lease is over; or ""."""
+        """Return this node's name if its lease has expired and it has closed its resources, or else ""."""
         is_fenced = self._node is not None and not self._node.lease.valid(self._clock.now())
         return self._config.node if is_fenced else ""
 
@@ -992,16 +1010,16 @@ class ResourceManager:
             capacity=self._config.capacity,
         )
 
-    def _asks_other_worker(self) -> bool:
+    def _forwards_calls(self) -> bool:
         return self._workers is not None and not self._workers.is_node and not self._workers.is_over
 
     def _running(self) -> RunningNode:
-        if self._other_worker is not None and self._asks_other_worker():
-            raise RunsElsewhere(self._other_worker)
+        if self._remote_node is not None and self._forwards_calls():
+            raise RunsElsewhere(self._remote_node)
         if self._node is not None and self._node.is_in_parent:
-            raise Unavailable("this process was forked from that of the node; use pydrm.Client here")
+            raise Unavailable("this process was forked from the node's process; use pydrm.Client here")
         if self._node is None or not self._node.is_running:
-            raise Unavailable("this manager does not run; start it first")
+            raise Unavailable("this manager is not running; start it first")
         return self._node
 
 
@@ -1009,5 +1027,5 @@ def _own_name(registered: Callable[..., object]) -> str:
     """Return the name of a function or class that was registered without one."""
     name = getattr(registered, "__name__", "")
     if not name:
-        raise ConfigurationError(f'is missing for {registered!r}: register it by ("name")', field="name")
+        raise ConfigurationError(f"is missing for {registered!r}: pass a name when registering it", field="name")
     return str(name)

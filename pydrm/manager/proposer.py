@@ -1,6 +1,4 @@
-"""
-`CallersProposer`: proposes the changes that an app wants to the cluster, long ones in parts.
-"""
+"""Proposes the commands behind the public API, splitting large requests into batches."""
 
 from __future__ import annotations
 
@@ -24,14 +22,16 @@ from pydrm.system.clock import Clock
 _RETRY_S = 0.05
 
 
-class CallersProposer:
+class Proposer:
     """
-    Each method returns when its commands are applied on this node. *timeout* is in seconds, for all parts together.
+    Proposes commands and waits until this node has applied them.
+
+    Each *timeout* is in seconds and covers all batches.
 
     Raises:
-        ClusterRefused: The cluster refused a command; the parts before it took effect.
-        Unavailable: No majority answered in time, or the node does not run. Some parts may have taken effect, or still
-            do.
+        ClusterRefused: The cluster rejected a command. Earlier batches have taken effect.
+        Unavailable: No quorum before the timeout, or the node isn't running. Some batches may have taken effect, or may
+            do so later.
     """
 
     def __init__(self, running: Callable[[], RunningNode], clock: Clock) -> None:
@@ -50,7 +50,7 @@ class CallersProposer:
                 raise Unavailable(f"{error} ({node.waits_for})") from None
             if not isinstance(answer, Refused):
                 return answer
-            # A new cluster has the newest protocol as soon as its last voter has joined.
+            # A new cluster activates the newest protocol as soon as its last voter has joined.
             is_early = answer.reason is Reason.UNSUPPORTED and node.supervisor.upgrade_wait.is_over
             if not is_early or self._clock.now() >= deadline:
                 raise error_of(answer)
@@ -58,13 +58,13 @@ class CallersProposer:
 
     async def add(self, definitions: Iterable[Definition], timeout: float, *, if_absent: bool = False) -> None:
         """
-        Add resources in as few commands as possible; each adds its part as a whole or not at all.
+        Add resources in as few commands as possible. Each command is atomic.
 
         Args:
-            if_absent: Leave a resource as it is if the cluster has one with its id.
+            if_absent: Skip resources whose id already exists.
         """
         deadline = self._clock.now() + timeout
-        # An app may register a handler and use it at once. Otherwise no node would seem to have it.
+        # An app may register a handler and use it immediately, so advertise this node's kinds first.
         await self._running().describing.catch_up(timeout)
         for part in parts(definitions):
             await self.propose(AddResources(part, if_absent), deadline - self._clock.now())
@@ -73,10 +73,10 @@ class CallersProposer:
         self, ids: Sequence[str | Resource], command: Callable[[tuple[str, ...]], Command], timeout: float
     ) -> list[str]:
         """
-        Propose *command* for the resources *ids*, some hundred at a time; return the ids that the cluster has.
+        Propose *command* for *ids* in batches, and return the ids that exist.
 
         Raises:
-            ConfigurationError: One of *ids* cannot be an id; nothing was proposed.
+            ConfigurationError: An id is invalid; nothing was proposed.
         """
         checked = [checked_id(id) for id in ids]
         missing: set[str] = set()
@@ -88,7 +88,7 @@ class CallersProposer:
         return [id for id in dict.fromkeys(checked) if id not in missing]
 
     async def propose_fresh(self, command: Callable[[], Command], timeout: float) -> None:
-        """Propose *command*, and another one for as long as the cluster answers that the last one was stale."""
+        """Propose the result of *command*, rebuilding and retrying it while the cluster rejects it as stale."""
         deadline = self._clock.now() + timeout
         while True:
             try:
@@ -100,12 +100,12 @@ class CallersProposer:
             await self._clock.sleep(_RETRY_S)
 
     async def finish_upgrade(self, timeout: float) -> int:
-        """As `ResourceManager.finish_upgrade`."""
+        """Activate the newest protocol now. Otherwise, `agent.leader.upgrade` does it after a day."""
         node = self._running()
         found: Answer | int = await node.engine.read(_next_protocol)
         if isinstance(found, int):
             found = await node.engine.propose(RaiseProtocol(found), timeout=timeout)
-        # Stale: it is in force already.
+        # "stale" means that the protocol is already active.
         if isinstance(found, Refused) and found.reason is not Reason.STALE:
             raise error_of(found)
         settings = node.engine.state.settings
@@ -114,7 +114,7 @@ class CallersProposer:
 
 
 def _next_protocol(state: State) -> int | Refused:
-    """The protocol to raise to; or the refusal, which need not go through the log."""
+    """Return the protocol to activate, or the rejection, which doesn't need to go through the Raft log."""
     to = raisable(state) or PROTOCOL
     answer = decide_raise_protocol(state, RaiseProtocol(to)).answer
     return answer if isinstance(answer, Refused) else to

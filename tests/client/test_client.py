@@ -147,7 +147,7 @@ def test_only_what_may_be_repeated_is_repeated_at_the_next_node() -> None:
             lambda client: client.force_release("r1", reason="it hangs"),
             lambda client: client.webhooks.replay(),
         ):
-            with pytest.raises(Unavailable, match="gave no answer") as unknown:
+            with pytest.raises(Unavailable, match="did not respond") as unknown:
                 once(Client([dying, url]))
             assert not unknown.value.unsent
         assert (manager.sent, manager.published, manager.forced, manager.webhooks.replayed) == ([], [], [], [])

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from pydrm import Client
-from pydrm.client.failover import NodeAnswer, Nodes
+from pydrm.client.failover import NodeResponse, Nodes
 
 LISTING_S = 1.0
 
@@ -30,7 +30,7 @@ def test_a_node_that_needs_long_to_list_its_resources_is_seldom_asked(monkeypatc
     monkeypatch.setattr(time, "monotonic", lambda: now_s[0])
     monkeypatch.setattr(time, "sleep", sleep)
     monkeypatch.setattr(Nodes, "get", list_left)
-    monkeypatch.setattr(Nodes, "post", lambda *asked: NodeAnswer({"left": left}, False))
+    monkeypatch.setattr(Nodes, "post", lambda *asked: NodeResponse({"left": left}, False))
 
     assert Client("http://127.0.0.1:8001").drain("b", timeout=100) == left
 

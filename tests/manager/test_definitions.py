@@ -56,7 +56,7 @@ def test_a_duration_with_a_unit_is_kept_in_seconds() -> None:
 
 
 def test_a_dict_is_no_resource_and_can_become_one() -> None:
-    with pytest.raises(InvalidResource, match=r"; Resource\.from_dict makes one of it"):
+    with pytest.raises(InvalidResource, match=r"; use Resource\.from_dict to convert it"):
         DefinitionBuilder(idle_kinds()).validate({"id": "r1", "kind": "idle"})  # type: ignore[arg-type]
 
 
@@ -98,7 +98,7 @@ def test_a_value_that_changes_its_url_is_logged_once(caplog: pytest.LogCaptureFi
         builder.validate(Resource("r1", kind="websocket", url=f"ws://127.0.0.1/?s={{{name}}}", sym=value))
 
     (message,) = caplog.messages
-    assert "write {field:sym}" in message
+    assert "use {field:sym}" in message
 
 
 @pytest.mark.parametrize("sign", "&#%+")
@@ -207,7 +207,7 @@ def test_an_id_that_older_nodes_refuse_waits_for_the_protocol_with_which_all_tak
     builder = DefinitionBuilder(idle_kinds(), lambda: state)
     resource = Resource("東京\u3000株", kind="idle")
 
-    with pytest.raises(InvalidResource, match="`pydrm upgrade` tells when"):
+    with pytest.raises(InvalidResource, match="`pydrm upgrade` shows when"):
         builder.validate(resource)
     state.settings = Settings("cluster", (), 2000, protocol=2)
     builder.validate(resource)
@@ -221,7 +221,7 @@ def test_ids_that_look_alike_are_pointed_out(caplog: pytest.LogCaptureFixture) -
     asyncio.run(main())
 
     [message] = caplog.messages
-    assert message.startswith("'btc ' and 'btc' look alike, and are two resources")
+    assert message.startswith("'btc ' and 'btc' look alike but are different resources")
 
 
 def test_fields_that_an_app_has_used_for_itself_are_taken_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
@@ -231,7 +231,7 @@ def test_fields_that_an_app_has_used_for_itself_are_taken_with_a_warning(caplog:
     built.definition(Resource("r", kind="idle", requires=["gold"], apart=7))
     built.definition(Resource("s", kind="idle", url="ws://x.example/{requires}", requires="gold"))
 
-    assert [record.getMessage().split(",")[0] for record in caplog.records] == [
-        "the field `requires` is no table of labels",
-        "the field `apart` is no text",
+    assert [record.getMessage().split(":")[0] for record in caplog.records] == [
+        "ignoring the field `requires`",
+        "ignoring the field `apart`",
     ]

@@ -486,7 +486,7 @@ def test_start_and_stop_may_be_called_again_and_wait_closed_returns_after_stop()
         await asyncio.gather(drm.stop(), drm.wait_closed())
         await drm.stop()
 
-        with pytest.raises(Unavailable, match="does not run"):
+        with pytest.raises(Unavailable, match="is not running"):
             await drm.add(idle("r1"))
 
     play(scene)
@@ -633,7 +633,9 @@ def test_what_the_cluster_has_in_another_form_than_the_configuration_is_logged(
         asyncio.run(start("new", 7))
 
     (message,) = caplog.messages
-    assert "keeps it: resource 'r1' (path), budget 'feeds'. `pydrm apply CONFIG`" in message
+    assert (
+        "its own version: resource 'r1' (path), budget 'feeds'. To apply the configuration, use `pydrm apply" in message
+    )
 
 
 def test_a_node_without_problems_logs_no_warnings(caplog: pytest.LogCaptureFixture) -> None:

@@ -1,1 +1,1 @@
-"""The public methods of `ResourceManager`, by topic."""
+"""The namespaces of `ResourceManager`, such as `drm.budgets` and `drm.voters`."""

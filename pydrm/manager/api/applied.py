@@ -1,12 +1,12 @@
 """
-`Applied`: adds and removes resources for `pydrm apply`, which has to know later which of them it has added.
+Adds and removes resources for `pydrm apply`, recording ownership so that it can prune them later.
 
-    Rule 1.  A resource that the cluster lacks belongs to the source `APPLIED` from then on.
-    Rule 2.  So does one that a node added from its configuration. Any other resource gets its new definition as by
-             `ResourceManager.add`, and is the app's.
-    Rule 3.  Only what belongs to that source is removed, and what a node added from its configuration if the source's
-             field `listed` has its id. The cluster checks the owner when it applies the command, so a resource that the
-             app adds at the same moment stays.
+    Rule 1.  A new resource is owned by the source `APPLIED`.
+    Rule 2.  That source also takes over a resource that a node added from its configuration. Any other existing
+             resource is updated as by `ResourceManager.add` and is owned by the app.
+    Rule 3.  A resource is only removed if that source owns it, or if a node added it from its configuration and its id
+             is in the source's `listed` field. The cluster checks the owner when it applies the command, so a resource
+             that the app adds concurrently is kept.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from pydrm.errors import ClusterRefused, Unavailable
 from pydrm.manager.definitions import PART_DEFINITIONS_MAX, DefinitionBuilder, checked_id, parts
 from pydrm.manager.dispatch import Timeout, on_node_loop, seconds_of
 from pydrm.manager.lifecycle.node import RunningNode
-from pydrm.manager.proposer import CallersProposer
+from pydrm.manager.proposer import Proposer
 from pydrm.manager.views.rows import defined_resource
 from pydrm.sources.diff import kept_definition
 from pydrm.sources.names import APPLIED, APPLIED_KIND, listed_in
@@ -37,12 +37,12 @@ POLL_S = 0.02
 
 
 class Applied:
-    """The type of `ResourceManager.applied`. All methods are safe to repeat."""
+    """Resources managed by `pydrm apply`, available as `ResourceManager.applied`. All methods are idempotent."""
 
     _part = "applied"
 
     def __init__(
-        self, running: Callable[[], RunningNode], proposer: CallersProposer, builder: DefinitionBuilder, clock: Clock
+        self, running: Callable[[], RunningNode], proposer: Proposer, builder: DefinitionBuilder, clock: Clock
     ) -> None:
         self._running = running
         self._proposer = proposer
@@ -55,9 +55,9 @@ class Applied:
         Add *resources*, or replace their definitions.
 
         Raises:
-            InvalidResource: A definition does not fit its kind; nothing was added.
-            ClusterRefused: The source `APPLIED` cannot own resources now; the text tells the way out.
-            Unavailable: No majority answered in time. Resources may still be added; repeat the call.
+            InvalidResource: A definition is invalid; nothing was added.
+            ClusterRefused: The source `APPLIED` can't own resources at the moment; the message says how to fix it.
+            Unavailable: No quorum before the timeout. Resources may still be added; retry the call.
         """
         deadline = self._clock.now() + seconds_of(timeout)
         definitions = await self._builder.definitions(flatten(resources))
@@ -72,11 +72,11 @@ class Applied:
     @on_node_loop
     async def remove(self, *ids: str | Resource, timeout: Timeout = 10) -> list[str]:
         """
-        Remove those resources among *ids* that `pydrm apply --prune` may remove (rule 3); return their ids.
+        Remove those of *ids* that `pydrm apply --prune` may remove (rule 3), and return their ids.
 
         Raises:
             ClusterRefused: As for `add`.
-            Unavailable: No majority answered in time. Resources may still be removed; repeat the call.
+            Unavailable: No quorum before the timeout. Resources may still be removed; retry the call.
         """
         deadline = self._clock.now() + seconds_of(timeout)
         wanted = list(dict.fromkeys(map(checked_id, ids)))
@@ -92,12 +92,12 @@ class Applied:
 
     @on_node_loop
     async def configured(self) -> list[str]:
-        """Return the ids of the resources that nodes added from their configuration, and nobody else since; sorted."""
+        """Return the sorted ids of resources that were last added from a node's configuration."""
         state = self._running().engine.state
         return await asyncio.to_thread(lambda: sorted(id for id in state.records if _is_configured(state, id)))
 
     async def _propose(self, command: Callable[[HandleRef], Command], deadline: float) -> Done:
-        """Propose a command under the present token of the source, which may move meanwhile."""
+        """Propose a command under the source's current fencing token, retrying if the source moves."""
         while True:
             source = await self._handle(deadline)
             left_s = deadline - self._clock.now()
@@ -108,11 +108,11 @@ class Applied:
                     if refused.reason != Reason.STALE.value:
                         raise
             if left_s <= 0:
-                raise Unavailable(f"no node holds the source {APPLIED!r}, which owns what is applied")
+                raise Unavailable(f"no node holds the source {APPLIED!r}, which owns applied resources")
             await self._clock.sleep(POLL_S)
 
     async def _handle(self, deadline: float) -> HandleRef | None:
-        """Return the handle of the source, which is added if it is missing; None if no node holds it at the moment."""
+        """Return the source's handle, or None if it has no holder. Add the source if it is missing."""
         state = self._running().engine.state
         record = state.records.get(APPLIED)
         if record is None:
@@ -120,14 +120,14 @@ class Applied:
             await self._proposer.add([source], deadline - self._clock.now(), if_absent=True)
         elif record.definition.kind != APPLIED_KIND:
             raise ClusterRefused(
-                f"{APPLIED!r} must be the source that owns what is applied, and is a resource of kind "
+                f"{APPLIED!r} is reserved for the source that owns applied resources, but is a resource of kind "
                 f"{record.definition.kind!r}: remove it",
                 reason="conflict",
             )
         elif record.parked is not None:
             raise ClusterRefused(
-                f"the source {APPLIED!r}, which owns what is applied, is {record.parked.cause.value}: "
-                f"`pydrm resume {APPLIED}` ends that",
+                f"the source {APPLIED!r}, which owns applied resources, is {record.parked.cause.value}: "
+                f"run `pydrm resume {APPLIED}`",
                 reason="not-held",
             )
         assignment = state.assignments.get((APPLIED, 0))

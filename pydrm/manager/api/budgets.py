@@ -1,5 +1,9 @@
 """
-`Budgets`: sets, removes and lists the limits that all nodes together keep towards third parties.
+Budgets: rate limits and quotas that all nodes share.
+
+A group may have any name, so an exact match takes precedence. But resources without a `budget` field are grouped by
+host, such as "api.example.com". Taken literally, a budget for "API.example.com:443" would limit none of them and could
+get the user banned, so `groups_named` also tries the host part of a name.
 """
 
 from __future__ import annotations
@@ -17,7 +21,7 @@ from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused
 from pydrm.manager.dispatch import Timeout, forward_to_node, on_node_loop, seconds_of
 from pydrm.manager.lifecycle.node import RunningNode
-from pydrm.manager.proposer import CallersProposer
+from pydrm.manager.proposer import Proposer
 from pydrm.results import BudgetRow
 from pydrm.system.log import event, get_logger
 
@@ -26,15 +30,15 @@ logger = get_logger("pydrm.manager.budgets")
 
 class Budgets:
     """
-    The type of `ResourceManager.budgets`. Timeouts are in seconds.
+    Rate limits and quotas shared by all nodes, available as `ResourceManager.budgets`.
 
-    A budget limits a group of resources. A resource belongs to the group in its field `budget`; without the field, its
-    kind chooses the group: the host that the resource connects to. docs/budgets.md tells how each limit is kept.
+    A budget applies to a group of resources. The `budget` field of a resource names its group, which defaults to the
+    host that the resource connects to. See docs/budgets.md for how each limit is enforced.
     """
 
     _part = "budgets"
 
-    def __init__(self, running: Callable[[], RunningNode], proposer: CallersProposer) -> None:
+    def __init__(self, running: Callable[[], RunningNode], proposer: Proposer) -> None:
         self._running = running
         self._proposer = proposer
 
@@ -51,26 +55,26 @@ class Budgets:
         timeout: Timeout = 10,
     ) -> tuple[str, ...]:
         """
-        Set the limits of *group*, for all nodes together. They replace all limits that the group had.
+        Set the cluster-wide limits of *group*, replacing all of its previous limits.
 
-        Connections that are open stay open. *group* may also be a url, host:port or a host in capitals: if no resource
-        is in a group of that name, the group of its host is limited.
-
-        Returns:
-            The groups that are limited now. They are two if no resource is in either group so far.
+        Open connections aren't closed. *group* may also be a URL, host:port or a host name in any case: unless a
+        resource belongs to a group with that exact name, the limits apply to the host's group.
 
         Args:
-            connects_per_second: The number of connections that begin in a second.
-            connections: The number of connections that are open at the same time.
-            requests_per_second: The number of requests, of handlers that call `hold.may_request`.
-            sessions_per_day: The number of connections that begin within any 24 hours.
-            connections_per_node: The number of connections that each node has open at the same time, for third parties
-                that count them by address.
+            connects_per_second: Maximum number of new connections per second.
+            connections: Maximum number of concurrent connections.
+            requests_per_second: Maximum request rate, for handlers that call `hold.may_request`.
+            sessions_per_day: Maximum number of new connections in any 24 hours.
+            connections_per_node: Maximum number of concurrent connections on each node, for third parties that limit
+                connections per IP address.
+
+        Returns:
+            The groups that were limited. If neither the exact name nor its host has resources yet, both are.
 
         Raises:
             ConfigurationError: A limit is out of range, or none is given; nothing was changed.
-            ClusterRefused: `connections_per_node` needs protocol 2, which is not in force (reason "unsupported").
-            Unavailable: No majority answered in time. The limits may still take effect; repeat the call.
+            ClusterRefused: `connections_per_node` requires protocol 2, which isn't active (reason "unsupported").
+            Unavailable: No quorum before the timeout. The limits may still take effect; retry the call.
         """
         limits = {
             "connects_per_second": connects_per_second,
@@ -82,7 +86,7 @@ class Budgets:
         budget = budget_of(group, limits)
         state = self._running().engine.state
         if budget.connections_per_node and not in_force(state.settings, 2):
-            message = "connections_per_node needs protocol 2; to have it now: pydrm upgrade finish"
+            message = "connections_per_node needs protocol 2; to activate it now, run: pydrm upgrade finish"
             raise ClusterRefused(message, reason="unsupported")
         groups = groups_named(group, state)
         for name in groups:
@@ -93,12 +97,12 @@ class Budgets:
     @on_node_loop
     async def remove(self, group: str, *, timeout: Timeout = 10) -> bool:
         """
-        Remove all limits of *group*; return whether it had any. If the group is held back, it stays so: see `resume`.
+        Remove all limits of *group* and return whether it had any.
 
-        *group* may be written as for `set`.
+        *group* is interpreted as in `set`. This doesn't end a cooldown; use `resume` for that.
 
         Raises:
-            Unavailable: No majority answered in time. The limits may still be removed; repeat the call.
+            Unavailable: No quorum before the timeout. The limits may still be removed; retry the call.
         """
         group = checked_group(group, "group")
         groups = groups_limited_by(group, self._running().engine.state)
@@ -108,43 +112,44 @@ class Budgets:
     @on_node_loop
     async def resume(self, group: str, *, timeout: Timeout = 10) -> bool:
         """
-        End the time for which all nodes leave *group* alone; return whether they did.
+        End the cooldown of a rate-limited *group* and return whether it had one.
 
-        For a third party that lets you in again, or has named a wrong time. *group* is its name in `list`. Resources
-        that it has refused themselves still wait: pause and resume them.
+        Use this when the third party accepts requests again, or asked for the wrong delay. *group* is the name shown by
+        `list`. Resources that were rejected themselves keep their own backoff; pause and resume them to retry
+        immediately.
 
         Raises:
-            Unavailable: No majority answered in time. The time may still be ended; repeat the call.
+            Unavailable: No quorum before the timeout. The cooldown may still be ended; retry the call.
         """
         budget = self._running().engine.state.budgets.get(checked_group(group, "group"))
         for holdback in budget.holdbacks if budget is not None else ():
             try:
                 await self._proposer.propose(EndHoldback(group, holdback.number), seconds_of(timeout))
             except ClusterRefused as refused:
-                # It was over by then.
+                # The cooldown has already ended.
                 if refused.reason != Reason.STALE.value:
                     raise
         return budget is not None and bool(budget.holdbacks)
 
     @forward_to_node
     def list(self) -> list[BudgetRow]:
-        """Return the groups that have a limit or are held back, sorted by name, as this node knows them."""
+        """Return the groups that have a limit or are in a cooldown, sorted by name."""
         state = self._running().engine.state
         return [_row(group, budget, state) for group, budget in sorted(dict(state.budgets).items())]
 
 
 def log_groups(name: str, groups: Sequence[str], state: State) -> None:
-    """Log which *groups* a budget for *name* limits, if that is not what its name says, or if no resource is in it."""
+    """Log a message if the budget for *name* applies to a differently named group, or to no resources."""
     if name not in groups:
         logger.warning(
-            "no resource is in the group %r: the budget limits the host in it, %r",
+            "no resource is in the group %r: the budget applies to its host, %r",
             name,
             groups[0],
             extra=event("budget.other_group"),
         )
     elif not any(is_used(group, state) for group in groups):
         logger.info(
-            "no resource is in the group %s so far: its budget limits nothing",
+            "no resource is in the group %s yet: its budget has no effect",
             " or ".join(map(repr, groups)),
             extra=event("budget.unused"),
         )
@@ -168,9 +173,9 @@ def _row(group: str, budget: Budget, state: State) -> BudgetRow:
 
 def groups_named(name: str, state: State) -> tuple[str, ...]:
     """
-    Return the groups that a budget for *name* limits: *name*, or the host in it if only that group has resources.
+    Return the groups that a budget for *name* applies to.
 
-    Both, if neither has resources yet: these may come into either.
+    This is *name*, or its host part if only that group has resources. If neither has resources yet, return both.
     """
     host = host_in(name)
     if host in ("", name) or is_used(name, state):
@@ -179,16 +184,16 @@ def groups_named(name: str, state: State) -> tuple[str, ...]:
 
 
 def groups_limited_by(name: str, state: State) -> tuple[str, ...]:
-    """Return the groups whose limits a budget for *name* has set."""
+    """Return the groups whose limits were set by a budget for *name*."""
     exact, host = state.budgets.get(name), host_in(name)
-    if exact is None or not exact.limits:  # it may only be held back
+    if exact is None or not exact.limits:  # It may only have a cooldown.
         return groups_named(name, state)
     other = state.budgets.get(host) if host != name and not is_used(name, state) else None
     return (name, host) if has_limits_of(exact, other) else (name,)
 
 
 def has_limits_of(one: Budget | SetBudget, other: Budget | None) -> bool:
-    """Return whether *other* is a budget with the limits of *one*."""
+    """Return whether *other* is a budget with the same limits as *one*."""
     return other is not None and _limits(one) == _limits(other)
 
 
@@ -200,6 +205,6 @@ def is_used(group: str, state: State) -> bool:
 
 
 def _limits(budget: Budget | SetBudget) -> tuple[float, ...]:
-    # With a limit for each node alone, the cluster counts connections up to this number.
+    # With only a per-node limit, `connections` is CONNECTIONS_MAX so that the cluster counts them.
     connections = budget.connections if budget.connections < CONNECTIONS_MAX else 0
     return (budget.connects_per_s, connections, budget.requests_per_s, budget.sessions_per_day)

@@ -1,4 +1,4 @@
-"""`Settings`: shows and changes the settings that all nodes share, while the cluster runs."""
+"""Cluster-wide settings that can be changed at runtime."""
 
 from __future__ import annotations
 
@@ -10,42 +10,42 @@ from pydrm.core.commands.settings import ChangeSettings
 from pydrm.core.decide.settings import LEASE_TTL_MAX_MS, LEASE_TTL_MIN_MS
 from pydrm.manager.dispatch import Timeout, forward_to_node, on_node_loop, seconds_of
 from pydrm.manager.lifecycle.node import RunningNode
-from pydrm.manager.proposer import CallersProposer
+from pydrm.manager.proposer import Proposer
 from pydrm.results import SharedSettings
 
 
 class Settings:
     """
-    The type of `ResourceManager.settings`. Times are in seconds.
+    Cluster-wide settings, available as `ResourceManager.settings`. Durations are in seconds.
 
-    The configuration of each node has these settings, too. They count there only when the cluster is formed.
+    The values in a node's configuration only apply when the cluster is first formed.
     """
 
     _part = "settings"
 
-    def __init__(self, running: Callable[[], RunningNode], proposer: CallersProposer) -> None:
+    def __init__(self, running: Callable[[], RunningNode], proposer: Proposer) -> None:
         self._running = running
         self._proposer = proposer
 
     @forward_to_node
     def get(self) -> SharedSettings:
-        """Return the settings by name, as this node knows them."""
+        """Return the current settings, by name."""
         settings = self._running().engine.state.settings
         return {"lease_ttl": settings.lease_ttl_ms / 1000 if settings is not None else None}
 
     @on_node_loop
     async def set(self, *, lease_ttl: float | timedelta | str, timeout: Timeout = 10) -> None:
         """
-        Change settings. No resource is closed or moved for it. Safe to repeat.
+        Change the settings without closing or moving any resource. Idempotent.
 
         Args:
-            lease_ttl: How long a node's lease lasts, from 0.5 to 600 s. Each node renews its lease with the new length
-                at once.
+            lease_ttl: The duration of a node's lease, from 0.5 to 600 seconds. Each node immediately renews its lease
+                with the new duration.
 
         Raises:
             ConfigurationError: A value is out of range; nothing was changed.
             ClusterRefused: A node is too old (reason "unsupported"); see `ResourceManager.finish_upgrade`.
-            Unavailable: No majority answered in time. The settings may still change; repeat the call.
+            Unavailable: No quorum before the timeout. The settings may still change; retry the call.
         """
         ttl_s = RawSettings(lease_ttl=lease_ttl).seconds(
             "lease_ttl", least=LEASE_TTL_MIN_MS / 1000, most=LEASE_TTL_MAX_MS / 1000

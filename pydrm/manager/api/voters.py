@@ -1,8 +1,8 @@
 """
-`Voters`: the nodes that have a vote, changed one at a time while the cluster works.
+Membership changes: adding and removing voters, one at a time, while the cluster is running.
 
-A voter counts for majorities whether it runs or not. So take the vote of a node that will not come back, and have five
-voters to survive the loss of two. All other nodes can be workers, which have no vote.
+A voter counts towards the quorum size even while it is down, so remove voters that are gone permanently. Five voters
+tolerate two failures. All other nodes can be non-voting (`role = "worker"`).
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ _POLL_S = 0.02
 
 class Voters:
     """
-    The type of `ResourceManager.voters`. Timeouts are in seconds.
+    The voting members of the cluster, available as `ResourceManager.voters`.
 
-    Each change applies to the list of voters that this node knows. If the list has changed meanwhile, the cluster
-    refuses the change, and it is made anew from the new list.
+    Each change is based on this node's list of voters. If that list changes concurrently, the cluster rejects the
+    change and it is retried automatically with the new list.
     """
 
     _part = "voters"
@@ -38,23 +38,24 @@ class Voters:
 
     @forward_to_node
     def names(self) -> list[str]:
-        """Return the names of the voters, sorted, as this node knows them."""
+        """Return the sorted names of the voters."""
         return sorted(self._running().engine.status().voters)
 
     @on_node_loop
     async def add(self, name: str, *, timeout: Timeout = 10) -> None:
         """
-        Give the node *name* a vote. Safe to repeat.
+        Make the node *name* a voter. Idempotent.
 
-        Start that node first: with the same `cluster`, `role = "voter"`, an empty data directory, and `peers` that list
-        the voters. It must be linked with this node.
+        Start that node first, with the same `cluster`, `role = "voter"`, an empty data directory, and the current
+        voters as `peers`. It must be connected to this node.
 
         Raises:
-            ClusterRefused: The node is not linked with this one (reason "not-found"). Or it is this node or a worker,
-                or another data directory has its name ("conflict").
-            Unavailable: No majority answered in time, or the node still lacks too much of the log: repeat the call.
+            ClusterRefused: The node isn't connected to this one (reason "not-found"); or it is this node, has the role
+                "worker", or its name belongs to another data directory ("conflict").
+            Unavailable: No quorum before the timeout, or the node is still catching up with the Raft log; retry the
+                call.
         """
-        self._refuse_self(name)
+        self._reject_self(name)
         await self._change(
             lambda node, left_s: node.engine.add_voter(name, timeout=left_s),
             seconds_of(timeout),
@@ -64,14 +65,14 @@ class Voters:
     @on_node_loop
     async def remove(self, name: str, *, timeout: Timeout = 10) -> None:
         """
-        Take the vote of the node *name* away. If the node runs, it goes on without a vote until you stop it.
+        Remove the node *name* from the voters. If it is running, it continues without a vote until you stop it.
 
-        Once this has returned, the other voters do not need that node any more, even after a power cut of all.
+        Once this returns, the remaining voters no longer depend on that node, even if they all lose power.
 
         Raises:
-            ClusterRefused: The node has no vote (reason "not-found"), or it is the last voter ("invalid"). Or the
-                remaining voters that are linked with this node and not stopping would have no quorum ("conflict").
-            Unavailable: No majority answered in time: repeat the call.
+            ClusterRefused: The node isn't a voter (reason "not-found"), it is the last voter ("invalid"), or too few of
+                the remaining voters are connected and not shutting down to form a quorum ("conflict").
+            Unavailable: No quorum before the timeout; retry the call.
         """
         await self._change(partial(self._remove, name), seconds_of(timeout), done=lambda voters: name not in voters)
 
@@ -93,25 +94,25 @@ class Voters:
     @on_node_loop
     async def replace(self, name: str, *, timeout: Timeout = 60) -> None:
         """
-        Give a node that lost its data directory a new vote under its old name.
+        Restore a voter that lost its data directory, under the same name.
 
-        Takes the old vote away, waits until the node is started again and linked with this one, and gives it a vote.
-        Safe to repeat, also after an interruption between these steps.
+        This removes the voter, waits until the node has restarted and connected to this one, and adds it again. It is
+        idempotent, even if a previous call was interrupted between these steps.
 
         Raises:
-            ClusterRefused: As for `remove`. Or the node is a worker or this node (reason "conflict"), or no voter ever
-                had this name ("not-found").
-            Unavailable: The node was not linked in time, or no majority answered. The steps that were done stay done.
+            ClusterRefused: As for `remove`; or the node is this node or has the role "worker" (reason "conflict"), or
+                it was never a voter ("not-found").
+            Unavailable: The node didn't connect in time, or there is no quorum. Completed steps aren't rolled back.
         """
-        # `add` would refuse this node too, but only after its vote is gone.
-        self._refuse_self(name)
+        # `add` would also reject this node, but only after it has lost its vote.
+        self._reject_self(name)
         deadline = self._clock.now() + seconds_of(timeout)
         try:
             await self.remove(name, timeout=timeout)
         except ClusterRefused as refused:
             if refused.reason != "not-found":
                 raise
-            self._refuse_stranger(name)
+            self._reject_unknown(name)
         while True:
             try:
                 await self.add(name, timeout=deadline - self._clock.now())
@@ -121,21 +122,21 @@ class Voters:
                     raise
                 if self._clock.now() > deadline:
                     raise Unavailable(
-                        f"the old vote of {name} is gone, and it has no new one yet: {refused}"
+                        f"{name} was removed from the voters but not added again yet: {refused}"
                     ) from refused
             await self._clock.sleep(_RETRY_S)
 
-    def _refuse_self(self, name: str) -> None:
+    def _reject_self(self, name: str) -> None:
         if name == self._running().name:
             raise ClusterRefused(
-                f"{name} is this node, which is not linked with itself: ask another node", reason="conflict"
+                f"{name} is this node, which cannot add itself: send the request to another node", reason="conflict"
             )
 
-    def _refuse_stranger(self, name: str) -> None:
+    def _reject_unknown(self, name: str) -> None:
         """
-        Refuse a node without a vote that never had one, unless it is linked: `add` decides about that.
+        Reject a node that was never a voter, unless it is connected, in which case `add` decides.
 
-        Otherwise `replace` would wait for a node that nobody starts, such as one whose name has a typing error.
+        Otherwise, `replace` would wait until the timeout for a misspelled name.
         """
         engine = self._running().engine
         node = engine.state.nodes.get(name)
@@ -154,11 +155,11 @@ class Voters:
         done: Callable[[list[str]], bool],
     ) -> None:
         """
-        Make *change*, again if another change was faster; return when this node knows the new voters.
+        Apply *change*, retrying after a concurrent change, and wait until this node sees the new voters.
 
         Args:
-            change: Proposes the change within so many seconds.
-            done: Tells from a list of voters whether it has the change.
+            change: Proposes the change, given a timeout in seconds.
+            done: Returns whether a list of voters reflects the change.
         """
         deadline = self._clock.now() + timeout
         while True:

@@ -1,6 +1,4 @@
-"""
-`Webhooks`: lists the deliveries that have failed for good, and has them tried again.
-"""
+"""Listing and replaying dead letters: webhook deliveries that failed permanently."""
 
 from __future__ import annotations
 
@@ -11,7 +9,7 @@ from pydrm.core.state.records.events import DeliveryKey
 from pydrm.core.state.state import State
 from pydrm.manager.dispatch import Timeout, on_node_loop, seconds_of
 from pydrm.manager.lifecycle.node import RunningNode
-from pydrm.manager.proposer import CallersProposer
+from pydrm.manager.proposer import Proposer
 from pydrm.results import FailedDelivery
 from pydrm.system.clock import Clock
 
@@ -21,18 +19,18 @@ REPLAY_PART_MAX = 500
 
 
 class Webhooks:
-    """The type of `ResourceManager.webhooks`."""
+    """Failed webhook deliveries (dead letters), available as `ResourceManager.webhooks`."""
 
     _part = "webhooks"
 
-    def __init__(self, running: Callable[[], RunningNode], proposer: CallersProposer, clock: Clock) -> None:
+    def __init__(self, running: Callable[[], RunningNode], proposer: Proposer, clock: Clock) -> None:
         self._running = running
         self._proposer = proposer
         self._clock = clock
 
     @on_node_loop
     async def failed(self, resource: str | None = None) -> list[FailedDelivery]:
-        """Return the failed deliveries of the webhook *resource*, or of all; the newest is the last."""
+        """Return the failed deliveries of the webhook *resource*, or of all webhooks, oldest first."""
         return await self._running().engine.read(lambda state: _failed(state, resource))
 
     @on_node_loop
@@ -40,15 +38,15 @@ class Webhooks:
         self, resource: str | None = None, *, event_ids: Sequence[str] | None = None, timeout: Timeout = 10
     ) -> int:
         """
-        Try the failed deliveries of the webhook *resource* again, or of all; return their number.
+        Retry the failed deliveries of the webhook *resource*, or of all webhooks, and return how many there are.
 
-        Returns before they are delivered. A receiver may get an event twice, even from a webhook with `at_most_once`.
+        This doesn't wait for delivery. A receiver may get an event twice, even if the webhook sets `at_most_once`.
 
         Args:
-            event_ids: Try only the deliveries of these events.
+            event_ids: Only retry the deliveries of these events.
 
         Raises:
-            Unavailable: No majority answered within *timeout* seconds. Some deliveries may be tried; repeat the call.
+            Unavailable: No quorum before the timeout. Some deliveries may still be replayed; retry the call.
         """
         wanted = None if event_ids is None else set(event_ids)
         failed = [row for row in await self.failed(resource) if wanted is None or row.event_id in wanted]

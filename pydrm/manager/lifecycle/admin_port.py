@@ -1,4 +1,4 @@
-"""`AdminPort`: the admin API of a manager that opens it by itself, from its start until it was stopped."""
+"""The admin API of a manager created by `ResourceManager.load`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _log = get_logger("pydrm.manager.admin_port")
 
 
 class AdminPort:
-    """Stays open when the node ends by itself: its probes say so."""
+    """Serves the admin API from `start` to `stop`. It stays up if the node fails, so that probes can report it."""
 
     def __init__(self, manager: Manager, config: Config) -> None:
         self._server = AdminServer.of(manager, config)
@@ -21,10 +21,10 @@ class AdminPort:
 
     def open(self) -> None:
         """
-        Listen, and answer soon, while the node joins. Idempotent.
+        Bind the address and start serving in the background while the node joins. Idempotent.
 
         Raises:
-            ConfigurationError: The address cannot be bound, or a file for tokens or TLS cannot be used.
+            ConfigurationError: The address can't be bound, or a token or TLS file is unusable.
         """
         self._server.listen()
         if self._starting is None:
@@ -35,7 +35,7 @@ class AdminPort:
         _log.info("the admin API is at %s", self._server.url, extra=event("admin.listening"))
 
     async def close(self) -> None:
-        """Return when the open requests are answered, or after a second. Idempotent."""
+        """Stop serving, waiting up to a second for pending requests. Idempotent."""
         starting, self._starting = self._starting, None
         if starting is not None:
             starting.cancel()

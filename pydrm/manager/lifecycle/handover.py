@@ -1,4 +1,4 @@
-"""`Handover`: has the other nodes take the resources of a node that stops."""
+"""Moves the resources of a stopping node to the other nodes."""
 
 from __future__ import annotations
 
@@ -20,20 +20,22 @@ logger = get_logger("pydrm.node")
 
 POLL_S = 0.01
 
-# How many resources a line of the log names.
+# How many resources a log message lists.
 _NAMED = 20
 
-# The part of `drain_timeout` after which all is to be handed over: the rest is a reserve.
+# The fraction of `drain_timeout` in which the handover should finish. The rest is a safety margin.
 _DRAIN_AIM = 0.7
 
-# A change of leader looks like a lost majority for as long as the election takes.
+# During a leader election, the quorum briefly appears to be lost.
 MAJORITY_LOST_S = 1.0
 
 
 class Handover:
     """
+    The handover of one node's resources at shutdown.
+
     Args:
-        has_failed: Whether the node has failed, which ends the handover.
+        has_failed: Returns whether the node has failed, which aborts the handover.
     """
 
     def __init__(
@@ -99,6 +101,6 @@ class Handover:
 
 
 def _too_slow(seconds: float, moved: int, left: int) -> str:
-    """Why a node could not hand over in time, and how much more time that would have taken."""
+    """Describe a handover that timed out, with an estimate of the time still needed."""
     rest = f", and the rest would take {math.ceil(left * seconds / moved)} s more" if moved > 0 else ""
-    return f"drain_timeout is over{rest}"
+    return f"drain_timeout elapsed{rest}"

@@ -1,12 +1,12 @@
 """
-`RunningNode`: one run of a node, with the engine, the warden and the agent that it connects.
+One run of a node, wiring together its engine, supervisor and agent. A run has four phases:
 
-    joining   the engine runs; the node waits until the cluster is formed and its own Join is applied
-    working   the agent holds the resources that the state assigns to this node
+    joining   the engine is running; the node waits until the cluster is formed and its own Join is applied
+    working   the agent holds the resources assigned to this node
     leaving   the node hands over its resources (drain), closes those that no other node takes, and resigns its lease
-    over      nothing of the node runs any more
+    stopped   all tasks and threads of the node have finished
 
-After a failure the node hands over nothing: the other nodes wait until its lease is over.
+A failed node skips the handover, and the other nodes wait for its lease to expire.
 """
 
 from __future__ import annotations
@@ -57,10 +57,10 @@ AGENT_END_TIMEOUT_S = 1.0
 
 class RunningNode:
     """
-    Make it on the app's loop and call `start` once.
+    One run of a node. Create it on the app's event loop and call `start` once.
 
     Attributes:
-        failure: Why the node stopped by itself; None if it did not.
+        failure: The error that stopped the node, if any.
     """
 
     def __init__(self, config: Config, kinds: Kinds, host: Host, hooks: HoldHooks, abilities: Abilities) -> None:
@@ -73,14 +73,14 @@ class RunningNode:
         self._stopping = asyncio.Event()
         self._begun = asyncio.Event()
         self._joined: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        # Reading the exception keeps asyncio from warning that nobody waited for it.
+        # Mark the exception as retrieved, so that asyncio doesn't log it.
         self._joined.add_done_callback(lambda joined: joined.cancelled() or joined.exception())
         self._run: asyncio.Task[None] | None = None
         self._process = os.getpid()
         self._wire(kinds, host, hooks, abilities)
 
     def _wire(self, kinds: Kinds, host: Host, hooks: HoldHooks, abilities: Abilities) -> None:
-        """Make the warden and the engine, which share a thread, and the agent, which runs on the app's loop."""
+        """Create the supervisor and the engine, which share a thread, and the agent, which runs on the app's loop."""
         config = self._config
         app = Mailbox(asyncio.get_running_loop())
         fence = Fence()
@@ -160,14 +160,14 @@ class RunningNode:
     # --- starting and stopping ---------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Start the node in a task of its own."""
+        """Start the node in a background task."""
         self._run = asyncio.create_task(self._run_to_the_end(), name=f"pydrm {self.name}")
-        # `wait_closed` raises the exception. Without a caller there, the log has it.
+        # Mark the exception as retrieved: it is logged, and `wait_closed` raises it.
         self._run.add_done_callback(lambda run: run.cancelled() or run.exception())
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop:
-        """The app's event loop, on which this node was made."""
+        """The app's event loop, on which this node was created."""
         return self._joined.get_loop()
 
     @property
@@ -176,12 +176,12 @@ class RunningNode:
 
     @property
     def is_in_parent(self) -> bool:
-        """Whether this process was forked from the one in which the node runs. Nothing of the node runs here."""
+        """Whether the node runs in a parent process from which this one was forked."""
         return self._process != os.getpid()
 
     @property
     def is_leaving(self) -> bool:
-        """Whether the node was asked to stop, or has failed. It may have ended since."""
+        """Whether the node was asked to stop or has failed. It may already have stopped."""
         return self._stopping.is_set()
 
     @property
@@ -189,7 +189,7 @@ class RunningNode:
         return Quorum.seen_by(self.name, self.engine.state, self.engine.status())
 
     async def until_begun(self, timeout: float) -> None:
-        """Return when the engine takes requests, when the node has failed, or after *timeout* seconds."""
+        """Wait until the engine accepts requests or the node fails, for at most *timeout* seconds."""
         if not self._begun.is_set():
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(timeout):
@@ -200,37 +200,37 @@ class RunningNode:
         return self._joined.done() and self._joined.exception() is None
 
     async def stop(self) -> None:
-        """Make the node leave; return when nothing of it runs any more. Raises nothing; `wait_closed` does."""
+        """Leave the cluster and wait until the node has stopped. Errors are raised by `wait_closed`, not here."""
         self._stopping.set()
         if self._run is not None and not self.is_in_parent:
             await asyncio.wait({self._run})
 
     def fail(self, error: BaseException) -> None:
-        """Stop the node because of *error*, without handing over. Only the first error counts."""
+        """Stop the node because of *error*, without a handover. Only the first error is recorded."""
         if self.failure is None:
             self.failure = error
             logger.error(
-                "node %s stops: %s", self._config.node, error, extra=event("node.failed", node=self._config.node)
+                "node %s is stopping: %s", self._config.node, error, extra=event("node.failed", node=self._config.node)
             )
         self._stopping.set()
 
     async def until_joined(self) -> None:
         """
-        Return once the node has joined, which gives it a lease.
+        Wait until the node has joined and holds a lease.
 
         Raises:
-            Unavailable: The node was stopped before.
-            DrmError: The node failed before.
+            Unavailable: The node was stopped before it joined.
+            DrmError: The node failed before it joined.
         """
         await asyncio.shield(self._joined)
 
     async def wait_closed(self) -> None:
         """
-        Return when nothing of the node runs any more. Cancelling this does not cancel the node.
+        Wait until the node has stopped. Cancelling this doesn't affect the node.
 
         Raises:
             ConfigurationError: The address, the TLS files or the data directory cannot be used.
-            DrmError: The node stopped by itself for this reason; usually Superseded or DiskFailed.
+            DrmError: The error that stopped the node, usually Superseded or DiskFailed.
         """
         if self._run is not None and not self.is_in_parent:
             await asyncio.shield(self._run)
@@ -250,8 +250,8 @@ class RunningNode:
 
     async def _join_work_and_leave(self) -> None:
         progress = asyncio.create_task(self._log_progress(), name="pydrm progress")
-        # Not in a TaskGroup, which would wait for its tasks without a limit: a handler that refuses to end must not
-        # keep the engine from stopping, because the engine renews the lease.
+        # A TaskGroup would wait for its tasks indefinitely. A handler that ignores cancellation must not prevent the
+        # engine from stopping, because the engine renews the lease.
         agent = asyncio.create_task(self.agent.run(), name="pydrm agent")
         agent.add_done_callback(self._agent_ended)
         lease_end = self._host.call_repeatedly(lambda: self._new_lease_end().look, f"pydrm-{self.name}-lease")
@@ -269,10 +269,11 @@ class RunningNode:
             describing.cancel()
             await self.engine.stop()
             agent.cancel()
-            _, refusing = await asyncio.wait({agent, progress, upgrade, describing}, timeout=AGENT_END_TIMEOUT_S)
-            if refusing:
+            _, pending = await asyncio.wait({agent, progress, upgrade, describing}, timeout=AGENT_END_TIMEOUT_S)
+            if pending:
                 logger.error(
-                    "handlers that do not end are left running", extra=event("node.not_closed", node=self._config.node)
+                    "some handlers ignored cancellation and are still running",
+                    extra=event("node.not_closed", node=self._config.node),
                 )
             lease_end.stop()
 
@@ -283,7 +284,7 @@ class RunningNode:
     # --- joining -----------------------------------------------------------------------------------------------------
 
     async def _log_progress(self) -> None:
-        # Once as a warning, because an app that has not set up logging seems to hang otherwise.
+        # Log the first message as a warning; otherwise an app without logging configured appears to hang.
         level = logging.WARNING
         while not self._joined.done():
             await self._clock.sleep(PROGRESS_S)
@@ -295,7 +296,7 @@ class RunningNode:
             await self._warn_of_missing_vote()
 
     async def _warn_of_missing_vote(self) -> None:
-        """Warn once each time that this node turns out to run without a vote."""
+        """Log a warning each time this node finds that it has no vote."""
         warned = ""
         while True:
             if self.lease.valid(self._clock.now()):
@@ -307,7 +308,7 @@ class RunningNode:
 
     @property
     def waits_for(self) -> str:
-        """Why the node has not joined yet, or no majority answers it, in words and as far as it knows."""
+        """A description of why the node hasn't joined yet or has no quorum."""
         status = self.engine.status()
         if status.problem:
             return status.problem
@@ -329,21 +330,20 @@ class RunningNode:
             await handover.run()
         left = await self.agent.close()
         if left:
-            logger.error("%d resources do not close", left, extra=event("node.not_closed", node=self._config.node))
+            logger.error("%d resources failed to close", left, extra=event("node.not_closed", node=self._config.node))
         self.supervisor.resign()
-        # While a resource may still be open here, the lease must run out: no other node may open it earlier.
+        # If a resource may still be open here, let the lease expire so that no other node opens it earlier.
         if is_member and not left and self.failure is None:
             with contextlib.suppress(DrmError):
                 resign = Resign(self._config.node, self.agent.incarnation)
                 await self.engine.propose(resign, timeout=RESIGN_TIMEOUT_S)
 
     def _cut_what_is_over(self, loop: asyncio.AbstractEventLoop) -> None:
-        # Not through the mailbox, which takes a lock. A loop that is closed runs no handlers, so its error means
-        # nothing.
+        # Bypass the mailbox, which takes a lock. A closed loop runs no handlers, so that error can be ignored.
         with contextlib.suppress(RuntimeError):
             loop.call_soon_threadsafe(self.agent.cut_what_is_over)
 
-    # --- the warden's listener, called on the app's loop -------------------------------------------------------------
+    # --- the supervisor's listener, called on the app's loop ---------------------------------------------------------
 
     def changed(self, keys: Sequence[AssignmentKey]) -> None:
         self.agent.changed(keys)
@@ -363,7 +363,7 @@ class RunningNode:
         mine = self._config.lease_ttl
         if settings is not None and self._config.is_given("lease_ttl") and settings.lease_ttl_ms != round(mine * 1000):
             logger.warning(
-                "lease_ttl is %g s in this cluster; the %g s in the configuration of %s do not count. To change it: "
+                "lease_ttl is %g s in this cluster; ignoring the %g s in the configuration of %s. To change it: "
                 "pydrm settings set lease_ttl %g",
                 settings.lease_ttl_ms / 1000,
                 mine,
@@ -405,16 +405,16 @@ def _security(config: Config) -> Security:
     return Security(TlsFiles(config.tls_cert, config.tls_key, config.tls_ca))
 
 
-def refuse_green_threads() -> None:
+def reject_green_threads() -> None:
     """
-    Raise ConfigurationError if threads here are not real ones.
+    Raise ConfigurationError if gevent or eventlet has monkey-patched threading.
 
-    A node renews its lease, and cuts its connections at the end of it, on threads that run while the app computes.
+    A node needs OS threads to renew its lease, and to close connections when it expires, while the app is busy.
     """
     library = _thread.start_new_thread.__module__.partition(".")[0]
     if library in ("gevent", "eventlet"):
         message = (
-            f"{library} has replaced the threads of this process, and a node needs real ones; "
-            "run the node in a process of its own, as with `pydrm run`, and use pydrm.Client here"
+            f"{library} has monkey-patched threading, but a node needs OS threads; "
+            "run the node in a separate process, for example with `pydrm run`, and use pydrm.Client here"
         )
         raise ConfigurationError(message)

@@ -1,8 +1,8 @@
 """
-`add_configured`: adds the resources, sources and budgets in a node's settings to the cluster that it has joined.
+Adds the resources, sources and budgets from a node's configuration after it joins the cluster.
 
-Those that the cluster has already stay as they are: the app or an operator may have changed them. A warning names those
-that differ.
+Existing ones are left unchanged, because the app or an operator may have modified them. Differences are logged as a
+warning.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from pydrm.errors import Unavailable
 from pydrm.manager.api.budgets import groups_limited_by, groups_named, has_limits_of
 from pydrm.manager.definitions import DefinitionBuilder
 from pydrm.manager.lifecycle.node import RunningNode
-from pydrm.manager.proposer import CallersProposer
+from pydrm.manager.proposer import Proposer
 from pydrm.manager.views.rows import defined_resource
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
@@ -30,11 +30,11 @@ logger = get_logger("pydrm.manager.seeding")
 
 # How long to wait for the other voters. Otherwise the first of several nodes that start together would open all
 # resources, and then hand over most of them.
-COMPANY_TIMEOUT_S = 1.0
+PEERS_TIMEOUT_S = 1.0
 POLL_S = 0.02
 REQUEST_TIMEOUT_S = 10.0
 
-# How many differences are named in the log.
+# How many differences the warning lists.
 SHOWN_MAX = 50
 
 
@@ -44,20 +44,20 @@ async def add_configured(
     running: Callable[[], RunningNode],
     *,
     builder: DefinitionBuilder,
-    proposer: CallersProposer,
+    proposer: Proposer,
     clock: Clock,
 ) -> None:
     """
-    Add everything in *config* that the cluster lacks; return when the cluster has it. Repeats requests without a limit.
+    Add everything in *config* that is missing from the cluster, retrying indefinitely.
 
     Args:
-        running: Raises Unavailable if the node does not run any more.
+        running: Raises Unavailable once the node has stopped.
 
     Raises:
-        InvalidResource: A resource does not fit its kind.
+        InvalidResource: A definition is invalid.
         Unavailable: The node was stopped.
     """
-    # Only where the cluster lacks them: a restart must not wait.
+    # Only consider missing resources, so that a restart doesn't wait.
     needs_labels = any(
         "requires" in item.fields and item.id not in node.engine.state.records for item in config.resources
     )
@@ -65,13 +65,13 @@ async def add_configured(
         await _wait_for_protocol(node, clock)
     for budget in config.budgets:
         for group in groups_named(budget.group, node.engine.state):
-            # The cluster decides whether the group has a limit already: this node's state may be too old to tell.
+            # Let the cluster check whether the group already has a limit, since this node's state may be stale.
             command = replace(budget, group=group, if_absent=True)
             while not await _try(proposer.propose(command, REQUEST_TIMEOUT_S), running):
                 await clock.sleep(POLL_S)
     absent = [item for item in (*config.resources, *config.sources) if item.id not in node.engine.state.records]
     if absent:
-        await _wait_for_company(config, node, clock)
+        await _wait_for_peers(config, node, clock)
         await _wait_for_newest_protocol(node, clock)
         definitions = await builder.definitions(absent)
         while not await _try(proposer.add(definitions, REQUEST_TIMEOUT_S, if_absent=True), running):
@@ -80,7 +80,7 @@ async def add_configured(
 
 
 def _warn_of_differences(config: Config, state: State) -> None:
-    """Log the definitions that differ from the cluster's: a changed file would otherwise seem to be in force."""
+    """Warn about definitions that differ from the cluster's; otherwise an edited file would appear to be applied."""
     resources = [
         f"{'source' if item.kind.startswith(SOURCE_PREFIX) else 'resource'} {item.id!r} ({', '.join(fields)})"
         for item in (*config.resources, *config.sources)
@@ -95,8 +95,8 @@ def _warn_of_differences(config: Config, state: State) -> None:
     if differing:
         more = f" and {len(differing) - SHOWN_MAX} more" if differing[SHOWN_MAX:] else ""
         logger.warning(
-            "the cluster has another version of what the configuration has, and keeps it: %s%s. `pydrm apply CONFIG` "
-            "puts the configuration in force, and so do drm.add and drm.budgets.set",
+            "the configuration differs from the cluster, which keeps its own version: %s%s. To apply the "
+            "configuration, use `pydrm apply CONFIG`, or drm.add and drm.budgets.set",
             ", ".join(differing[:SHOWN_MAX]),
             more,
             extra=event("config.differs", node=config.node),
@@ -105,10 +105,10 @@ def _warn_of_differences(config: Config, state: State) -> None:
 
 async def _try(request: Awaitable[object], running: Callable[[], RunningNode]) -> bool:
     """
-    Return whether *request* was answered. Raises Unavailable only if the node has stopped: else retrying helps.
+    Await *request* and return whether it succeeded. Raise Unavailable only if the node has stopped.
 
-    Wait before the next try. The engine stops a little before its node does, and then refuses every request at once:
-    without a pause, the loop would never get to the rest of the stop.
+    The caller must sleep before retrying. The engine stops slightly before the node and then rejects requests
+    immediately, so a busy retry loop would block the rest of the shutdown.
     """
     try:
         await request
@@ -120,16 +120,16 @@ async def _try(request: Awaitable[object], running: Callable[[], RunningNode]) -
 
 async def _wait_for_protocol(node: RunningNode, clock: Clock) -> None:
     """
-    Return when all nodes have told their labels, or had the time to.
+    Wait briefly until all nodes have reported their labels.
 
-    A new cluster puts protocol 2 in force soon after its nodes have joined. A resource that is added before goes to any
+    A new cluster activates protocol 2 soon after its nodes join. A resource added before then may be placed on any
     node.
     """
-    deadline = clock.now() + COMPANY_TIMEOUT_S
-    while not _have_said_all(node.engine.state):
+    deadline = clock.now() + PEERS_TIMEOUT_S
+    while not _all_traits_known(node.engine.state):
         if clock.now() >= deadline:
             logger.warning(
-                "connections_per_node and requires do not count before protocol 2 is in force: see `pydrm upgrade`",
+                "connections_per_node and requires have no effect until protocol 2 is active: see `pydrm upgrade`",
                 extra=event("config.differs", node=node.name),
             )
             return
@@ -138,18 +138,18 @@ async def _wait_for_protocol(node: RunningNode, clock: Clock) -> None:
 
 async def _wait_for_newest_protocol(node: RunningNode, clock: Clock) -> None:
     """Wait briefly if a new cluster is about to raise its protocol: only then does it record who added a resource."""
-    deadline = clock.now() + COMPANY_TIMEOUT_S
+    deadline = clock.now() + PEERS_TIMEOUT_S
     while node.supervisor.upgrade_wait.is_over and raisable(node.engine.state) is not None and clock.now() < deadline:
         await clock.sleep(POLL_S)
 
 
-def _have_said_all(state: State) -> bool:
+def _all_traits_known(state: State) -> bool:
     living = [name for name, known in dict(state.nodes).items() if known.lives]
     return in_force(state.settings, 2) and all(name in state.traits for name in living)
 
 
-async def _wait_for_company(config: Config, node: RunningNode, clock: Clock) -> None:
-    deadline = clock.now() + COMPANY_TIMEOUT_S
+async def _wait_for_peers(config: Config, node: RunningNode, clock: Clock) -> None:
+    deadline = clock.now() + PEERS_TIMEOUT_S
     while clock.now() < deadline:
         others = [node.engine.state.nodes.get(name) for name in config.peers]
         if all(other is not None and other.state is NodeState.ALIVE for other in others):

@@ -1,9 +1,8 @@
 """
-Signals that ask a process to end: the first one has its node hand over, the second one ends it at once.
+Termination signals: the first one starts a handover, and the second one exits immediately.
 
-The handlers are set with `signal.signal`, not with those of the event loop. A forked child, such as a worker of a
-process pool, shares the socket by which a loop learns of signals: one that ends the child would end the node of its
-parent.
+Handlers are installed with `signal.signal` rather than on the event loop. A forked child, such as a process pool
+worker, shares the loop's wakeup socket, so a signal sent to the child would stop the parent's node.
 """
 
 from __future__ import annotations
@@ -29,77 +28,80 @@ _SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 _DEADLY = (signal.SIGTERM, signal.SIGHUP)
 
 
-# `timeout` and some process managers send a signal to the process and to its group. It comes twice then, and is one.
+# `timeout` and some process managers signal both the process and its group. Count that as one signal.
 _ONE_SIGNAL_S = 0.05
 
 
 @contextlib.asynccontextmanager
 async def until_signal() -> AsyncIterator[None]:
     """
-    Cancel the body at the first SIGTERM, SIGINT or SIGHUP, and go on after it.
+    Cancel the body on the first SIGTERM, SIGINT or SIGHUP, and continue after the block.
 
-    A signal that was ignored before stays ignored: `nohup` ignores SIGHUP so that a process outlives the login.
+    Ignored signals remain ignored: `nohup` ignores SIGHUP so that a process survives logout.
 
     Raises:
-        ConfigurationError: It is not called on the main thread, the only one that may have handlers for signals.
+        ConfigurationError: The caller isn't on the main thread, where signal handlers must be installed.
     """
     loop = asyncio.get_running_loop()
 
     def end() -> None:
-        # The timeout raises RuntimeError if it is over: the body has ended by itself.
+        # `reschedule` raises RuntimeError if the body has already finished.
         with contextlib.suppress(RuntimeError):
-            life.reschedule(loop.time())
+            scope.reschedule(loop.time())
 
     try:
-        heard = _Heard([number for number in _SIGNALS if signal.getsignal(number) is not signal.SIG_IGN], end)
+        listener = _SignalListener(
+            [number for number in _SIGNALS if signal.getsignal(number) is not signal.SIG_IGN], end
+        )
     except ValueError:
-        message = "signals reach the main thread alone; elsewhere, use `async with` and `wait_closed`"
+        message = "signals can only be handled in the main thread; elsewhere, use `async with` and `wait_closed`"
         raise ConfigurationError(message, field="run") from None
     try:
-        async with asyncio.timeout(None) as life:
+        async with asyncio.timeout(None) as scope:
             yield
     except TimeoutError:
-        if not life.expired():
+        if not scope.expired():
             raise
     finally:
-        # After a signal the handlers stay: a second one has to end the process while the node hands over.
-        if not heard.number:
-            heard.forget()
+        # Keep the handlers after a signal, so that a second one can exit the process during the handover.
+        if not listener.number:
+            listener.restore()
 
 
-class LeavingAtSignal:
+class CancelOnSignal:
     """
-    Has a SIGTERM or SIGHUP that would end the process at once cancel the current task instead, so that the node hands
-    over when the task leaves `async with drm`.
+    Turns a fatal SIGTERM or SIGHUP into a cancellation of the current task, so that `async with drm` can hand over.
 
-    Signals for which the app, a web server or `until_signal` has a handler, or that are ignored, are left alone. So are
-    all if this is not the main thread.
+    Signals that are ignored, or already handled by the app, a web server or `until_signal`, are left alone. Outside the
+    main thread, this class does nothing.
     """
 
     def __init__(self) -> None:
-        self._heard: _Heard | None = None
+        self._listener: _SignalListener | None = None
         task = asyncio.current_task()
         if task is not None:
             with contextlib.suppress(ValueError):
-                self._heard = _Heard(
+                self._listener = _SignalListener(
                     [number for number in _DEADLY if signal.getsignal(number) is signal.SIG_DFL], task.cancel
                 )
 
-    def over(self) -> None:
-        """Raise SystemExit if a signal came: the node has handed over, so the process may end as the signal asked."""
-        if self._heard is not None:
-            self._heard.forget()
-            if self._heard.number:
+    def close(self) -> None:
+        """Restore the handlers after the handover, and raise SystemExit if a signal was received."""
+        if self._listener is not None:
+            self._listener.restore()
+            if self._listener.number:
                 raise SystemExit(0)
 
 
-class _Heard:
+class _SignalListener:
     """
+    Installs a handler for the signals *numbers*.
+
     Args:
         call: Called on the running loop when the first of *numbers* arrives.
 
     Attributes:
-        number: The signal that came; 0 if none did.
+        number: The signal received, or 0.
 
     Raises:
         ValueError: This is not the main thread.
@@ -117,8 +119,8 @@ class _Heard:
             self._before[number] = signal.signal(number, self._handler)
         _all.append(self)
 
-    def forget(self) -> None:
-        """Give each signal the handler that it had, unless there is another one by now."""
+    def restore(self) -> None:
+        """Restore the previous handlers, except where another handler was installed since."""
         for number, before in self._before.items():
             if signal.getsignal(number) is self._handler:
                 signal.signal(number, before if before is not None else signal.SIG_DFL)
@@ -126,7 +128,7 @@ class _Heard:
             _all.remove(self)
 
     def _on_signal(self, number: int, frame: FrameType | None) -> None:
-        """Note the signal. Runs wherever the main thread is, so the rest is for the loop."""
+        """Record the signal. This may interrupt the main thread anywhere, so defer everything else to the loop."""
         if self.number:
             if time.monotonic() - self._at_s > _ONE_SIGNAL_S:
                 os._exit(128 + number)
@@ -149,13 +151,15 @@ class _Heard:
 
 # --- forks -----------------------------------------------------------------------------------------------------------
 
-_all: list[_Heard] = []
+_all: list[_SignalListener] = []
 
 
 class _Fork(threading.local):
     """
+    Per-thread state during a fork.
+
     Attributes:
-        mask: The signals that this thread had blocked before it forked; None: nothing was changed.
+        mask: The thread's signal mask before the fork, or None if it wasn't changed.
     """
 
     mask: set[int | signal.Signals] | None = None
@@ -165,7 +169,7 @@ _fork = _Fork()
 
 
 def _before_fork() -> None:
-    """Have signals wait: Python drops one that reaches the child before the child has begun."""
+    """Block signals, because Python drops any that reach the child before it has initialized."""
     _fork.mask = signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS) if _all else None
 
 
@@ -175,12 +179,12 @@ def _after_fork() -> None:
 
 
 def _begin_child() -> None:
-    """Have a child that was just forked end by a signal as any other process."""
-    for heard in reversed([*_all]):
+    """Restore the previous signal handling in a newly forked child."""
+    for listener in reversed([*_all]):
         with contextlib.suppress(ValueError):
-            heard.forget()
+            listener.restore()
     _after_fork()
 
 
-# Once for the process: a hook cannot be taken back.
+# Register once per process, because fork hooks can't be removed.
 os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_begin_child)

@@ -1,7 +1,7 @@
 """
-`UpgradeFile`: keeps in the data directory how long all nodes have been able to apply a newer protocol.
+Persists how long all nodes have supported a newer protocol, in a file in the data directory.
 
-A restarted node counts on from there; see `agent.leader.upgrade`. Older versions of pydrm pass the file over.
+A restarted node resumes the timer from there; see `agent.leader.upgrade`. Older versions of pydrm ignore the file.
 """
 
 from __future__ import annotations
@@ -20,23 +20,23 @@ _log = get_logger("pydrm.node")
 
 _NAME = "upgrade.json"
 
-_LOOK_AGAIN_S = 2.0
-# Each write waits for the disk, which the journal needs too. A node that dies loses this much of its count.
-_SAVE_AGAIN_S = 60.0
+_POLL_S = 2.0
+# Each write competes with the write-ahead log for the disk. A crash loses at most this much of the timer.
+_SAVE_INTERVAL_S = 60.0
 
 
 class UpgradeFile:
     def __init__(self, data_dir: Path | None, host: Host, wait: UpgradeWait) -> None:
-        """*data_dir* is None for a node that keeps everything in memory. Then nothing is read or written."""
+        """If *data_dir* is None, the node is in-memory and nothing is read or written."""
         self._path = data_dir / _NAME if data_dir is not None else None
         self._disk = host.disk
         self._clock: Clock = host.clock
         self._wait = wait
-        # Not the app's own threads, which may all be busy.
+        # Avoid the app's default executor, whose threads may all be busy.
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="pydrm-upgrade")
 
     async def read(self) -> None:
-        """Have the node count on from what the file has. Call it before the engine starts."""
+        """Restore the timer from the file. Call this before the engine starts."""
         if self._path is None:
             return
         try:
@@ -46,22 +46,22 @@ class UpgradeFile:
         except (OSError, CodecError) as error:
             # Not worth stopping for. If the disk is broken, the engine finds out.
             _log.warning(
-                "%s cannot be read (%s): the day before the upgrade is final begins anew",
+                "%s cannot be read (%s): restarting the one-day wait before the upgrade becomes final",
                 self._path,
                 error,
                 extra=event("upgrade.unreadable"),
             )
 
     async def keep(self) -> None:
-        """Write the file while an upgrade waits, until this is cancelled. The engine must have the directory locked."""
+        """Save the timer while an upgrade is pending, until cancelled. The engine must hold the directory lock."""
         if self._path is None:
             return
         kept, saved_at = self._wait.counted, self._clock.now()
         while True:
-            await self._clock.sleep(_LOOK_AGAIN_S)
+            await self._clock.sleep(_POLL_S)
             counted, now = self._wait.counted, self._clock.now()
-            # After each join, too: the next process must know that this one has seen it.
-            is_old = now - saved_at >= _SAVE_AGAIN_S or counted.next_incarnation != kept.next_incarnation
+            # Also save after each join, so that the next process knows that this one has seen it.
+            is_old = now - saved_at >= _SAVE_INTERVAL_S or counted.next_incarnation != kept.next_incarnation
             if not self._wait.waits_for or counted == kept or not is_old:
                 continue
             kept, saved_at = counted, now

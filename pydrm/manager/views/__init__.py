@@ -1,1 +1,1 @@
-"""Turns the replicated state into results for people and programs."""
+"""Read-only views that convert the replicated state into API results."""

@@ -1,4 +1,4 @@
-"""`history_of` and `watch`: the history of the resources, as plain values and in words."""
+"""Resource history as plain values with human-readable descriptions."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from pydrm.core.state.state import State
 from pydrm.results import HistoryEntry
 from pydrm.system.clock import Clock
 
-_LOOK_AGAIN_S = 0.1
+_POLL_S = 0.1
 
 
 def history_of(
     state: State, resource: str | None = None, *, after: int | None = None, since: float | None = None
 ) -> list[HistoryEntry]:
     """
-    Return the history of *resource*, or of all; the newest entry is the last.
+    Return the history of *resource*, or of all resources, oldest first.
 
     Args:
-        after: Only entries with a higher number. Of the entries of all resources, those that are not kept any more are
-            one entry then, with `happened` "missing".
-        since: Only entries from this time on, in seconds since the epoch.
+        after: Only return entries with a higher number. In the history of all resources, discarded entries are then
+            represented by one entry whose `happened` is "missing".
+        since: Only return entries from this time on, in seconds since the epoch.
     """
     last = after or 0
     found = []
@@ -39,13 +39,13 @@ def history_of(
 async def watch(
     state: Callable[[], State], resource: str | None, *, after: int | None, clock: Clock
 ) -> AsyncIterator[HistoryEntry]:
-    """Yield the entries that `history_of` returns, then new ones as they come. *after* None: new ones only."""
+    """Yield the entries after *after*, then new ones as they arrive. If *after* is None, yield only new ones."""
     last = after if after is not None else state().history.next_number - 1
     while True:
         for entry in history_of(state(), resource, after=last):
             last = entry["number"]
             yield entry
-        await clock.sleep(_LOOK_AGAIN_S)
+        await clock.sleep(_POLL_S)
 
 
 def _entry(row: HistoryRow) -> HistoryEntry:
@@ -59,7 +59,7 @@ def _entry(row: HistoryRow) -> HistoryEntry:
         "node": row.node or None,
         "token": row.token or None,
         "detail": row.detail,
-        "text": _in_words(row),
+        "text": _describe(row),
     }
 
 
@@ -74,17 +74,17 @@ def _missing(first: int, last: int) -> HistoryEntry:
         "node": None,
         "token": None,
         "detail": "",
-        "text": f"entries {first} to {last} are not kept any more",
+        "text": f"entries {first} to {last} have been discarded",
     }
 
 
-def _in_words(row: HistoryRow) -> str:
+def _describe(row: HistoryRow) -> str:
     at = f" at {row.by}" if row.by else ""
     match row.happened:
         case Happened.ADDED:
             return f"added{at}, and given to {row.node}" if row.node else f"added{at}"
         case Happened.CHANGED:
-            return f"changed{at}: {row.node} opens it anew"
+            return f"changed{at}: {row.node} reopens it"
         case Happened.MOVES:
             return f"leaves {row.node}{_reason(row)}"
         case Happened.ASSIGNED:
@@ -103,12 +103,12 @@ def _in_words(row: HistoryRow) -> str:
 
 
 def _reason(row: HistoryRow) -> str:
-    """Why a resource has another holder, as the end of a sentence."""
+    """Return why the holder changed, as a clause to append to a sentence."""
     match row.cause:
         case Cause.EXPIRED:
             if row.detail:
                 return f", because {row.by} had not renewed its lease for {row.detail}"
-            return f", because the lease of {row.by} was over" if row.by else ", because a lease was over"
+            return f", because the lease of {row.by} expired" if row.by else ", because a lease expired"
         case Cause.STOPPED:
             return f", because {row.by or row.node} stops"
         case Cause.MOVED:
@@ -116,13 +116,13 @@ def _reason(row: HistoryRow) -> str:
         case Cause.DRAINED:
             return f", because {row.by or row.node} is drained"
         case Cause.BALANCED:
-            return f", because {row.by} has joined" if row.by else ", so that the load is even"
+            return f", because {row.by} has joined" if row.by else ", to rebalance the load"
         case Cause.TRIAL:
             return ", to test whether a node that could not open resources has recovered"
         case Cause.UNFIT:
-            return f", because {row.node} lacks what it needs" if row.happened is Happened.MOVES else ""
+            return f", because {row.node} does not meet its requirements" if row.happened is Happened.MOVES else ""
         case Cause.FULL:
-            return f", because {row.node} may have no more connections" if row.happened is Happened.MOVES else ""
+            return f", because {row.node} is at its connection limit" if row.happened is Happened.MOVES else ""
         case Cause.GIVEN_UP:
             return f", which could not open it{f': {row.detail}' if row.detail else ''}"
         case Cause.FORCED:

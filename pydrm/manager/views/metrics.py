@@ -1,4 +1,4 @@
-"""`reading_of`: the numbers of a node at one moment, for its metrics."""
+"""Collects a snapshot of a node's metrics."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from pydrm.monitoring.sample import ClusterReading, Reading
 
 def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now: float) -> Reading:
     """
-    Read the numbers, on any thread. With 100,000 resources it takes some tenths of a second.
+    Return the current metrics. Thread-safe; takes a few hundred milliseconds with 100,000 resources.
 
     Args:
-        node: The run of the node that goes on, or the last one; None before the first.
+        node: The current or most recent run of the node, or None before the first start.
         now: The time on the node's clock, in seconds.
     """
     status = node.engine.status() if node is not None else None
     has_majority = status is not None and status.has_majority
     has_lease = node is not None and node.lease.valid(now)
-    # A lease bridges an election. Without both, the state is out of date.
+    # The lease covers the gap during an election. With neither quorum nor lease, the state is stale.
     knows_cluster = (has_majority or has_lease) and node is not None and node.engine.state.settings is not None
     lost = {
         "late": counts.dropped_messages,

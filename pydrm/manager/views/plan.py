@@ -1,4 +1,4 @@
-"""`plan_of`: which resources a node would hand over if it stopped now, how long that takes, and whether it is safe."""
+"""Views for maintenance: the effect of stopping a node, and the resources left on a drained node."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from pydrm.errors import ClusterRefused
 from pydrm.manager.views.quorum import Quorum
 from pydrm.results import LeftRow, Plan
 
-# How many resources a node hands over in a second where neither a third party nor a machine is slow.
+# Resources handed over per second when neither the third parties nor the machines are slow.
 _PACE = 500
 
 
 def plan_of(state: State, node: str, quorum: Quorum) -> Plan:
     """
-    Return the plan for a stop of *node*.
+    Return the plan for stopping *node*.
 
     Raises:
         ClusterRefused: There is no such node (reason "not-found").
@@ -41,7 +41,7 @@ def plan_of(state: State, node: str, quorum: Quorum) -> Plan:
         *_room_missing(state, leaving),
     ]
     if state.settings is not None and state.settings.recovering:
-        problems.append("the cluster was recovered, and nothing gets a holder yet")
+        problems.append("the cluster was recovered, and no resources are assigned yet")
     return {
         "without": node,
         "is_safe": not problems,
@@ -54,7 +54,7 @@ def plan_of(state: State, node: str, quorum: Quorum) -> Plan:
 
 
 def _without_takers(state: State, node: str, unheld: Sequence[Assignment]) -> Iterator[str]:
-    """Yield which resources would have no holder, and why the first one would not."""
+    """Yield a problem if resources would be left unassigned, with the reason for the first one."""
     if unheld:
         first = min(unheld, key=lambda assignment: assignment.resource)
         more = f" (and {len(unheld) - 1} more)" if len(unheld) > 1 else ""
@@ -76,11 +76,11 @@ def _room_missing(state: State, leaving: Sequence[StopPlan]) -> Iterator[str]:
 
 
 def _seconds(state: State, moves: int, budgets: dict[str, Budget], groups: Counter[str]) -> float:
-    """Return how long *moves* take at least. Groups wait for their third parties at the same time."""
+    """Return a lower bound for the duration of *moves* moves. The rate limits of different groups run in parallel."""
     waits = [moves / _PACE]
     for group, budget in budgets.items():
         held_back_s = max([holdback.duration_ms / 1000 for holdback in budget.holdbacks], default=0.0)
-        # Each node connects in proportion to its part of the group. That of the node which hands over is not used.
+        # The connect rate is split among nodes by their share of the group. The stopping node's share is unused.
         part = groups[group] / max(sum(list(state.index.groups.get(group, {}).values())), 1)
         connects_s = groups[group] / budget.connects_per_s * (1 + part / 2) if budget.connects_per_s else 0.0
         waits.append(held_back_s + connects_s)
@@ -88,7 +88,7 @@ def _seconds(state: State, moves: int, budgets: dict[str, Budget], groups: Count
 
 
 def left_at(state: State, node: str) -> list[LeftRow]:
-    """Return the resources that *node* holds, or may still have open, sorted by id. Call it on any thread."""
+    """Return the resources that *node* holds or may still have open, sorted by id. Thread-safe."""
     record = state.nodes.get(node)
     if record is None:
         return []
@@ -104,15 +104,15 @@ def left_at(state: State, node: str) -> list[LeftRow]:
             continue
         leaves = departures.get(assignment.key)
         if cordon is None or not cordon.drains:
-            goes_on, why = False, f"{node} is not drained any more"
+            goes_on, why = False, f"{node} is no longer being drained"
         elif leaves is None or leaves.taker is None:
             goes_on, why = False, objections.to(assignment)
         elif leaves.taker in state.cordons:
             goes_on, why = False, "only cordoned nodes could take it"
         elif not leaves.is_good:
-            goes_on, why = False, f"no other node may have one more connection of {assignment.group}"
+            goes_on, why = False, f"all other nodes are at their connection limit for {assignment.group}"
         else:
-            goes_on, why = True, "its turn has not come"
+            goes_on, why = True, "it is queued to move"
         rows.append({"id": assignment.resource, "goes_on": goes_on, "why": why})
     return rows
 

@@ -1,4 +1,4 @@
-"""`Quorum`: the voters that a node can count on right now. May be used on any thread."""
+"""The voters that are currently available, as seen by one node. Thread-safe."""
 
 from __future__ import annotations
 
@@ -14,9 +14,11 @@ from pydrm.engine import EngineStatus
 @attrs.frozen
 class Quorum:
     """
+    One node's view of the quorum.
+
     Attributes:
-        voters: All nodes with a vote.
-        unavailable: Why a voter cannot be counted on, by name: it is "down", "stopping" or "unreachable".
+        voters: The names of all voters.
+        unavailable: The state of each unavailable voter, by name: "down", "stopping" or "unreachable".
         exists: Whether this node has quorum. If not, its state may be out of date.
     """
 
@@ -26,7 +28,7 @@ class Quorum:
 
     @classmethod
     def seen_by(cls, me: str, state: State, status: EngineStatus) -> Quorum:
-        """Return the view of the node *me*. A lease outlasts its node, so the links count too."""
+        """Return the view of the node *me*. A lease outlives a crashed node, so connections are checked too."""
         unavailable = {}
         for name in status.voters:
             node = state.nodes.get(name)
@@ -61,7 +63,7 @@ class Quorum:
         if self._available(without) >= _needed(voters):
             return ""
         others = "".join(f", and {name} is {why}" for name, why in sorted(self.unavailable.items()) if name != without)
-        return f"no majority would be left: of {voters} voters, {_needed(voters)} have to run{others}"
+        return f"quorum would be lost: {_needed(voters)} of {voters} voters must be running{others}"
 
 
 def missing_votes(state: State) -> dict[str, str]:

@@ -1,7 +1,8 @@
 """
-The state as plain values, for `ResourceManager`, the admin API and the commands.
+The replicated state as plain values, for `ResourceManager`, the admin API and the CLI.
 
-The functions may run on any thread: each copies a table as a whole. Two tables may be from slightly different moments.
+These functions are thread-safe: each table is copied atomically, though two tables may be from slightly different
+moments.
 """
 
 from __future__ import annotations
@@ -41,23 +42,23 @@ __all__ = [
 CLOSED = "closed"
 UNKNOWN = "unknown"
 
-# What the end of a lease does not change.
+# Conditions that persist after the lease expires.
 _LASTING = (Condition.FAILED, Condition.STUCK)
 
 SORTED_MAX = 5000
 
-_NEEDS_LOOKED_AT = 10_000
+_REQUIREMENTS_CHECKED_MAX = 10_000
 
 
 def assignment_views(
     state: State, keys: Iterable[AssignmentKey] | None = None, *, fenced: str = ""
 ) -> list[AssignmentView]:
     """
-    Return all assignments, or those of *keys* in that order; keys without an assignment are left out.
+    Return all assignments, or those of *keys* in the given order. Keys without an assignment are skipped.
 
     Args:
-        fenced: The name of this node, if its lease is over. It has closed all that the state still has as held there,
-            and cannot know what is open elsewhere.
+        fenced: This node's name if its lease has expired. It has then closed the resources that the state still shows
+            as held here, and can't know which are open elsewhere.
     """
     found = state.assignments.values() if keys is None else [state.assignments.get(key) for key in keys]
     unheld = Unassigned(state)
@@ -65,7 +66,7 @@ def assignment_views(
 
 
 def defined_resource(state: State, id: str) -> Resource | None:
-    """Return the definition of the resource *id*; None if there is none, or the resource is being removed."""
+    """Return the definition of the resource *id*, or None if it doesn't exist or is being removed."""
     record, assignment = state.records.get(id), state.assignments.get((id, 0))
     if record is None:
         return None
@@ -77,7 +78,7 @@ def defined_resource(state: State, id: str) -> Resource | None:
 
 
 def audit_rows(state: State) -> list[ReleaseRow]:
-    """Return the values of `ResourceManager.audit`."""
+    """Return the result of `ResourceManager.audit`."""
     return [
         {"number": number, "id": entry.resource, "node": entry.node, "token": entry.token, "reason": entry.reason}
         for number, entry in sorted(dict(state.audit).items())
@@ -85,7 +86,7 @@ def audit_rows(state: State) -> list[ReleaseRow]:
 
 
 def resource_rows(state: State, *, fenced: str = "") -> list[ResourceRow]:
-    """Return the values of `ResourceManager.resources`. *fenced* is as for `assignment_views`."""
+    """Return the result of `ResourceManager.resources`. See `assignment_views` for *fenced*."""
     views = {view.resource: view for view in assignment_views(state, fenced=fenced)}
     rows: list[ResourceRow] = []
     for id, record in _by_id(state.records.items()):
@@ -106,7 +107,7 @@ def resource_rows(state: State, *, fenced: str = "") -> list[ResourceRow]:
 
 
 def _by_id(records: list[tuple[str, Record]]) -> Iterator[tuple[str, Record]]:
-    """Yield *records* in order. Sorting them at once would keep all other threads waiting, with 100,000 for 80 ms."""
+    """Yield *records* sorted by id. Sort in chunks, because sorting 100,000 at once holds the GIL for 80 ms."""
     id = itemgetter(0)
     parts = [sorted(records[start : start + SORTED_MAX], key=id) for start in range(0, len(records), SORTED_MAX)]
     return merge(*parts, key=id)
@@ -174,7 +175,7 @@ def _cordon(cordon: Cordon | None) -> str:
 
 
 def _lacks_share(node: Node, state: State, passed_over: Collection[str]) -> str:
-    """Return why *node* does not have its share of the resources; or ""."""
+    """Return why *node* holds less than its share of the resources, or ""."""
     evenness, cordon = state.evenness, state.cordons.get(node.name)
     if cordon is not None:
         since = f" since {datetime.fromtimestamp(cordon.since_ms / 1000, UTC):%Y-%m-%d %H:%M} UTC"
@@ -187,29 +188,29 @@ def _lacks_share(node: Node, state: State, passed_over: Collection[str]) -> str:
         )
     times = next((len(one.losses_ms) for one in evenness.unstable if one.node == node.name and one.passed_over), 0)
     if node.name in passed_over and not times:
-        return "holds a resource that may end it, and gets no other one meanwhile"
+        return "holds a resource suspected of crashing nodes, and gets no others meanwhile"
     if node.name in passed_over:
-        return f"ended {times} times in ten minutes without handing over, and is passed over for a while"
+        return f"went down {times} times in ten minutes without handing over, and is skipped for a while"
     if node.lives and (0 < evenness.counted < node.incarnation or node.name in evenness.uncordoned):
-        return "gets its share when no node has joined for a while, or by: pydrm balance"
+        return "awaits rebalancing, which starts when no node has joined for a while, or with: pydrm balance"
     return _fits_nothing(node, state) if node.lives and not state.traits.are_alike else ""
 
 
 def _fits_nothing(node: Node, state: State) -> str:
-    """Return what *node* lacks to hold any resource that other nodes hold; "" if it can hold one, or there is none."""
+    """Return why *node* can't hold any of the assigned resources, or "" if it can or there are none."""
     lacks = ""
     held = chain.from_iterable(list(lots) for lots in list(state.index.settled.values()))
-    # In most clusters the first one settles it. Each name in `apart` makes another one.
+    # The first set of requirements usually decides. Each distinct `apart` value adds another set.
     for number, (_, needs) in enumerate(held):
         lacks = state.traits.lacks(node.name, needs)
-        if not lacks or number == _NEEDS_LOOKED_AT:
+        if not lacks or number == _REQUIREMENTS_CHECKED_MAX:
             return ""
     return f"can hold none of the resources: it has {lacks}" if lacks else ""
 
 
 def recovery_problem(state: State, leader: str | None) -> str:
     """
-    Return "" or, after `pydrm recover`, a text that no resource gets a holder yet, and when that ends.
+    Return a notice that assignments are suspended after `pydrm recover`, and until when; otherwise "".
 
     Args:
         leader: The name of the leader; None if there is none.
@@ -217,16 +218,16 @@ def recovery_problem(state: State, leader: str | None) -> str:
     settings = state.settings
     if settings is None or not settings.recovering:
         return ""
-    # The leader counts from the moment when it began to lead, which other nodes do not know.
+    # The wait starts when the leader was elected, a time that other nodes don't know.
     until = f"{leader or 'a leader'} has led for {longest_lease_s(state):g} s"
-    return f"recovered as a new cluster: no resource gets a holder or is moved until {until}; that ends by itself"
+    return f"recovered as a new cluster: no resource gets a holder or is moved until {until}; no action is needed"
 
 
 def _view(assignment: Assignment, state: State, fenced: str, unheld: Unassigned) -> AssignmentView:
     holder = assignment.holder
     if holder is None:
         shown, reason = Phase.WAITING.value, ""
-        # The engine's thread writes meanwhile, so the record may be newer than the assignment, or gone.
+        # The engine's thread writes concurrently, so the record may be newer than the assignment, or gone.
         record = state.records.get(assignment.resource)
         if assignment.phase is Phase.PARKED and record is not None and record.parked is not None:
             shown, reason = record.parked.cause.value, record.parked.reason
@@ -236,7 +237,7 @@ def _view(assignment: Assignment, state: State, fenced: str, unheld: Unassigned)
     shown = assignment.phase.value
     if assignment.phase in (Phase.HELD, Phase.OPENING) or holder.condition is Condition.STUCK:
         if _is_closed(holder, fenced):
-            lost = f"{fenced} has lost its lease, and closed it; ask another node who holds it now"
+            lost = f"{fenced} has lost its lease, and closed it; ask another node for the current holder"
             return AssignmentView(assignment.resource, assignment.slot, CLOSED, holder.node, holder.token, lost)
         if fenced and holder.condition is Condition.OPEN:
             stale = f"{fenced} has no lease, and may not know whether it is still open; ask another node"

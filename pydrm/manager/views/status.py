@@ -1,6 +1,4 @@
-"""
-`status_of`: a node's view of its cluster, as JSON values.
-"""
+"""A node's status and health, including placement constraints that the cluster can't meet."""
 
 from __future__ import annotations
 
@@ -23,17 +21,17 @@ from pydrm.results import ClusterStatus
 
 _NAMED = 3
 
-# Loads are whole numbers, and resources may weigh more than 1. So a share is met to about this part of it.
+# Loads are integers and resources may weigh more than 1, so a node may miss its share by this fraction.
 _MISSED = 0.25
 
 
 def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: float) -> ClusterStatus:
     """
-    Return the values of `ResourceManager.status`.
+    Return the result of `ResourceManager.status`.
 
     Args:
-        node: The run of the node that goes on, or the last one; None before the first.
-        counts: The messages that the app did not get, since the node started.
+        node: The current or most recent run of the node, or None before the first start.
+        counts: Counts of messages that didn't reach the app since the node started.
         now: The time on the node's clock, in seconds.
     """
     status: ClusterStatus = {
@@ -57,7 +55,7 @@ def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: 
             "undecodable_messages": counts.undecodable_messages,
             "cut_off_entries": counts.cut_off_entries,
         },
-        "problem": "this node does not run",
+        "problem": "this node is not running",
     }
     if node is None:
         return status
@@ -69,7 +67,7 @@ def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: 
         recovery_problem(state, engine.leader),
         str(suspicion(state) or ""),
         *(missing_votes(state).values() if has_lease else ()),
-        unkept_wishes(state),
+        unmet_constraints(state),
     ]
     status.update(
         {
@@ -96,27 +94,27 @@ def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: 
 
 def health_of(node: RunningNode | None, start_failure: BaseException | None, *, process_stops: bool) -> Health:
     """
-    Return the health of a node for its probes.
+    Return the liveness and readiness of a node.
 
     Args:
-        node: The run of the node that goes on, or the last one; None before the first.
-        start_failure: Why the last start has failed, if it has.
+        node: The current or most recent run of the node, or None before the first start.
+        start_failure: The error from the last start, if it failed.
         process_stops: Whether the process was asked to stop.
     """
     failure = node.failure if node is not None and node.failure is not None else start_failure
-    return Health(failure=f"the node has ended: {failure}" if failure else "", unready=_unready(node, process_stops))
+    return Health(failure=f"the node has failed: {failure}" if failure else "", unready=_unready(node, process_stops))
 
 
 def _unready(node: RunningNode | None, process_stops: bool) -> str:
     if node is None:
-        return "the node was never started: a web server starts it by `drm.lifespan` of its outermost app"
+        return "the node was never started: use `drm.lifespan` in the web server's outermost app"
     if process_stops or node.is_leaving:
-        return "the node stops, or has stopped"
+        return "the node is stopping or has stopped"
     return "" if node.has_joined else f"the node is joining: {node.waits_for}"
 
 
-def unkept_wishes(state: State) -> str:
-    """Return what `apart` and `capacity` ask for and the cluster cannot do now, in words; "" if there is nothing."""
+def unmet_constraints(state: State) -> str:
+    """Describe the `apart` and `capacity` constraints that are currently unmet, or return ""."""
     if not in_force(state.settings, 2):
         return ""
     nodes = [name for name, node in sorted(dict(state.nodes).items()) if accepts(node)]
@@ -134,7 +132,7 @@ def _together(state: State, nodes: list[str]) -> Iterator[str]:
             found.append(f"{apart} ({', '.join(crowded)})")
     if found:
         more = f" and {len(found) - _NAMED} more" if len(found) > _NAMED else ""
-        yield f"resources that are to be apart are together: {', '.join(found[:_NAMED])}{more}"
+        yield f"anti-affinity (`apart`) is not met: {', '.join(found[:_NAMED])}{more}"
 
 
 def _out_of_proportion(state: State, nodes: list[str]) -> Iterator[str]:
@@ -146,4 +144,4 @@ def _out_of_proportion(state: State, nodes: list[str]) -> Iterator[str]:
     for name in nodes:
         share = sum(loads.values()) * capacities[name] / sum(capacities.values())
         if share - loads[name] > max(2.0, _MISSED * share):
-            yield f"{name} has a load of {loads[name]}, and capacity for {share:.0f}: it lacks what the rest needs"
+            yield f"{name} has a load of {loads[name]} but capacity for {share:.0f}: other resources can't run there"

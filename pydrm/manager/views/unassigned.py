@@ -1,4 +1,4 @@
-"""`Unassigned`: why no node can hold a resource that waits for a holder."""
+"""Explains why no node can hold an unassigned resource."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _NODES_NAMED = 10
 
 
 class Unassigned:
-    """Answers for one state, for many resources. Call it on any thread."""
+    """Explains unassigned resources for one state, caching the results. May be used on any thread."""
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -22,23 +22,23 @@ class Unassigned:
         self._known: dict[Requirements, str] = {}
 
     def why(self, resource: str) -> str:
-        """Name what *resource* requires, and what each node has, or what it is feared for; "" if a node can hold it."""
+        """Return why *resource* can't be placed (unmet requirements or suspected crashes), or "" if it can."""
         record = self._state.records.get(resource)
         if record is None:
             return ""
-        if resource in self._feared:
-            return self._feared[resource]
+        if resource in self._suspects:
+            return self._suspects[resource]
         needs = requirements_of(record.definition)
         if needs not in self._known:
             self._known[needs] = self._why(needs)
         return self._known[needs]
 
     @cached_property
-    def _feared(self) -> dict[str, str]:
-        """For each resource that waits because it may end its holder, that in words."""
+    def _suspects(self) -> dict[str, str]:
+        """The explanation for each resource that is waiting because it is suspected of crashing its holder."""
         return {
-            suspect.resource: f"{listed(suspect.nodes)} ended {suspect.times} times right after they were given it. "
-            "It waits for more voters or some minutes, because the end of one more would leave no majority"
+            suspect.resource: f"{listed(suspect.nodes)} went down {suspect.times} times right after receiving it. "
+            "It waits for more voters or for a few minutes, because another crash would lose the quorum"
             for suspect in suspected(self._state)
             if kept_from(self._state, suspect)
         }

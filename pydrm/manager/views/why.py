@@ -1,4 +1,4 @@
-"""`why_of`: why a resource is where it is, why it is not open, and what would change that."""
+"""Explains a resource's placement and, if it isn't open, the cause and the remedy."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def why_of(state: State, resource: str, *, fenced: str = "") -> Explanation:
     Explain the state of *resource* as this node knows it.
 
     Args:
-        fenced: The name of this node, if its lease is over; see `assignment_views`.
+        fenced: This node's name if its lease has expired; see `assignment_views`.
 
     Raises:
         ClusterRefused: There is no such resource (reason "not-found").
@@ -46,17 +46,17 @@ def why_of(state: State, resource: str, *, fenced: str = "") -> Explanation:
 
 
 def _given(history: Sequence[HistoryEntry]) -> tuple[float | None, str]:
-    """Since when the present holder has the resource, and why, in words."""
+    """Return when and why the resource was assigned to its current holder."""
     number = max([number for number, entry in enumerate(history) if entry["happened"] in _GIVEN], default=None)
     if number is None:
-        return None, "it has been there for longer than the history reaches back"
-    # Why the resource left its former holder stands one entry before.
+        return None, "it was assigned before the oldest history entry"
+    # The preceding entry says why the resource left its previous holder.
     before = [entry["text"] for entry in history[max(number - 1, 0) : number] if entry["happened"] == "moves"]
     return history[number]["at"], "; ".join([*before, history[number]["text"]])
 
 
 def _state_of(state: State, record: Record, assignment: Assignment) -> tuple[str, str]:
-    """Why the resource is not open, and what would change that; both may be empty."""
+    """Return why the resource isn't open, and the remedy. Either may be empty."""
     holder = assignment.holder
     if record.parked is not None:
         return _parked(record)
@@ -67,7 +67,7 @@ def _state_of(state: State, record: Record, assignment: Assignment) -> tuple[str
     if assignment.phase in (Phase.RELEASING, Phase.OPENING) and assignment.target is None:
         return f"{holder.node} has to close it, so that another node can open it", ""
     if assignment.phase in (Phase.RELEASING, Phase.OPENING) and assignment.target is not None:
-        return f"{assignment.target.node} is to open it next, and {holder.node} keeps it until then", ""
+        return f"{assignment.target.node} will open it next, and {holder.node} keeps it until then", ""
     return _held(state, assignment, holder)
 
 
@@ -78,14 +78,14 @@ def _parked(record: Record) -> tuple[str, str]:
     if parked.cause is ParkedCause.PAUSED:
         return f"it is paused{f': {parked.reason}' if parked.reason else ''}", remedy
     ends = f"; it is tried again after {parked.duration_ms / 1000:g} s"
-    return f"each node gave it up, the last one with: {parked.reason or 'no reason'}{ends}", remedy
+    return f"it failed on every node, most recently with: {parked.reason or 'no reason'}{ends}", remedy
 
 
 def _without_holder(state: State, assignment: Assignment) -> tuple[str, str]:
     candidates = Candidates(state)
     barred = candidates.barred(assignment)
     if state.settings is not None and state.settings.recovering:
-        return "the cluster was recovered, and nothing gets a holder for one lease_ttl", ""
+        return "the cluster was recovered, and no resources are assigned for one lease_ttl", ""
     if not candidates.nodes:
         return "no node can take it: none has joined, or all are stopping", "start a node"
     if unfit := Unassigned(state).why(assignment.resource):
@@ -108,19 +108,19 @@ def _held(state: State, assignment: Assignment, holder: Holder) -> tuple[str, st
             because = f"it fails at {holder.node}, which tries again: {holder.detail}"
             return because, _budget(state, assignment.group, holder)
         case Condition.FAILED:
-            return f"it has failed for good at {holder.node}: {holder.detail}", "add it with another definition"
+            return f"it has failed permanently at {holder.node}: {holder.detail}", "add it with another definition"
         case Condition.STUCK:
             return f"{holder.node} cannot close it: {holder.detail}", f"stop {holder.node}"
 
 
 def _budget(state: State, group: str, holder: Holder) -> str:
-    """Say in words what would let *holder* connect, if it waits for the budget of *group*; "" if it does not."""
+    """Return the remedy if *holder* is waiting for the budget of *group*, or else ""."""
     budget = state.budgets.get(group) if group else None
     if budget is None:
         return ""
     if budget.holdbacks:
         longest_s = max(holdback.duration_ms for holdback in budget.holdbacks) / 1000
-        return f"{group} is held back for up to {longest_s:g} s; to end that: pydrm budgets resume {quote(group)}"
+        return f"{group} is rate limited for up to {longest_s:g} s; to retry now: pydrm budgets resume {quote(group)}"
     if holder.permit:
         return ""
     if not budget.sessions_left:

@@ -1,5 +1,5 @@
 """
-A node in a web server: its life beside the server's, its probes, and one node for several workers.
+Running a node inside a web server: lifespan, probes, and one node shared by several web workers.
 
-This room knows a manager by the methods it calls. `ResourceManager` connects the two.
+This package only depends on the manager through protocols; `ResourceManager` wires the two together.
 """

@@ -1,9 +1,10 @@
 """
-`lifespan`: the life of a node inside a web server.
+Runs a node inside a web server's lifespan.
 
-A server starts when its lifespan has begun, and ends its lifespan when the last client has gone. A node fits neither:
-it may have to wait for other replicas, which may wait for this server; and one open event stream would keep it from
-handing over. So the node joins in the background, and hands over as soon as the server is asked to stop.
+A server starts serving once its lifespan has started, and ends the lifespan after the last client has disconnected.
+Neither suits a node: it may have to wait for other replicas, which may be waiting for this server, and a single open
+event stream would block its handover. So the node joins in the background and hands over as soon as the server receives
+a stop signal. The server's own signal handlers are chained, not replaced.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 
 class Startable(Protocol):
-    """The methods of `pydrm.ResourceManager` that make a node live."""
+    """The lifecycle methods of `pydrm.ResourceManager`."""
 
     async def start(self) -> None: ...
 
@@ -41,17 +42,17 @@ async def lifespan(
     manager: Startable, *, hand_over_at_signal: bool, on_signal: Callable[[], None] = lambda: None
 ) -> AsyncIterator[None]:
     """
-    Have the node of *manager* live during the body, and ask the server to stop if the node ends by itself.
+    Run the node of *manager* for the duration of the block, and stop the server if the node fails.
 
     Args:
-        hand_over_at_signal: Whether the node stops at SIGTERM or SIGINT already, and not after the body alone.
-        on_signal: Called at SIGTERM and SIGINT, wherever the main thread is.
+        hand_over_at_signal: Whether to stop the node on SIGTERM or SIGINT instead of waiting for the end of the block.
+        on_signal: Called from the signal handler on SIGTERM and SIGINT.
 
     Raises:
-        ConfigurationError: A setting or a configured resource cannot be used.
+        ConfigurationError: A setting or a configured resource is invalid.
     """
     loop = asyncio.get_running_loop()
-    # Kept, because a loop has only weak references to its tasks.
+    # The loop only keeps weak references to its tasks.
     stops: set[asyncio.Task[None]] = set()
 
     def hand_over() -> None:
@@ -64,52 +65,52 @@ async def lifespan(
             loop.call_soon_threadsafe(hand_over)
 
     started = asyncio.Event()
-    life = asyncio.create_task(_until_closed(manager, started), name="pydrm lifespan")
-    # A round of the loop is enough for what is wrong with the settings, and makes the manager ready for calls.
+    task = asyncio.create_task(_until_closed(manager, started), name="pydrm lifespan")
+    # One loop iteration is enough to surface configuration errors and make the manager ready for calls.
     await asyncio.sleep(0)
-    if life.done():
-        life.result()
-    life.add_done_callback(partial(_ended, started))
+    if task.done():
+        task.result()
+    task.add_done_callback(partial(_ended, started))
     try:
         with noticed(notice):
             yield
     finally:
         await manager.stop()
-        life.cancel()
-        await asyncio.wait({life, *stops})
+        task.cancel()
+        await asyncio.wait({task, *stops})
 
 
 async def _until_closed(manager: Startable, started: asyncio.Event) -> None:
-    """Start the node, set *started*, and return when it was stopped. If it ends by itself, the reason is raised."""
+    """Start the node, set *started*, and wait until the node stops. If it fails, raise the error."""
     try:
         await manager.start()
     except Unavailable:
         # The node was stopped before it had joined. `wait_closed` knows whether it failed.
         pass
     except Exception:
-        # The node may run, and be refused what its settings add to the cluster.
+        # The node may be running even though the cluster rejected its configured resources.
         await manager.stop()
         raise
     started.set()
     await manager.wait_closed()
 
 
-def _ended(started: asyncio.Event, life: asyncio.Task[None]) -> None:
-    if life.cancelled() or (error := life.exception()) is None:
+def _ended(started: asyncio.Event, task: asyncio.Task[None]) -> None:
+    if task.cancelled() or (error := task.exception()) is None:
         return
-    then = "the server is asked to stop" if ask_server_to_stop() else "nothing handles SIGTERM, so the server goes on"
-    # A node that has started logs by itself why it ends.
+    then = "stopping the server" if ask_server_to_stop() else "SIGTERM has no handler, so the server keeps running"
+    # Once started, a node logs its own failure.
     level = logging.INFO if started.is_set() else logging.ERROR
-    _log.log(level, "the node has ended: %s; %s", error, then, extra=event("node.ended"))
+    _log.log(level, "the node has failed: %s; %s", error, then, extra=event("node.ended"))
 
 
 @contextlib.contextmanager
 def noticed(notice: Callable[[signal.Signals], None]) -> Iterator[None]:
     """
-    Call *notice* at each SIGTERM and SIGINT, and then the handler that the server has for it.
+    Call *notice* on each SIGTERM and SIGINT, followed by the server's own handler.
 
-    *notice* runs wherever the main thread is, so it must do next to nothing. A signal without a handler keeps its
-    effect. On another thread than the main one, which alone may set handlers, nothing is noticed.
+    *notice* runs in a signal handler, so it must do very little. Signals without a handler keep their default action.
+    Outside the main thread, where handlers can't be installed, this does nothing.
     """
     handlers: dict[signal.Signals, tuple[Any, Any]] = {}
     try:
@@ -117,7 +118,7 @@ def noticed(notice: Callable[[signal.Signals], None]) -> Iterator[None]:
             if callable(before := signal.getsignal(number)):
                 handler = _followed_by(before, number, notice)
                 signal.signal(number, handler)
-                # As asyncio sets it: `signal.signal` has just undone that.
+                # Restore asyncio's setting, which `signal.signal` has just reset.
                 signal.siginterrupt(number, False)
                 handlers[number] = (handler, before)
     except ValueError:
@@ -126,7 +127,7 @@ def noticed(notice: Callable[[signal.Signals], None]) -> Iterator[None]:
         yield
     finally:
         for number, (handler, before) in handlers.items():
-            # The server may have set another one meanwhile.
+            # The server may have installed another handler in the meantime.
             if signal.getsignal(number) is handler:
                 signal.signal(number, before)
                 signal.siginterrupt(number, False)
@@ -137,7 +138,7 @@ def _followed_by(
 ) -> Callable[[int, FrameType | None], None]:
     def on_signal(received: int, frame: FrameType | None) -> None:
         notice(number)
-        # If the server listens through its event loop, this does nothing: the loop has heard of the signal by itself.
+        # This is a no-op if the server handles signals on its event loop, which is notified separately.
         before(received, frame)
 
     return on_signal
@@ -145,9 +146,9 @@ def _followed_by(
 
 def ask_server_to_stop() -> bool:
     """
-    Send this process SIGTERM, if something handles it; return whether that is so.
+    Send SIGTERM to this process if it has a handler for it, and return whether it does.
 
-    Without a handler there is no server to stop, and a test that runs an app would end.
+    Without a handler there is no server to stop, and the signal would kill a test that runs the app.
     """
     if not callable(signal.getsignal(signal.SIGTERM)):
         return False

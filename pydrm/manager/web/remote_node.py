@@ -1,7 +1,7 @@
 """
-`RemoteNode`: the node of a web server, as its other workers have it; see `pydrm.manager.web.workers`.
+A proxy for the node that runs in another web worker; see `pydrm.manager.web.workers`.
 
-A manager in such a worker passes its calls on. If `Client` has a method of that name, that one is called.
+The manager forwards each call to the `Client` method of the same name, if there is one.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ from pydrm.monitoring.probes import ProbeAnswer
 from pydrm.results import AssignmentView, HistoryEntry
 from pydrm.text.timeouts import seconds_of
 
-# A call may wait for the cluster, and must not keep other calls waiting.
+# A call may block on the cluster and must not delay other calls.
 _THREADS = 32
 
-# Readings are not async, so the event loop waits for them.
-_READING_TIMEOUT_S = 1.0
+# Queries are synchronous, so they block the event loop.
+_QUERY_TIMEOUT_S = 1.0
 
-_AGAIN_S = 0.1
+_RETRY_S = 0.1
 
-_READINGS = ("history",)
+_QUERIES = ("history",)
 
 
 class RemoteNode:
@@ -38,12 +38,12 @@ class RemoteNode:
         address = f"unix:{socket}"
         self._address = Address.read(address)
         self._client = Client([address])
-        self._reader = Client([address], timeout=_READING_TIMEOUT_S)
+        self._reader = Client([address], timeout=_QUERY_TIMEOUT_S)
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="pydrm-client")
         self._was_ready = False
 
     def has(self, part: str, name: str) -> bool:
-        """Return whether the method *name* can be passed on. *part* is "", or an attribute of `ResourceManager`."""
+        """Return whether the method *name* can be forwarded. *part* is an attribute of `ResourceManager`, or ""."""
         return hasattr(_part_of(self._client, part), name)
 
     async def call(self, part: str, name: str, arguments: tuple[Any, ...], options: dict[str, Any]) -> Any:
@@ -51,7 +51,7 @@ class RemoteNode:
         Call a method of the node.
 
         Raises:
-            Unavailable: The node did not answer in time. While another worker becomes the node, this waits for it.
+            Unavailable: The node didn't respond in time. Until the timeout, this waits for another worker to take over.
         """
         method = getattr(_part_of(self._client, part), name)
         # A hold exists only where its handler runs.
@@ -62,13 +62,13 @@ class RemoteNode:
             try:
                 return await asyncio.get_running_loop().run_in_executor(self._threads, call)
             except Unavailable as error:
-                # What only reads can be asked again, though the node may have got the request.
-                if not (error.unsent or name in _READINGS) or time.monotonic() >= deadline_s:
+                # Read-only calls are safe to retry even if the node received the request.
+                if not (error.unsent or name in _QUERIES) or time.monotonic() >= deadline_s:
                     raise
-            await asyncio.sleep(_AGAIN_S)
+            await asyncio.sleep(_RETRY_S)
 
     def read(self, part: str, name: str, arguments: tuple[Any, ...], options: dict[str, Any]) -> Any:
-        """Call a method of the node that only reads. Raises Unavailable."""
+        """Call a read-only method of the node. Raises Unavailable."""
         if name == "assignments":
             return [_view(row) for row in self._reader.resources()]
         method: Callable[..., Any] = getattr(_part_of(self._reader, part), name)
@@ -76,7 +76,7 @@ class RemoteNode:
 
     async def history(self, id: str | None, after: int | None) -> list[HistoryEntry]:
         """
-        Return the history of the resource *id*, or of all, since the entry *after*. None: the newest entry alone.
+        Return the history of *id*, or of all resources, after entry *after*; if that is None, only the latest entry.
 
         Raises:
             Unavailable: As for `call`.
@@ -88,20 +88,20 @@ class RemoteNode:
         return found
 
     async def probe(self, path: str) -> ProbeAnswer:
-        """Return the node's answer to a probe. While another worker becomes the node, the last readiness counts."""
+        """Return the node's response to a probe. During a takeover by another worker, report the last readiness."""
         try:
-            status, body = await asyncio.get_running_loop().run_in_executor(self._threads, self._ask, path)
+            status, body = await asyncio.get_running_loop().run_in_executor(self._threads, self._get, path)
         except Unavailable as error:
-            is_well = path == "/livez" or (path == "/readyz" and self._was_ready)
-            return ProbeAnswer(HTTPStatus.OK if is_well else HTTPStatus.SERVICE_UNAVAILABLE, f"{error}\n")
+            is_ok = path == "/livez" or (path == "/readyz" and self._was_ready)
+            return ProbeAnswer(HTTPStatus.OK if is_ok else HTTPStatus.SERVICE_UNAVAILABLE, f"{error}\n")
         if path == "/readyz":
             self._was_ready = status == HTTPStatus.OK
         return ProbeAnswer(HTTPStatus(status), body.decode())
 
-    def _ask(self, path: str) -> tuple[int, bytes]:
-        connection = HttpConnection(self._address, Credentials(), timeout_s=_READING_TIMEOUT_S)
+    def _get(self, path: str) -> tuple[int, bytes]:
+        connection = HttpConnection(self._address, Credentials(), timeout_s=_QUERY_TIMEOUT_S)
         connection.open()
-        return connection.exchange(HttpRequest("GET", path), timeout_s=_READING_TIMEOUT_S, grace_s=0)
+        return connection.exchange(HttpRequest("GET", path), timeout_s=_QUERY_TIMEOUT_S, grace_s=0)
 
     def close(self) -> None:
         self._threads.shutdown(wait=False, cancel_futures=True)

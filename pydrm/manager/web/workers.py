@@ -1,14 +1,14 @@
 """
-`Workers`: one node for all workers of a web server.
+Shares one node among all workers of a web server.
 
-    Rule 1.  The worker that has the lock is the node. The system frees the lock when that process ends in any way.
-    Rule 2.  The other workers are clients of that one, over a socket beside the lock.
-    Rule 3.  They try again and again to get the lock. So one of them is the node soon after the last one is gone.
-    Rule 4.  This is for processes that a web server has started as its workers. Any other second process on a data
-             directory is a mistake, and is refused.
+    Rule 1.  The worker that holds the lock runs the node. The OS releases the lock however that process exits.
+    Rule 2.  The other workers are its clients, through a Unix socket next to the lock.
+    Rule 3.  They keep polling the lock, so one of them takes over soon after the node's worker exits.
+    Rule 4.  This only applies to processes that a web server started as workers. Any other second process on the same
+             data directory is an error.
 
-A cluster of one without a data directory gets a temporary one, for as long as a worker lives. Otherwise a worker that
-takes over would not know the resources.
+A single-node cluster without a data directory uses a temporary one for as long as any worker is alive. Otherwise, the
+resources would be lost when another worker takes over.
 """
 
 from __future__ import annotations
@@ -33,44 +33,44 @@ from pydrm.system.log import event, get_logger
 
 _log = get_logger("pydrm.web.workers")
 
-_LOOK_AGAIN_S = 0.2
+_POLL_S = 0.2
 
 _USERS = "users"
 
 
 def is_web_worker() -> bool:
     """Return whether a web server has started this process as one of its workers."""
-    # Without a handler there is no server, but a test that runs an app, perhaps in one of several processes.
+    # Without a SIGTERM handler, this isn't a server but a test that runs the app, possibly in a subprocess.
     has_server = callable(signal.getsignal(signal.SIGTERM))
     return has_server and (multiprocessing.parent_process() is not None or "gunicorn.arbiter" in sys.modules)
 
 
 class Workers:
     """
-    This worker's part.
+    This process's role among the web workers.
 
     Attributes:
         data_dir: The data directory of the node.
         socket: Where the node listens for the other workers.
-        is_node: Whether this worker is the node.
-        is_over: Whether this worker has left. It will not be the node again.
+        is_node: Whether this worker runs the node.
+        is_over: Whether this worker has left and will never run the node again.
     """
 
     def __init__(self, cluster: str, node: str, data_dir: Path | None) -> None:
         """
         Raises:
-            ConfigurationError: There is no directory in which the workers can meet.
+            ConfigurationError: The shared directory can't be used.
         """
-        self._lent: SharedTempDir | None = None
+        self._temp_dir: SharedTempDir | None = None
         if data_dir is None:
             # All workers of a server have the same parent.
             name = blake2b(f"{os.getppid()} {cluster} {node}".encode(), digest_size=8).hexdigest()
-            self._lent = SharedTempDir(name)
-            data_dir = self._lent.path / "data"
+            self._temp_dir = SharedTempDir(name)
+            data_dir = self._temp_dir.path / "data"
         self.data_dir = data_dir
         self.is_node = False
         self.is_over = False
-        # By name: another node on the same data directory is a mistake.
+        # Lock per node name, so that a different node on the same data directory still fails.
         self._place = data_dir.absolute() / f"web-{node}"
         self.socket = self._place / "node.sock"
         self._lock: LockedDirectory | None = None
@@ -78,56 +78,58 @@ class Workers:
 
     async def until_turn(self, prepare: Callable[[], None]) -> None:
         """
-        Return when this worker is the node: at once if no other worker is.
+        Wait until this worker may run the node. Return immediately if no other worker runs it.
 
         Args:
-            prepare: Called in a thread if this worker has to wait, so that it takes over without delay.
+            prepare: Called in a thread if this worker has to wait, so that it can take over without delay.
 
         Raises:
             ConfigurationError: The data directory cannot be written.
             Unavailable: This worker has left.
         """
-        told = False
+        logged = False
         while not self.is_over:
             try:
                 self._lock = LocalDisk().lock(self._place)
             except ConfigurationError:
-                if not told:
-                    told = True
+                if not logged:
+                    logged = True
                     _log.info(
-                        "another worker of this web server is node %s, and this one asks it: callbacks run only there",
+                        "another worker of this web server runs node %s and its callbacks; forwarding calls to it",
                         self._node,
                         extra=event("web_worker.waits", node=self._node),
                     )
                     await asyncio.to_thread(prepare)
-                await asyncio.sleep(_LOOK_AGAIN_S)
+                await asyncio.sleep(_POLL_S)
             except OSError as error:
                 raise ConfigurationError(f"{self._place} cannot be used: {error.strerror}", field="data_dir") from error
             else:
                 self.is_node = True
                 return
-        raise Unavailable("this worker was stopped before it was a node")
+        raise Unavailable("this worker was stopped before it could run the node")
 
     def leave(self) -> None:
-        """Let another worker be the node. Call it when nothing of the node runs here any more. Idempotent."""
+        """Let another worker run the node. Call this after the node has stopped. Idempotent."""
         self.is_over = True
         lock, self._lock = self._lock, None
         if lock is not None:
             lock.release()
 
     def close(self) -> None:
-        """Leave, and delete what no worker needs any more."""
+        """Leave, and delete the temporary directory if no other worker uses it."""
         self.leave()
-        if self._lent is not None:
-            self._lent.leave()
+        if self._temp_dir is not None:
+            self._temp_dir.leave()
 
 
 class SharedTempDir:
     """
-    The processes that name the same *name* share it. The first one finds it empty, whatever a crash has left there.
+    A temporary directory shared by all processes that pass the same *name*, and deleted when the last one leaves.
+
+    The first process clears anything left over from a crash.
 
     Raises:
-        ConfigurationError: The directory belongs to another user, or cannot be made.
+        ConfigurationError: The directory belongs to another user or can't be created.
     """
 
     def __init__(self, name: str) -> None:
@@ -141,7 +143,7 @@ class SharedTempDir:
         while True:
             self.path.mkdir(mode=0o700, exist_ok=True)
             found = self.path.lstat()
-            # Others may write to the directory for temporary files, too.
+            # Other users can also write to the system's temporary directory.
             if found.st_uid != os.geteuid() or not self.path.is_dir() or self.path.is_symlink():
                 raise ConfigurationError(f"{self.path} belongs to another user", field="data_dir")
             try:
@@ -152,13 +154,13 @@ class SharedTempDir:
             if self._is_alone(users):
                 self._clear()
             fcntl.flock(users, fcntl.LOCK_SH)
-            # The last of its users may have deleted it meanwhile.
+            # The last process to leave may have deleted it in the meantime.
             if os.fstat(users).st_nlink:
                 return users
             os.close(users)
 
     def leave(self) -> None:
-        """Delete the directory if nobody else uses it."""
+        """Stop using the directory, and delete it if no other process does."""
         if self._is_alone(self._users):
             shutil.rmtree(self.path, ignore_errors=True)
         os.close(self._users)

@@ -75,7 +75,7 @@ def test_a_source_that_cannot_own_anything_now_names_the_way_out() -> None:
         async with drm:
             await drm.applied.add(feed("r1"))
             await drm.pause(APPLIED)
-            with pytest.raises(ClusterRefused, match=f"`pydrm resume {APPLIED}` ends that"):
+            with pytest.raises(ClusterRefused, match=f"run `pydrm resume {APPLIED}`"):
                 await drm.applied.remove("r1")
             await drm.remove(APPLIED)
             await until(lambda: not drm.resources())

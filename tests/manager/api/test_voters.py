@@ -123,7 +123,7 @@ def test_a_vote_that_the_quorum_needs_is_kept(cluster: SimulatedCluster, change:
 
     answer = ask(cluster, "a", lambda drm: getattr(drm.voters, change)(other))
 
-    assert answer.startswith(f"conflict: {other} keeps its vote, because no majority would be left")
+    assert answer.startswith(f"conflict: {other} keeps its vote, because quorum would be lost")
     assert f"{victim} is {why}" in answer
     assert ask(cluster, "a", lambda drm: drm.voters.remove(victim)) == "done"
     assert voters(cluster, "a") == ["a", other]
@@ -178,7 +178,7 @@ def test_a_node_does_not_replace_its_own_vote(cluster: SimulatedCluster):
     """It is not linked with itself, so it could not give itself the new vote."""
     refused = ask(cluster, "b", lambda drm: drm.voters.replace("b", timeout=5))
 
-    assert refused == "conflict: b is this node, which is not linked with itself: ask another node"
+    assert refused == "conflict: b is this node, which cannot add itself: send the request to another node"
     assert voters(cluster, "a") == ["a", "b", "c"]
 
 
@@ -200,7 +200,7 @@ def test_a_replacement_that_was_interrupted_goes_on(cluster: SimulatedCluster):
 
     answer = ask(cluster, "a", lambda drm: drm.voters.replace("c", timeout=5))
 
-    assert answer.startswith("Unavailable: the old vote of c is gone, and it has no new one yet")
+    assert answer.startswith("Unavailable: c was removed from the voters but not added again yet")
 
 
 def test_a_change_shows_on_the_node_that_made_it(cluster: SimulatedCluster):

@@ -113,7 +113,7 @@ def test_configured_resources_are_not_all_opened_by_the_first_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # However slow the machine is.
-    monkeypatch.setattr("pydrm.manager.lifecycle.seeding.COMPANY_TIMEOUT_S", 30)
+    monkeypatch.setattr("pydrm.manager.lifecycle.seeding.PEERS_TIMEOUT_S", 30)
 
     async def scene(ports: Ports) -> None:
         async with ThirdParty() as third_party:

@@ -106,7 +106,7 @@ def test_a_manager_that_runs_starts_its_node_and_has_stopped_it_when_a_signal_ca
         await drm.add(Resource("r1", kind="held"))
         os.kill(os.getpid(), signal.SIGTERM)
         await running
-        with pytest.raises(Unavailable, match="does not run"):
+        with pytest.raises(Unavailable, match="is not running"):
             await drm.remove("r1")
 
     asyncio.run(program())

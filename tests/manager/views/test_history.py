@@ -80,7 +80,7 @@ def test_why_a_resource_is_where_it_is_may_be_forgotten(monkeypatch: pytest.Monk
 
     here = why_of(cluster("a", resources=["r"]).state, "r")["here"]
 
-    assert here == "it has been there for longer than the history reaches back"
+    assert here == "it was assigned before the oldest history entry"
 
 
 def test_why_a_resource_is_not_open_and_what_would_change_that():
@@ -95,7 +95,7 @@ def test_why_a_resource_is_not_open_and_what_would_change_that():
     without_lease = why_of(house.state, "r", fenced="a")
     assert (without_lease["state"], without_lease["because"]) == (
         "closed",
-        "a has lost its lease, and closed it; ask another node who holds it now",
+        "a has lost its lease, and closed it; ask another node for the current holder",
     )
 
     house.apply(PauseResources(("r",), "maintenance"))
@@ -125,4 +125,6 @@ def test_what_helps_a_resource_that_waits_for_its_budget():
 
     built.hold_back("g", 30_000)
 
-    assert why_of(built.state, "r2")["remedy"] == "g is held back for up to 30 s; to end that: pydrm budgets resume g"
+    assert (
+        why_of(built.state, "r2")["remedy"] == "g is rate limited for up to 30 s; to retry now: pydrm budgets resume g"
+    )

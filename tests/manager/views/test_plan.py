@@ -60,7 +60,7 @@ def test_it_is_not_safe_without_a_majority():
 
     plan = planned(built)
 
-    assert plan["problems"] == ["no majority would be left: of 3 voters, 2 have to run, and c is down"]
+    assert plan["problems"] == ["quorum would be lost: 2 of 3 voters must be running, and c is down"]
     assert planned(built, "b", ["a"])["is_safe"]
 
 
@@ -68,7 +68,7 @@ def test_it_is_not_safe_while_another_voter_stops():
     built = house(resources=9)
     built.drain("c")
 
-    assert planned(built)["problems"] == ["no majority would be left: of 3 voters, 2 have to run, and c is stopping"]
+    assert planned(built)["problems"] == ["quorum would be lost: 2 of 3 voters must be running, and c is stopping"]
 
 
 def test_it_is_not_safe_if_no_other_node_may_hold_something():
@@ -132,7 +132,10 @@ def test_the_other_nodes_need_room_for_its_connections():
 
     assert built.loads() == {"a": 4, "b": 1, "c": 4}
     [left] = left_at(built.state, "b")
-    assert (left["goes_on"], left["why"]) == (False, "no other node may have one more connection of api.example.com")
+    assert (left["goes_on"], left["why"]) == (
+        False,
+        "all other nodes are at their connection limit for api.example.com",
+    )
     assert "as many connections" in str(built.do(Move(left["id"], "a")))
 
 

@@ -138,8 +138,8 @@ def test_a_node_without_its_share_says_why() -> None:
 
     assert details == {
         "a": "",
-        "b": "gets its share when no node has joined for a while, or by: pydrm balance",
-        "c": "ended 3 times in ten minutes without handing over, and is passed over for a while",
+        "b": "awaits rebalancing, which starts when no node has joined for a while, or with: pydrm balance",
+        "c": "went down 3 times in ten minutes without handing over, and is skipped for a while",
     }
 
 
@@ -210,7 +210,7 @@ def test_what_a_node_without_a_lease_has_closed_is_not_open() -> None:
         [row] = resource_rows(built.state, fenced="a")
         assert (row["state"], row["detail"]) == (
             "closed",
-            "a has lost its lease, and closed it; ask another node who holds it now",
+            "a has lost its lease, and closed it; ask another node for the current holder",
         )
         assert [row["state"] for row in resource_rows(built.state, fenced="b")] == [state]
         assert resource_counts(built.state, fenced="b")["open"] == 0

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pydrm.manager.views.status import unkept_wishes
+from pydrm.manager.views.status import unmet_constraints
 from tests.core.build import numbered
 from tests.core.decide.test_traits import add, describe
 from tests.core.house import house
@@ -11,11 +11,11 @@ from tests.core.house import house
 def test_resources_that_are_together_are_named_with_their_node() -> None:
     built = house(2)
     add(built, "r1", "r2", apart="btc")
-    assert unkept_wishes(built.state) == ""
+    assert unmet_constraints(built.state) == ""
 
     built.expire("b")
 
-    assert unkept_wishes(built.state) == "resources that are to be apart are together: btc (2 on a)"
+    assert unmet_constraints(built.state) == "anti-affinity (`apart`) is not met: btc (2 on a)"
 
 
 def test_a_node_that_cannot_have_its_share_is_named() -> None:
@@ -25,4 +25,4 @@ def test_a_node_that_cannot_have_its_share_is_named() -> None:
 
     add(built, *numbered(40), on_message="trades")
 
-    assert unkept_wishes(built.state) == "b has a load of 0, and capacity for 30: it lacks what the rest needs"
+    assert unmet_constraints(built.state) == "b has a load of 0 but capacity for 30: other resources can't run there"

@@ -189,7 +189,7 @@ def test_a_node_that_the_app_stops_does_not_stop_the_server(server_signals: list
             await until(lambda: events)
             await drm.stop()
             await asyncio.sleep(0.05)
-            with pytest.raises(Unavailable, match="does not run"):
+            with pytest.raises(Unavailable, match="is not running"):
                 await drm.remove("r1")
 
     asyncio.run(program())
