@@ -1,10 +1,9 @@
 """
-What THIS node must hold now: it opens, closes, paces and fences.
+Opens, closes, paces and fences the resources that are assigned to this node.
 
-The app's loop runs handlers and all that opens and closes them. The engine's thread runs `supervisor`, `lease`,
-`leader/`,
-`budgets.shares` and `events.due`; it posts to the app's loop through a mailbox. `lease_end` has threads of its own, and
-`fence` is safe from any thread.
+Handlers, and the code that opens and closes them, run on the application's event loop. The engine's thread runs
+`supervisor`, `lease.lease`, `leader`, `budgets.shares` and `events.due`, and posts to that loop through a mailbox.
+`lease.watchdog` has its own threads, and `lease.fence` is thread-safe.
 
-A handler gets a `Hold` and knows nothing else of the cluster.
+A handler's only interface to the cluster is its `Hold`.
 """

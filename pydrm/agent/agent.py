@@ -1,8 +1,9 @@
 """
-`Agent`: makes the handles of this node agree with the assignments in the state.
+Keeps this node's handles in line with the assignments in the replicated state.
 
-It runs on the app's loop. The warden names assignments that may have changed; the agent reads them from the state,
-`reconcile` decides, and the agent opens and closes, a limited number at once. It does not decide which node holds what.
+The agent runs on the application's event loop. The supervisor reports which assignments may have changed. The agent
+reads them from the state, passes them to `reconcile`, and opens and closes handles with limited concurrency. It doesn't
+decide on placement.
 """
 
 from __future__ import annotations
@@ -47,12 +48,12 @@ T = TypeVar("T")
 
 logger = get_logger(__name__)
 
-# So many assignments are looked at, and so many handlers begin, in one turn of the loop: some milliseconds' worth.
-LOOK_BATCH = 50
+# Batch sizes per iteration of the event loop, each worth a few milliseconds.
+RECONCILE_BATCH = 50
 OPEN_BATCH = 16
 CLOSE_BATCH = 200
 POLL_S = 0.005
-# While handles wait for their turn. A slot that gets free announces itself, and only time does not.
+# The polling interval while handles are queued. A freed slot wakes the agent, but a timeout doesn't.
 TURN_POLL_S = 0.025
 
 
@@ -60,19 +61,19 @@ class Agent:
     """
     Args:
         ledger: Gives holds their access to events.
-        shares: This node's parts of the rates; the engine's thread writes them.
+        shares: This node's shares of the rates, written by the engine's thread.
         readable: The variables and files that definitions may refer to.
-        hooks: The app's functions for the beginning and the end of each hold.
+        hooks: The application's hooks for the start and the end of each hold.
         staggering: Delays the close of a resource while another one with the same `apart` is moving.
-        close_timeout_s: How long a handler may take to close politely before it is cut off.
-        give_up_after: After how many failures in a row this node asks the cluster to try another node; 0: never. A
-            resource's own `give_up_after` takes precedence.
-        quarantine_s: How long a resource that no node could open is left alone.
-        checkpoint_interval_s: The shortest time between two saved checkpoints of one resource.
-        open_concurrency: How many handles may be in their first try to open at once.
-        close_concurrency: How many handles may close politely at once.
-        handoff_window, handoff_window_most: How many resources may be on their way from this node to their next holder
-            at once. The number between the two follows the time that each takes.
+        close_timeout_s: How long a handler may take to close gracefully before it is force-closed.
+        give_up_after: The number of consecutive failures after which this node asks the cluster to try another node, or
+            0 for never. A resource's own `give_up_after` takes precedence.
+        quarantine_s: How long to quarantine a resource that no node could open.
+        checkpoint_interval_s: The minimum time between two saved checkpoints of one resource.
+        open_concurrency: How many handles may be in their first attempt to open at once.
+        close_concurrency: How many handles may close gracefully at once.
+        handoff_window, handoff_window_most: The lower and upper bound on concurrent handoffs to other nodes. The actual
+            limit adapts to the handoff latency.
     """
 
     def __init__(
@@ -110,7 +111,7 @@ class Agent:
         self._close_timeout_s = close_timeout_s
         self._give_up_after = give_up_after
         self._ledger = ledger
-        self._readable = readable
+        self._secret_policy = readable
         self._hooks = hooks or HoldHooks()
         self._staggering = staggering
 
@@ -119,20 +120,20 @@ class Agent:
         self._closed = False
         self._hand_over_by: float | None = None
         self._dirty: dict[AssignmentKey, None] = {}
-        # Whether some handles were left to the next turn, though they may open now.
+        # Whether handles that are ready to open were deferred to the next iteration.
         self._opens_more = False
         self._woken = asyncio.Event()
         self._tasks: asyncio.TaskGroup | None = None
 
         self._handles: dict[AssignmentKey, dict[int, Handle]] = {}
-        # Made once, not for each handle: a full run of Python's collector looks at every object that there is.
+        # Created once rather than per handle, because a full garbage collection traverses every object.
         self._on_change, self._on_give_up, self._on_gone = self._changed, self._gave_up, self._gone
         self._on_open: Callable[[Handle], None] = lambda handle: move_log.opened(handle.key[0], handle.token)
         self._context = contextvars.copy_context()
         self._released: dict[AssignmentKey, set[int]] = {}
-        # The token of the last trial that failed. With `overlap` its former holder still has it, and is to keep it.
+        # The token of the last failed trial. With `overlap`, the previous holder still has the resource and keeps it.
         self._failed_trial = 0
-        self._turns = HandleScheduler(
+        self._scheduler = HandleScheduler(
             open_concurrency=open_concurrency,
             close_concurrency=close_concurrency,
             handoff_window=handoff_window,
@@ -143,21 +144,21 @@ class Agent:
             cluster,
             is_released=lambda handle: handle.token in self._released.get((handle.resource, handle.slot), ()),
             on_released=self.changed,
-            opens=lambda: self._turns.opens,
-            closes=lambda: self._turns.closes,
+            opens=lambda: self._scheduler.opens,
+            closes=lambda: self._scheduler.closes,
             clock=clock,
             random=random,
             quarantine_s=quarantine_s,
         )
         self._reopening = Reopening()
-        self._proofs = Stability(cluster, clock)
+        self._stability = Stability(cluster, clock)
         self._self_check = SelfCheck(
             node,
             lambda: self._incarnation,
             cluster,
             handles=lambda: (one for handles in reversed(self._handles.values()) for one in handles.values()),
             third_party_of=lambda one: kinds.held_back_as(resource_of(one)) or one.group or one.kind,
-            may_give_up=lambda definition: self._limit_of(resource_of(definition)) > 0,
+            may_give_up=lambda definition: self._configured_limit(resource_of(definition)) > 0,
             clock=clock,
             retry_s=quarantine_s,
         )
@@ -183,10 +184,10 @@ class Agent:
             third_party_of=lambda definition: kinds.held_back_as(resource_of(definition)) or definition.group,
         )
 
-    # --- called by the warden ----------------------------------------------------------------------------------------
+    # --- called by the supervisor ------------------------------------------------------------------------------------
 
     def changed(self, keys: Iterable[AssignmentKey]) -> None:
-        """Look at these assignments again, as they are in the state by then. Needless calls do no harm."""
+        """Schedule these assignments for reconciliation against the latest state. Redundant calls are harmless."""
         self._dirty.update(dict.fromkeys(keys))
         self._woken.set()
 
@@ -194,7 +195,7 @@ class Agent:
         """
         Start over as *incarnation*.
 
-        Handles of an older incarnation are cut, but not released: the cluster has already ended their claims.
+        Handles of an older incarnation are force-closed but not released, since the cluster already ended their claims.
         """
         self._incarnation = incarnation
         self._cut_all()
@@ -203,29 +204,31 @@ class Agent:
         self._checkpoints.clear()
         self._ledger.deliveries.clear()
         self._limiter.permits.clear()
-        self._turns.joined()
+        self._scheduler.joined()
         self._self_check.wake()
         self._may_open = not self._closed
-        self._look_at_all()
+        self._reconcile_all()
 
     def fenced(self) -> None:
-        """Cut all handles now, because the lease is over. The `Fence` keeps each one until nothing is left of it."""
+        """Force-close all handles because the lease has expired. The `Fence` tracks each one until it has exited."""
         if self._may_open:
             self._reopening.lease_lost(self._clock.now())
         self._may_open = False
         self._cut_all()
 
     def cut_what_is_over(self) -> None:
-        """Cut each handle whose lease is over. For `lease_end`, which does not wait until the warden notices."""
+        """
+        Force-close the handles whose lease has expired. The watchdog calls this without waiting for the supervisor.
+        """
         for handles in self._handles.values():
             for handle in handles.values():
                 if not handle.valid:
                     handle.cut()
 
     def unfenced(self) -> None:
-        """Open the resources of this incarnation again: its lease goes on."""
+        """Reopen the resources of this incarnation, because its lease was restored."""
         self._may_open = not self._closed
-        self._look_at_all()
+        self._reconcile_all()
 
     def budgets_changed(self, groups: Iterable[str]) -> None:
         """Apply the changed budgets of *groups*."""
@@ -248,7 +251,7 @@ class Agent:
         return sum(len(handles) for handles in self._handles.values())
 
     def holds(self, resource: str) -> bool:
-        """Whether this node has a valid handle for *resource* right now, open or still opening."""
+        """Return whether this node currently has a valid handle for *resource*, either open or opening."""
         return any(handle.valid for handle in self._handles.get((resource, 0), {}).values())
 
     def handle(self, resource: str, token: int) -> Handle | None:
@@ -258,10 +261,9 @@ class Agent:
 
     def spawn(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T] | None:
         """
-        Run *work* in a task that lives until `run` ends. Return None, without running it, if the agent does not run or
-        closes.
+        Run *work* in a task that is tied to `run`. If the agent isn't running or is closing, skip it and return None.
 
-        *work* must not raise: that would end the agent.
+        *work* must not raise, or the agent crashes.
         """
         if self._tasks is None or self._closed:
             work.close()
@@ -273,7 +275,7 @@ class Agent:
         async with asyncio.TaskGroup() as tasks:
             self._tasks = tasks
             tasks.create_task(self._reporter.run(), name="pydrm reports")
-            tasks.create_task(self._proofs.run(), name="pydrm proofs")
+            tasks.create_task(self._stability.run(), name="pydrm stability")
             tasks.create_task(self._self_check.run(), name="pydrm self-check")
             tasks.create_task(self._slow_calls.run(), name="pydrm slow callbacks")
             tasks.create_task(self._checkpoints.run(), name="pydrm checkpoints")
@@ -282,26 +284,26 @@ class Agent:
             tasks.create_task(self._limiter.run(), name="pydrm budgets")
             while True:
                 await self._wait_for_work()
-                batch = list(islice(self._dirty, LOOK_BATCH))
+                batch = list(islice(self._dirty, RECONCILE_BATCH))
                 for key in batch:
                     del self._dirty[key]
-                    self._look(key)
-                if len(batch) == LOOK_BATCH:
-                    # Each half takes some hundredths of a second then, and others wait for the loop.
+                    self._reconcile(key)
+                if len(batch) == RECONCILE_BATCH:
+                    # After a full batch, each half of this loop takes tens of milliseconds, so let other tasks run.
                     await asyncio.sleep(0)
-                self._take_turns(self._clock.now())
+                self._open_and_close(self._clock.now())
 
     def hand_over_by(self, at: float) -> None:
-        """Be done with all handoffs at *at*, by this node's clock, if that can be: the rest would be dropped."""
+        """Try to finish all handoffs by *at* on this node's clock. Any that remain would be dropped."""
         self._hand_over_by = at
         if self._staggering is not None:
             self._staggering.deadline = at
 
     async def close(self) -> int:
         """
-        Open nothing more, and close all handles at once; return how many are still there.
+        Stop opening handles, close all of them concurrently, and return how many haven't exited.
 
-        Takes little longer than the close timeout. Handles that are still there stay in the `Fence`.
+        This takes only slightly longer than the close timeout. Handles that haven't exited stay in the `Fence`.
         """
         self._closed = True
         self._may_open = False
@@ -309,8 +311,8 @@ class Agent:
         for first in range(0, len(handles), CLOSE_BATCH):
             for handle in handles[first : first + CLOSE_BATCH]:
                 self._end(handle)
-            # Let the loop run in between, so that the first closes end before tens of thousands of others begin. It
-            # also answers the engine then, which would let the lease end otherwise.
+            # Yield to the loop, so that the first closes finish before tens of thousands of others start. The loop must
+            # also respond to the engine, which would otherwise let the lease expire.
             await asyncio.sleep(0)
         deadline = self._clock.now() + self._close_timeout_s + 2 * CUT_TIMEOUT_S
         while self._handles and self._clock.now() < deadline:
@@ -321,8 +323,8 @@ class Agent:
 
     # --- one assignment ----------------------------------------------------------------------------------------------
 
-    def _look(self, key: AssignmentKey) -> None:
-        """Do what `reconcile` says about one assignment: cut and release at once, queue opening and closing."""
+    def _reconcile(self, key: AssignmentKey) -> None:
+        """Reconcile one assignment. Force-closes and releases happen immediately; opens and closes are queued."""
         handles = self._handles.get(key, {})
         had = {token: handle.stage for token, handle in handles.items()}
         if key in self._released:
@@ -333,21 +335,21 @@ class Agent:
         wanted = desired(assignment, record, (self._node, self._incarnation))
         if wanted.get(self._failed_trial) is Desired.OPEN:
             wanted[self._failed_trial] = Desired.LET_GO
-        self._turns.unqueue({*had, *wanted})
+        self._scheduler.unqueue({*had, *wanted})
         if assignment is not None and any(one in (Desired.OPEN, Desired.KEEP) for one in wanted.values()):
-            # Not for a handle that is released: that gives its permit back anyway.
+            # Skipped for a handle that is being released, since the release returns its permit.
             self._limiter.permits.give_back_unused(assignment)
             self._limiter.note_holder(assignment)
         for action in reconcile(wanted, had):
             match action.type:
                 case ActionType.OPEN:
-                    self._turns.queue_to_open(key, action.token)
+                    self._scheduler.queue_to_open(key, action.token)
                 case ActionType.CLOSE:
                     assert assignment is not None and record is not None
                     if self._staggering is not None and not self._staggering.may_close(assignment, record):
                         continue
                     moves = assignment.phase is Phase.RELEASING and assignment.target is None
-                    self._turns.queue_to_close(key, action.token, moves=moves)
+                    self._scheduler.queue_to_close(key, action.token, moves=moves)
                 case ActionType.CUT:
                     handles[action.token].cut()
                 case ActionType.RELEASE:
@@ -364,17 +366,17 @@ class Agent:
         if not self._released[key]:
             del self._released[key]
 
-    def _look_at_all(self) -> None:
+    def _reconcile_all(self) -> None:
         self.changed([*self._cluster.state.held_by(self._node, self._incarnation), *self._handles])
 
-    # --- in turn -----------------------------------------------------------------------------------------------------
+    # --- scheduling --------------------------------------------------------------------------------------------------
 
     async def _wait_for_work(self) -> None:
         if self._dirty or self._opens_more:
             await asyncio.sleep(0)
             return
         self._woken.clear()
-        if not (self._may_open and self._turns.any_wait):
+        if not (self._may_open and self._scheduler.any_wait):
             await self._woken.wait()
             return
         timer = asyncio.get_running_loop().call_later(TURN_POLL_S, self._woken.set)
@@ -383,20 +385,20 @@ class Agent:
         finally:
             timer.cancel()
 
-    def _take_turns(self, now: float) -> None:
+    def _open_and_close(self, now: float) -> None:
         if self._hand_over_by is not None:
             left = self._cluster.state.held_count(self._node, self._incarnation)
-            self._turns.keep_pace(left / max(self._hand_over_by - now, 1.0))
-        self._turns.update(self._cluster.state, self._node, now)
-        spares = self._lease.runs_short(now)
-        while (turn := self._turns.next_to_close(now, spares=spares)) is not None:
+            self._scheduler.keep_pace(left / max(self._hand_over_by - now, 1.0))
+        self._scheduler.update(self._cluster.state, self._node, now)
+        lease_is_low = self._lease.is_low(now)
+        while (turn := self._scheduler.next_to_close(now, lease_is_low=lease_is_low)) is not None:
             key, token = turn
             self._end(self._handles[key][token])
         opened = 0
         may_open = self._may_open and self._lease.valid(now)
-        most = min(OPEN_BATCH, self._reopening.room(now, short=spares)) if may_open else 0
+        most = min(OPEN_BATCH, self._reopening.room(now, short=lease_is_low)) if may_open else 0
         while opened + 1 <= most:
-            turn = self._turns.next_to_open(spares=spares)
+            turn = self._scheduler.next_to_open(lease_is_low=lease_is_low)
             if turn is None:
                 break
             self._open(*turn, now)
@@ -438,7 +440,7 @@ class Agent:
             clock=self._clock,
             backoff=Backoff(self._random),
             checkpoints=self._checkpoints,
-            give_up_after=self._patience(assignment, resource),
+            give_up_after=self._failure_limit(assignment, resource),
             on_change=self._on_change,
             on_give_up=self._on_give_up,
             on_open=self._on_open,
@@ -458,9 +460,9 @@ class Agent:
             ledger=self._ledger,
             budget=gate if gate is not None and gate.held_back_as else None,
         )
-        if self._readable.is_limited:
-            kind = Guarded(kind, self._readable)
-        self._turns.opening(token, now)
+        if self._secret_policy.is_limited:
+            kind = Guarded(kind, self._secret_policy)
+        self._scheduler.opening(token, now)
         self._handles.setdefault(key, {})[token] = handle
         running = handle.run(kind, hold, self._hooks, self._close_timeout_s)
         task = self._tasks.create_task(running, name=f"pydrm {resource.id}")
@@ -472,11 +474,11 @@ class Agent:
     def _end(self, handle: Handle) -> None:
         assert self._tasks is not None
         if handle.stage is HandleStage.LIVE:
-            self._turns.closing(handle.token)
+            self._scheduler.closing(handle.token)
             self._tasks.create_task(handle.end(self._close_timeout_s), name=f"pydrm close {handle.key[0]}")
 
     def _cut_all(self) -> None:
-        self._turns.unqueue_all()
+        self._scheduler.unqueue_all()
         for handles in self._handles.values():
             for handle in handles.values():
                 handle.cut()
@@ -487,15 +489,15 @@ class Agent:
         del handles[handle.token]
         if not handles:
             del self._handles[handle.key]
-        self._turns.gone(handle.token)
+        self._scheduler.gone(handle.token)
         self._self_check.wake()
         self.changed([handle.key])
 
     def _changed(self, handle: Handle) -> None:
-        if handle.settled and self._turns.free_open_slot(handle.token):
+        if handle.settled and self._scheduler.free_open_slot(handle.token):
             self._woken.set()
         if handle.stage is HandleStage.CLOSING:
-            self._turns.stuck(handle.token)
+            self._scheduler.stuck(handle.token)
             self._woken.set()
         self._reporter.report(
             HandleReport(
@@ -508,7 +510,7 @@ class Agent:
             )
         )
         if handle.condition is Condition.OPEN and not handle.proven:
-            self._proofs.opened(handle)
+            self._stability.opened(handle)
 
     def _gave_up(self, handle: Handle) -> None:
         state = self._cluster.state
@@ -519,25 +521,25 @@ class Agent:
             self._failed_trial = handle.token
             self.changed([handle.key])
         self._self_check.gave_up(handle)
-        # The second line is for the history, and no released version knows it.
+        # The second line is for the history. No released version recognizes it.
         errors = f"\n{handle.errors or handle.detail}" if state.history.is_kept else ""
         self._reporter.give_up(Failure(*handle.key, handle.token, handle.detail + errors, handle.failing_s))
 
     def _free_open_slot(self, token: int) -> bool:
         """Let another handle open while this one waits for its budget; return whether it had a slot."""
         self._woken.set()
-        return self._turns.free_open_slot(token)
+        return self._scheduler.free_open_slot(token)
 
     def _take_open_slot(self, token: int) -> None:
-        self._turns.opening(token, self._clock.now())
+        self._scheduler.opening(token, self._clock.now())
 
-    def _patience(self, assignment: Assignment, resource: Resource) -> int:
-        """Return after how many failures in a row this node gives *resource* up; 0: never."""
-        limit = self._limit_of(resource)
+    def _failure_limit(self, assignment: Assignment, resource: Resource) -> int:
+        """Return the number of consecutive failures after which this node gives up this assignment, or 0 for never."""
+        limit = self._configured_limit(resource)
         # This node gave the resource up once, and so has every other node since: one more failure is enough.
         is_retry = (self._node, self._incarnation) in assignment.failed or resource.id == self._self_check.trial
         return min(limit, 1) if is_retry else limit
 
-    def _limit_of(self, resource: Resource) -> int:
+    def _configured_limit(self, resource: Resource) -> int:
         number = resource.get("give_up_after", self._give_up_after)
         return number if isinstance(number, int) else self._give_up_after

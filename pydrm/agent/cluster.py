@@ -21,13 +21,13 @@ ANSWER_TIMEOUT_S = 5.0
 class Proposer(Protocol):
     async def propose(self, command: Command, *, timeout: float) -> Answer:
         """
-        Put *command* into the log; return the cluster's answer once this node has applied it.
+        Append *command* to the Raft log, and return the result once this node has applied it.
 
         Raises:
-            Unavailable: There was no answer within *timeout* seconds; the command may still take effect.
-            ClusterRefused: The command cannot be proposed, because it is too long, for example.
-            Superseded, Outdated: This node stops. They are subclasses of `ClusterRefused`: catch them first.
-            DrmError: This node stops for another reason; nothing can be proposed here any more.
+            Unavailable: There was no response within *timeout* seconds; the command may still take effect.
+            ClusterRefused: The command can't be proposed, for example because it is too large.
+            Superseded, Outdated: This node is stopping. These are subclasses of `ClusterRefused`, so catch them first.
+            DrmError: This node is stopping for another reason and can't propose any more commands.
         """
 
 
@@ -38,11 +38,11 @@ class Cluster(Proposer, Protocol):
 
 async def ask(proposer: Proposer, command: Command) -> Answer:
     """
-    Propose *command* once; return the cluster's answer. A command that cannot be proposed counts as refused.
+    Propose *command* once and return the response. A command that can't be proposed counts as rejected.
 
     Raises:
-        Unavailable: No answer came in time; the command may still take effect.
-        DrmError: This node stops; nothing can be proposed here any more.
+        Unavailable: The request timed out; the command may still take effect.
+        DrmError: This node is stopping and can't propose any more commands.
     """
     try:
         return await proposer.propose(command, timeout=ANSWER_TIMEOUT_S)
@@ -59,7 +59,7 @@ async def ask(proposer: Proposer, command: Command) -> Answer:
 
 
 class Retrier:
-    """Proposes one command at a time, again and again until the cluster has answered it."""
+    """Proposes one command at a time, and retries it until the cluster responds."""
 
     def __init__(self, proposer: Proposer, *, clock: Clock, backoff: Backoff) -> None:
         self._proposer = proposer
@@ -68,10 +68,12 @@ class Retrier:
 
     async def propose(self, make: Callable[[], Command | None]) -> Answer | None:
         """
-        Propose the command that *make* returns; return the answer. *make* is called for each try; None ends the tries.
+        Propose the command built by *make* and return the response.
+
+        *make* is called for each attempt, and may return None to stop retrying.
 
         Raises:
-            DrmError: This node stops, and that was logged; the command may still take effect. Never `Unavailable`.
+            DrmError: This node is stopping, which is logged. The command may still take effect. Never `Unavailable`.
         """
         while (command := make()) is not None:
             name = type(command).__name__
@@ -81,7 +83,7 @@ class Retrier:
                 # If the node was stopped, this task is cancelled soon.
                 if not error.stopped:
                     logger.warning(
-                        "%s got no answer, and is proposed again until this node stops: %s",
+                        "no response to %s, retrying until this node stops: %s",
                         name,
                         error,
                         extra=event("request.unanswered"),
@@ -90,7 +92,7 @@ class Retrier:
                 continue
             except DrmError as error:
                 logger.warning(
-                    "%s got no answer, and is not proposed again, because this node stops: %s",
+                    "no response to %s, not retrying because this node is stopping: %s",
                     name,
                     error,
                     extra=event("request.unanswered"),
@@ -102,5 +104,5 @@ class Retrier:
         return None
 
     async def back_off(self) -> None:
-        """Wait before the next try, longer each time until a command takes effect."""
+        """Sleep before the next attempt. The delay grows until a command succeeds."""
         await self._clock.sleep(self._backoff.next_s())

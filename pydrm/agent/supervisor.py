@@ -1,9 +1,9 @@
 """
-`Supervisor`: keeps this node's lease and does the duties of a leader. On the engine's thread.
+Maintains this node's lease and performs the leader's duties. Runs on the engine's thread.
 
-It decides nothing itself: `lease` and `leader.duties` return the commands that are due. News for the agent go to the
-app's loop through the mailbox, which also shows whether that loop still answers. When the lease is over, `lease_end`
-cuts the connections; the warden reports it.
+The supervisor makes no decisions itself: `lease` and `leader.duties` return the commands that are due. It notifies the
+agent through a mailbox on the application's event loop, which also serves to check that the loop is responsive. When
+the lease expires, the watchdog force-closes the connections and the supervisor reports it.
 """
 
 from __future__ import annotations
@@ -55,46 +55,46 @@ from pydrm.system.log import event, get_logger
 
 _log = get_logger("pydrm.agent.warden")
 
-_ASK_APP_S = 0.5
+_PING_APP_S = 0.5
 
-# The kinds of more resources than these are not looked up.
-_LOOKED_AT_MAX = 1000
+# Only the kinds of this many resources are preloaded.
+_SCAN_MAX = 1000
 
 
 class Listener(Protocol):
-    """The news of the warden, which it posts to the app's loop."""
+    """Notifications that the supervisor posts to the application's event loop."""
 
     def changed(self, keys: Sequence[AssignmentKey]) -> None:
-        """Compare these assignments with this node's handles again, and go on with handoffs."""
+        """Reconcile these assignments with this node's handles, and continue with handoffs."""
 
     def deliveries_changed(self, news: Sequence[Delivery]) -> None:
-        """Look at these deliveries: they have become due, or have a new time."""
+        """Process deliveries that have become due or were rescheduled."""
 
     def joined(self, incarnation: int) -> None:
-        """Cut all handles of older incarnations: this node has joined as *incarnation*."""
+        """Force-close all handles of older incarnations, because this node has joined as *incarnation*."""
 
     def fenced(self, reason: str) -> None:
-        """Cut all handles: the lease is over."""
+        """Force-close all handles, because the lease has expired."""
 
     def unfenced(self) -> None:
-        """Open again all that this node still holds: its lease goes on."""
+        """Reopen the resources that this node still holds, because its lease was restored."""
 
     def budgets_changed(self, groups: Sequence[str]) -> None:
-        """Read the budgets of these groups again: they have changed."""
+        """Reload the budgets of these groups, which have changed."""
 
     def settings_changed(self) -> None:
-        """Read the settings of the cluster again."""
+        """Reload the cluster's settings."""
 
 
 class Supervisor:
     """
-    The engine's participant: it is called after each applied entry and at each tick.
+    Called by the engine after each applied entry and on each tick.
 
     Attributes:
-        moves: The resources that come from one node to another.
+        moves: Tracks the resources that move between nodes.
         staggering: Tells the agent when it may close a resource with `apart`.
         lease_left: How many seconds of the lease were left at each renewal.
-        loop_lag: After how many seconds the app's loop has answered.
+        loop_lag: The response times of the application's event loop, in seconds.
     """
 
     def __init__(
@@ -121,7 +121,7 @@ class Supervisor:
     ) -> None:
         """
         Args:
-            on_failure: Called on the app's loop if this node cannot go on, such as when it is superseded.
+            on_failure: Called on the application's loop if this node must stop, for example when it is superseded.
         """
         self._node = node
         self._lease = lease
@@ -129,13 +129,13 @@ class Supervisor:
         self._stall_timeout_s = stall_timeout_s
         self._app = app
         self._listener = listener
-        self._kinds_in_use = KindPreloader(kinds, app)
+        self._preloader = KindPreloader(kinds, app)
         self._on_failure = on_failure
         self._clock = clock
         self._keeper = LeaseKeeper(lease, node, address=address, new_nonce=new_nonce, role=role)
         self._deliveries = deliveries
         self._leader_duties = LeaderDuties(round(lease_ttl_s * 1000), even_after_s)
-        self._resuming = TimerRecovery()
+        self._timer_recovery = TimerRecovery()
         self.upgrade_wait = UpgradeWait(node)
         self._shares = shares
         self._move_log = move_log
@@ -144,24 +144,24 @@ class Supervisor:
         self.lease_left = Histogram()
         self.loop_lag = Histogram()
         self._term = 0  # of the last leader
-        self._handoffs_go_on = False
+        self._handoffs_continue = False
         self._mine: set[AssignmentKey] = set()
         self._changed: dict[AssignmentKey, None] = {}
         self._budgeted: dict[str, None] = {}
         self._answered_at = clock.now()
         self._asked_at: float | None = None
-        # Handles whose lease is over, and since when, until it is checked whether they still run.
+        # Handles whose lease has expired, with the time, until `_report_running` has checked them.
         self._cut_off: dict[int, float] = {}
-        # Those of which the log says already that they go on.
+        # Handles that `_report_running` has already checked and logged.
         self._reported: set[int] = set()
 
     @property
     def waits_for(self) -> str:
-        """The reason why this node has not joined yet, or "". From any thread."""
+        """The reason why this node hasn't joined yet, or "". Thread-safe."""
         return self._keeper.waits_for
 
     def resign(self) -> None:
-        """Stop renewing; the lease ends by a Resign or by itself. From any thread."""
+        """Stop renewing the lease, which then ends with a Resign or expires. Thread-safe."""
         self._keeper.resign()
 
     # --- called by the engine ----------------------------------------------------------------------------------------
@@ -180,7 +180,7 @@ class Supervisor:
             if isinstance(change, AssignmentChanged):
                 record = self._port.state.records.get(change.assignment.resource)
                 self.staggering.note(change.assignment, record, change.cause, now)
-                # A report on a handle gives no node anything to do.
+                # A status report doesn't require any node to act.
                 if change.cause is not Cause.REPORTED:
                     self.moves.note(change.assignment, change.cause, now)
                     self._note_assignment(change.assignment)
@@ -212,7 +212,7 @@ class Supervisor:
             self._leader_duties.note_step(now, self._clock.now(), self._port.state.lease_ttls_s()[0])
         if isinstance(request.command, Report) and request.command.node != self._node:
             # The agent may wait for this report before it hands over more.
-            self._handoffs_go_on |= bool(self._port.state.index.moving)
+            self._handoffs_continue |= bool(self._port.state.index.moving)
         if isinstance(request.command, (Expire, Join)) and self._lease.valid(now):
             warn_of_suspects(self._node, self._port.state, outcome.changes)
         if isinstance(request.command, Renew):
@@ -228,8 +228,8 @@ class Supervisor:
         waiting = chain.from_iterable(queue.copy() for queue in state.index.waiting.values())
         self.moves.restored((assignment.key for assignment in waiting), now)
         self._deliveries.restored(state, now)
-        self._resuming.restored()
-        # Also those that have none any more.
+        self._timer_recovery.restored()
+        # Include the groups that no longer have a budget.
         self._budgeted.update(dict.fromkeys([*self._shares.groups(), *state.budgets]))
         self._shares.restored(state, now)
         for step in self._keeper.restored(state.nodes.get(self._node), now):
@@ -241,22 +241,22 @@ class Supervisor:
 
     def tick(self, now: float, status: RaftStatus) -> None:
         if self._keeper.over(now):
-            # Where nothing hangs, `lease_end` has closed all handles by now, and the fence is empty.
+            # Unless something hangs, the watchdog has closed all handles by now and the fence is empty.
             self._cut("the lease ran out", held=len(self._mine))
         self._report_running(now)
-        self._ask_app(now)
+        self._ping_app(now)
         if status.leader is not None and status.term != self._term:
             self._term = status.term
             self._keeper.note_new_leader()
         app_answers = now - self._answered_at <= self._stall_timeout_s
         due = None
-        if self._lease.incarnation or not self._kinds_in_use.load(self._port.state):
+        if self._lease.incarnation or not self._preloader.load(self._port.state):
             due = self._keeper.due(now, self._port.state, up_to_date_at=status.up_to_date_at, app_answers=app_answers)
         if isinstance(due, Renew) and self._port.state.history.is_kept:
             due = replace(due, wall_ms=round(self._clock.wall() * 1000))
         if due is not None:
             self._port.submit(due)
-        if self._lease.incarnation and (ages := self._resuming.due(self._port.state)) is not None:
+        if self._lease.incarnation and (ages := self._timer_recovery.due(self._port.state)) is not None:
             self._leader_duties.resume(self._port.state, ages, now)
             self._deliveries.resume(self._port.state, ages, now)
         for command in self._leader_duties.due(now, status, self._port.state, self._membership):
@@ -266,8 +266,8 @@ class Supervisor:
             self._port.submit(raising)
         self._move_log.tell(now)
         self.staggering.tick(now)
-        if self._changed or self._handoffs_go_on:
-            self._handoffs_go_on = False
+        if self._changed or self._handoffs_continue:
+            self._handoffs_continue = False
             self._app.post(self._listener.changed, list(self._changed))
             self._changed.clear()
         if self._budgeted:
@@ -277,20 +277,20 @@ class Supervisor:
             self._app.post(self._listener.deliveries_changed, news)
 
     def next_at(self, now: float) -> float:
-        # Nothing announces that a node may join, or that a handle which is being cut is gone.
+        # Poll, since there is no notification when a node may join or when a force-closed handle exits.
         if self._cut_off or self._lease.incarnation == 0:
             return now
         return min(self._keeper.next_at, self._leader_duties.next_at)
 
     async def stopped(self) -> None:
-        # The lease ends before the handles are looked at: a handler that opens something now has noted it in the fence,
-        # or sees that the lease is over. After this the lock of the data directory goes, and with it the right to hold
-        # anything; so a handle that cannot be cut has to end the process before.
+        # End the lease before inspecting the handles: a handler that is opening a resource now is either registered in
+        # the fence or sees the expired lease. After this, the lock on the data directory is released, and with it the
+        # right to hold resources, so a handle that can't be fenced must make the process exit first.
         self._lease.deadline = float("-inf")
         self._move_log.tell(self._clock.now(), at_once=True)
         if not self._fence.tokens():
             return
-        self._cut("the node stops")
+        self._cut("the node is stopping")
         limit = self._clock.now() + self._lease.margin_s
         while self._fence.tokens() and self._clock.now() < limit:
             await self._clock.sleep(0.01)
@@ -308,14 +308,14 @@ class Supervisor:
                 self._port.propose_as((self._node, incarnation))
                 self._app.post(self._listener.joined, incarnation)
             case Step.RESTORED:
-                _log.info("the lease goes on", extra=event("node.unfenced", node=self._node))
+                _log.info("the lease was restored", extra=event("node.unfenced", node=self._node))
                 self._cut_off.clear()
                 self._reported.clear()
                 self._app.post(self._listener.unfenced)
             case Step.ENDED:
                 self._cut("the lease was ended by the cluster")
             case Step.FAILED:
-                self._cut("this node cannot go on")
+                self._cut("this node cannot continue")
                 assert self._keeper.failure is not None
                 self._app.post(self._on_failure, self._keeper.failure)
             case Step.RENEWED | Step.NOTHING:
@@ -350,17 +350,17 @@ class Supervisor:
             self._mine.discard(key)
             self._changed[key] = None
 
-    # --- the end of a lease; `lease_end` cuts the connections, whatever this thread does -----------------------------
+    # --- lease expiry; the watchdog closes the connections independently of this thread ------------------------------
 
     def _cut(self, reason: str, held: int = 0) -> None:
         now = self._clock.now()
         tokens = self._fence.tokens()
         self._reported.intersection_update(tokens)
-        # A lease that ran out is ended by the cluster later, and that is no second event.
+        # When the cluster later expires a lease that already ran out locally, don't log it again.
         new = [token for token in tokens if token not in self._cut_off and token not in self._reported]
         if new or held:
             _log.warning(
-                "the lease is over (%s): %d resources are closed",
+                "lease lost (%s): closing %d resources",
                 reason,
                 held or len(new),
                 extra=event("node.fenced", self._fields()),
@@ -369,7 +369,7 @@ class Supervisor:
         self._app.post(self._listener.fenced, reason)
 
     def _report_running(self, now: float) -> None:
-        """Log each handler that still runs after the margin and cannot be cut, once."""
+        """Log each handler that is still running after the margin and can't be force-closed, once."""
         if not self._cut_off or now - min(self._cut_off.values()) < self._lease.margin_s:
             return
         calls, left = self._fence.calls(), set(self._fence.tokens())
@@ -379,13 +379,13 @@ class Supervisor:
             del self._cut_off[token]
             if token in calls:
                 _log.error(
-                    "a callback goes on after the lease: it was called before, and only the app can end it",
+                    "a callback is still running after the lease expired; only the application can stop it",
                     extra=event("callback.late", self._fields() | {"resource": calls[token][0], "token": token}),
                 )
         if uncut := [token for token in late if token in left and not self._fence.is_guarded(token)]:
             tokens = ", ".join(map(str, uncut[:10]))
             _log.error(
-                "%d handlers go on after the lease and cannot be cut (tokens %s): the third parties have to refuse "
+                "%d handlers outlived the lease and cannot be force-closed (tokens %s): the third parties must reject "
                 "these tokens",
                 len(uncut),
                 tokens,
@@ -397,13 +397,13 @@ class Supervisor:
 
     # --- the app's health --------------------------------------------------------------------------------------------
 
-    def _ask_app(self, now: float) -> None:
-        if self._asked_at is None and now - self._answered_at >= _ASK_APP_S:
+    def _ping_app(self, now: float) -> None:
+        if self._asked_at is None and now - self._answered_at >= _PING_APP_S:
             self._asked_at = now
-            self._app.post(self._app_answers)
+            self._app.post(self._on_app_pong)
 
-    def _app_answers(self) -> None:
-        """Runs on the app's loop."""
+    def _on_app_pong(self) -> None:
+        """Record that the application's event loop is responsive. Runs on that loop."""
         self._answered_at = self._clock.now()
         if self._asked_at is not None:
             self.loop_lag.note(self._answered_at - self._asked_at)
@@ -424,9 +424,9 @@ class KindPreloader:
         self._under_way = False
 
     def load(self, state: State) -> bool:
-        """Have the app's loop import the kinds that *state* has; return whether it still does."""
+        """Start importing the kinds used in *state* on the application's loop. Return whether that is in progress."""
         if not self._under_way:
-            few = islice(state.records.values(), _LOOKED_AT_MAX)
+            few = islice(state.records.values(), _SCAN_MAX)
             names = self._kinds.unmade({record.definition.kind for record in few}) - self._tried
             if names:
                 self._under_way = True
@@ -434,7 +434,7 @@ class KindPreloader:
         return self._under_way
 
     def _make(self, names: set[str]) -> None:
-        """Runs on the app's loop."""
+        """Record that the application's event loop is responsive. Runs on that loop."""
         try:
             for name in sorted(names):
                 # The resource that cannot be opened reports the error.

@@ -138,7 +138,7 @@ def test_without_a_majority_a_report_is_repeated_and_the_log_says_so(caplog: pyt
         play(scene)
 
     assert [record.getMessage() for record in caplog.records] == [
-        "Report got no answer, and is proposed again until this node stops: no majority"
+        "no response to Report, retrying until this node stops: no majority"
     ]
 
 
@@ -177,7 +177,7 @@ def test_a_node_that_stops_by_itself_repeats_no_proposal_and_logs_that(
         play(scene)
 
     assert [record.getMessage() for record in caplog.records] == [
-        "Report got no answer, and is not proposed again, because this node stops: writing to /data failed"
+        "no response to Report, not retrying because this node is stopping: writing to /data failed"
     ]
 
 
@@ -514,7 +514,7 @@ class Mute(Exception):
         (OSError("no file \udcff" + "x" * 1000), "OSError: no file ?" + "x" * 182),
         (Temporary("\ud800"), "?"),
         (Permanent("\ud800"), "?"),
-        (Mute(), "Mute: (its text cannot be read: ValueError)"),
+        (Mute(), "Mute: (str() failed: ValueError)"),
     ],
     ids=lambda value: type(value).__name__ if isinstance(value, Exception) else "",
 )

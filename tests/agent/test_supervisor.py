@@ -695,8 +695,8 @@ def test_handlers_that_cannot_be_cut_are_reported_once(caplog: pytest.LogCapture
     scene.wait(5.0)
 
     assert errors(caplog) == [
-        "1 handlers go on after the lease and cannot be cut (tokens 7): the third parties have to refuse these tokens "
-        "node=a"
+        "1 handlers outlived the lease and cannot be force-closed (tokens 7): the third parties must reject these "
+        "tokens node=a"
     ]
 
 
@@ -738,7 +738,7 @@ def test_the_end_of_a_lease_is_told_also_where_all_was_closed_in_time(caplog: py
     scene.wait(5.0)
 
     told = [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
-    assert told == ["the lease is over (the lease ran out): 2 resources are closed node=a"]
+    assert told == ["lease lost (the lease ran out): closing 2 resources node=a"]
 
 
 def test_a_lease_that_goes_on_leaves_nothing_to_report(caplog: pytest.LogCaptureFixture):
@@ -827,7 +827,7 @@ def test_a_node_that_stops_waits_until_its_handles_are_gone():
     asyncio.run(scene.supervisor.stopped())
     scene.app.run()
 
-    assert scene.told == [("fenced", "the node stops")]
+    assert scene.told == [("fenced", "the node is stopping")]
     assert START + 0.1 < scene.now < START + 0.15
 
 

@@ -1,11 +1,11 @@
 """
-`Holdbacks`: third parties that asked this node to leave them alone for a time.
+Cooldowns (holdbacks): periods in which a third party has asked not to be contacted.
 
-This node does so at once, and the others as soon as they have applied the command. The command is repeated for as long
-as any of the time is left.
+A cooldown applies on this node immediately, and on the others once they apply the command. The command is retried until
+the cooldown ends.
 
-A third party that names no time is left alone for `UNTOLD_FIRST_S`, and for twice as long as the last time if it
-refuses again soon after. Each node goes by the last holdback, whichever node began it.
+If the third party doesn't specify a delay, the cooldown lasts `UNTOLD_FIRST_S` and doubles if the rate limit is hit
+again soon afterwards. Each node bases this on the latest cooldown, whichever node started it.
 """
 
 from __future__ import annotations
@@ -31,18 +31,18 @@ logger = get_logger("pydrm.agent.holdbacks")
 
 
 UNTOLD_FIRST_S = 2.0
-UNTOLD_LONGEST_S = 60.0
+DEFAULT_BACKOFF_MAX_S = 60.0
 
-# Up to this part more is added at random.
+# The maximum jitter, as a fraction of the delay.
 _SPREAD = 0.25
 
-# With more groups than this, those are forgotten that were left alone for long enough to begin anew.
+# Above this many groups, drop the entries whose backoff would start over anyway.
 _FORGET_AT = 1000
 
 
 def default_backoff_s(refusals: int, random: Random) -> float:
-    """Return for how long to leave a third party alone that names no time, after *refusals* earlier ones in a row."""
-    return min(UNTOLD_FIRST_S * 2.0 ** min(refusals, 32), UNTOLD_LONGEST_S) * (1 + _SPREAD * random.random())
+    """Return the cooldown to use when no delay was specified, after *refusals* consecutive earlier cooldowns."""
+    return min(UNTOLD_FIRST_S * 2.0 ** min(refusals, 32), DEFAULT_BACKOFF_MAX_S) * (1 + _SPREAD * random.random())
 
 
 class _Holdback(msgspec.Struct, frozen=True):
@@ -52,12 +52,12 @@ class _Holdback(msgspec.Struct, frozen=True):
 
 class _Last(msgspec.Struct, frozen=True):
     """
-    The last holdback of a group, of any node.
+    The latest cooldown of a group, started by any node.
 
     Attributes:
-        refusals: Which one of those in a row it was, counted by its length.
+        refusals: Its position in the backoff sequence, inferred from its duration.
         until: When it ends.
-        number: The highest number of a holdback of this group that was noted from the cluster's state; 0: none.
+        number: The highest cooldown number seen for this group in the replicated state, or 0.
     """
 
     refusals: int
@@ -93,7 +93,7 @@ class Holdbacks:
         self._any = asyncio.Event()
 
     def begin(self, group: str, seconds: float, reason: str) -> None:
-        """Hold *group* back for *seconds* from now, a day at most. A longer holdback that runs already stays."""
+        """Start a cooldown of *seconds* for *group*, capped at one day. An active longer cooldown is kept."""
         seconds = min(seconds, HOLDBACK_MS_MAX / 1000)
         if not seconds > 0:
             return
@@ -102,7 +102,7 @@ class Holdbacks:
         if group in self._own and self._own[group].until >= until:
             return
         logger.warning(
-            "%s is held back for %.3g s: %s",
+            "%s is in a cooldown for %.3g s: %s",
             group,
             seconds,
             reason,
@@ -112,51 +112,51 @@ class Holdbacks:
         self.heard(group, seconds)
         self._any.set()
 
-    def begin_untold(self, group: str, reason: str) -> None:
-        """Hold *group* back although its third party names no time. If it is held back already, nothing changes."""
+    def begin_default(self, group: str, reason: str) -> None:
+        """Start a cooldown with the default backoff for *group*, unless one is already active."""
         last, now = self._last.get(group), self._clock.now()
         if self.runs(group) or (last is not None and now < last.until):
             return
-        # As much time without a refusal as the last holdback took, and the next one begins anew.
+        # The backoff starts over after a quiet period as long as the last cooldown.
         again = last is not None and now < last.until + max(default_backoff_s(last.refusals, self._random), 10.0)
         refusals = last.refusals + 1 if last is not None and again else 0
         self.begin(group, default_backoff_s(refusals, self._random), reason)
 
     def heard(self, group: str, seconds: float, number: int = 0) -> None:
-        """Note that *group* is held back for *seconds* from now, by any node. *number* is noted once."""
+        """Record that some node started a cooldown of *seconds* for *group*. Each *number* is counted once."""
         known = self._last.get(group)
         if known is not None and 0 < number <= known.number:
             return
         refusals = 0
-        while UNTOLD_FIRST_S * 2.0 ** (refusals + 1) <= min(seconds, UNTOLD_LONGEST_S):
+        while UNTOLD_FIRST_S * 2.0 ** (refusals + 1) <= min(seconds, DEFAULT_BACKOFF_MAX_S):
             refusals += 1
         number = max(number, known.number if known is not None else 0)
         last = _Last(refusals, self._clock.now() + seconds, number)
         if known is not None and known.until >= last.until:
             last = replace(known, number=number)
         if known is None and len(self._last) >= self._forget_at:
-            since = self._clock.now() - UNTOLD_LONGEST_S * (1 + _SPREAD)
+            since = self._clock.now() - DEFAULT_BACKOFF_MAX_S * (1 + _SPREAD)
             self._last = {name: other for name, other in self._last.items() if other.until > since}
             self._forget_at = max(2 * len(self._last), _FORGET_AT)
         self._last[group] = last
 
     def ended(self, group: str) -> None:
-        """Note that the cluster does not hold *group* back. The last holdback may have begun long before `heard`."""
+        """Record that the cluster has no cooldown for *group*. The last one may have started long before `heard`."""
         if group not in self._unreported:
-            # The cluster had it, so it was ended there, perhaps before its time.
+            # The cluster knew about this cooldown, so it was ended there, possibly early.
             self._own.pop(group, None)
         own, last, now = self.runs(group), self._last.get(group), self._clock.now()
         if last is not None and now < last.until and not own:
             self._last[group] = replace(last, until=now)
 
     def left_s(self, group: str) -> float:
-        """Return for how many seconds *group* is still held back, as far as this node knows."""
+        """Return the remaining cooldown of *group* in seconds, as far as this node knows."""
         own, last = self._own.get(group), self._last.get(group)
         until = max(own.until if own is not None else 0.0, last.until if last is not None else 0.0)
         return max(until - self._clock.now(), 0.0)
 
     def runs(self, group: str) -> bool:
-        """Whether a holdback that began on this node still runs."""
+        """Return whether a cooldown started by this node is still active."""
         own = self._own.get(group)
         if own is not None and self._clock.now() >= own.until:
             del self._own[group]
@@ -164,7 +164,7 @@ class Holdbacks:
         return own is not None
 
     async def run(self) -> None:
-        """Propose holdbacks until cancelled, or until the node can propose nothing any more."""
+        """Propose cooldowns until cancelled or until the node stops."""
         while True:
             if not self._unreported:
                 self._any.clear()
@@ -178,11 +178,11 @@ class Holdbacks:
                 del self._unreported[group]
             self.runs(group)  # forgets one that ended before it could be proposed
             if isinstance(answer, Refused):
-                # Most often the incarnation is over. The next one proposes it again.
+                # Usually the incarnation has ended. The next one proposes it again.
                 self._unreported.setdefault(group, holdback)
                 await self._retrier.back_off()
 
     def _command(self, group: str, holdback: _Holdback) -> HoldBack | None:
-        """Return the command with the time that is left; None if the time is over."""
+        """Return a command for the remaining time, or None if the cooldown has ended."""
         left_ms = round((holdback.until - self._clock.now()) * 1000)
         return HoldBack(self._node, self._incarnation(), group, left_ms, holdback.reason) if left_ms > 0 else None

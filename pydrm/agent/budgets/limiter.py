@@ -1,18 +1,19 @@
 """
-`Limiter`: lets this node's handlers connect and request only within the budgets of their groups.
+Keeps the connections and requests of this node's handlers within the budgets of their groups.
 
-    Rule 1.  A resource whose group has no budget and is not held back waits for nothing.
-    Rule 2.  A run of a handler waits until its group is not held back; until it has a permit, if connections or
-             sessions are counted; and until this node's share of the rate has room for it (see `group_queue`).
-    Rule 3.  A handle keeps its permit over a short wait for its next try: the third party often counts the old
-             connection that long too, and a commit takes time. It gives the permit back before a longer wait and after
-             its last try, so that others can connect. A permit without a handle that could use it is given back too,
-             such as that of a handle that was cut between the grant and the connection.
-    Rule 4.  When connections begin to be counted, those that are open are counted too.
-    Rule 5.  A third party is held back under a name of its own, which resources of several groups and of none may have
-             in common (see `Gate.held_back_as`). The limits of a group that has this name do not count for them.
-    Rule 6.  A handle that follows another holder waits for the rate first. Then it reports that it is ready, and takes
-             its permit when the other one has closed the resource; with overlap at once, if there is one left.
+    Rule 1.  A resource never waits if its group has neither a budget nor a cooldown.
+    Rule 2.  Before each run, a handler waits for its group's cooldown to end, for a permit if connections or sessions
+             are counted, and for this node's share of the rate (see `queues`).
+    Rule 3.  A handle keeps its permit during a short retry delay, because the third party often still counts the old
+             connection, and a commit takes time. It returns the permit before a longer delay and after its last
+             attempt, so that others can connect. Permits that no handle can use are returned too, for example if the
+             handle was force-closed between the grant and connecting.
+    Rule 4.  When a connection limit is introduced, connections that are already open count towards it.
+    Rule 5.  A third party's cooldowns use its own name, which may be shared by resources in several groups or in none
+             (see `Gate.held_back_as`). The limits of a group with the same name don't apply to them.
+    Rule 6.  A handle that takes over from another holder waits for the rate first. It then reports that it is ready,
+             and takes its permit once the other holder has closed the resource. With overlap, it takes the permit
+             immediately if one is free.
 """
 
 from __future__ import annotations
@@ -43,13 +44,12 @@ from pydrm.monitoring.instruments import Tally
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import get_logger
 
-# A handle whose next try is no further away keeps its permit.
+# A handle keeps its permit if its next attempt is due within this time.
 PERMIT_KEPT_S = 1.0
 
 logger = get_logger("pydrm.agent.budgets")
 
-# Handles that were refused come back this long before the end of the holdback, and wait in the queue. So they do not
-# all connect when it ends.
+# Rate-limited handles rejoin the queue this long before the cooldown ends, so that they don't all connect at once.
 _BEFORE_THE_END_S = 0.2
 
 
@@ -58,19 +58,19 @@ class Gate(msgspec.Struct, eq=False):
     One handle's access to the budget of its group.
 
     Attributes:
-        group: The group; "" for none.
-        priority: Of the handles that wait on this node, the one with the highest priority goes first.
-        held_back_as: The name under which the third party is held back; that of the group if the kind knows no other.
-        own_group: The group that the resource itself names, which is held back too; "" if it names none.
+        group: The group's name, or "" for none.
+        priority: Among the handles waiting on this node, the highest priority goes first.
+        held_back_as: The name used for the third party's cooldowns. Defaults to the group.
+        own_group: The group that the resource names explicitly, which shares its cooldowns; "" if there is none.
         works: Whether the resource is open.
-        answers: Whether the third party certainly works while the resource is open.
-        pause_s: The least time before the next try, if the third party has lost many connections at once.
-        refused: Whether the third party has said "not now" to this resource since it was last open.
-        refusals: How often the third party has refused in a row without naming a time, while others were open.
-        inside: Whether the handle may have a connection open.
-        gives_back: Whether the handle waits too long for its next try to keep its permit.
-        overlaps: Whether the handle may connect while the former holder is still connected.
-        former: Done when the former holder has closed the resource; None if there is none that has to.
+        answers: Whether the open resource proves that the third party is healthy.
+        pause_s: The minimum delay before the next attempt, after the third party dropped many connections at once.
+        refused: Whether this resource has been rate limited since it was last open.
+        refusals: The number of consecutive rate-limit responses without a delay, while other resources were open.
+        inside: Whether the handle may have an open connection.
+        gives_back: Whether the next attempt is too far off for the handle to keep its permit.
+        overlaps: Whether the handle may connect while the previous holder is still connected.
+        former: Completes when the previous holder has closed the resource; None if there is no need to wait.
     """
 
     _limiter: Limiter
@@ -91,7 +91,7 @@ class Gate(msgspec.Struct, eq=False):
     former: asyncio.Future[None] | None = None
 
     def follow(self, *, overlaps: bool) -> None:
-        """Wait for the former holder too. Call `is_holder` when that has closed the resource."""
+        """Also wait for the previous holder. Call `is_holder` once it has closed the resource."""
         self.overlaps = overlaps
         self.former = asyncio.get_running_loop().create_future()
 
@@ -102,11 +102,11 @@ class Gate(msgspec.Struct, eq=False):
 
     async def enter(self, on_wait: Callable[[str], None], *, on_ready: Callable[[], None]) -> None:
         """
-        Return when the handle may connect.
+        Wait until the handle may connect.
 
         Args:
-            on_wait: Called with a text for people if that takes long.
-            on_ready: Called when only the former holder is in the way.
+            on_wait: Called with a human-readable reason if the wait is long.
+            on_ready: Called when the handle is waiting only for the previous holder.
         """
         self.gives_back = False
         await self._limiter.enter(self, on_wait, on_ready)
@@ -114,18 +114,18 @@ class Gate(msgspec.Struct, eq=False):
         self._limiter.permits.count_if_open(self)
 
     def answered(self) -> None:
-        """Note that the third party certainly works, before the resource is reported as open."""
+        """Record that the third party is healthy. Call this before reporting the resource as open."""
         self.answers = True
 
     def lost(self) -> None:
-        """Note that the connection was open, and that this node has not closed it."""
+        """Record that an open connection was lost, rather than closed by this node."""
         self.pause_s = self._limiter.lost(self)
 
     def leave(self, delay: float | None) -> float | None:
         """
-        Note that the handle has nothing open, and would try again in *delay* seconds; None: never.
+        Record that the handle is disconnected and wants to retry in *delay* seconds, or never if it is None.
 
-        Return after how many seconds it may.
+        Return the delay that it must use.
         """
         if delay is not None:
             delay, self.pause_s = max(delay, self.pause_s), 0.0
@@ -138,9 +138,9 @@ class Gate(msgspec.Struct, eq=False):
 
     def works_again(self) -> asyncio.Future[None] | None:
         """
-        Return a future for the handle, which has failed. It is done when the third party works again.
+        Return a future that completes when the third party recovers, for a handle that has failed.
 
-        Return None if other resources at the third party work now: then the fault is the resource's own.
+        Return None if other resources at the third party are open, since the failure is then specific to this one.
         """
         return self._limiter.works_again(self)
 
@@ -157,16 +157,16 @@ class Gate(msgspec.Struct, eq=False):
 
     def hold_back(self, seconds: float | None, reason: str, *, spares_others: bool = False) -> float:
         """
-        Hold the third party back for *seconds* on all nodes; return after how many seconds to try again.
+        Start a cooldown of *seconds* on all nodes, and return the delay before the next attempt.
 
         Args:
-            seconds: None: the third party named no time. Then the time doubles with each refusal.
-            spares_others: With None, hold back only this resource if another one is open at the same third party.
+            seconds: None if the third party didn't specify a delay. The cooldown then doubles each time.
+            spares_others: If *seconds* is None, delay only this resource when another is open at the same third party.
         """
         return self._limiter.hold_back(self, seconds, reason, spares_others=spares_others)
 
     def note(self, *, works: bool) -> None:
-        """Note whether the resource is open."""
+        """Record whether the resource is open."""
         if works != self.works:
             self.works = works
             self._limiter.count_working(self)
@@ -180,15 +180,15 @@ class Limiter:
     """
     Args:
         incarnation: Returns this node's incarnation.
-        on_wait: Called with a token when its handle begins to wait; returns whether the handle had a slot for opening.
-        on_resume: Called with the token when the wait is over, if the handle had a slot.
-        third_party_of: Returns the name under which the third party of a definition is held back; "" for none.
+        on_wait: Called with a token when its handle starts waiting. Returns whether the handle had an opening slot.
+        on_resume: Called with the token after the wait, if the handle had a slot.
+        third_party_of: Returns the name used for the cooldowns of a definition's third party, or "" for none.
 
     Attributes:
-        holdbacks: The third parties that have asked this node to leave them alone.
+        holdbacks: The cooldowns of third parties.
         permits: The connections and sessions that the cluster grants to this node.
-        reconnects: How often handles were to run again, by the name of the third party.
-        refusals: How often a third party has said "not now", by its name.
+        reconnects: The number of handler retries, by third party.
+        refusals: The number of rate-limit responses, by third party.
     """
 
     def __init__(
@@ -213,16 +213,16 @@ class Limiter:
         self._tasks: asyncio.TaskGroup | None = None
         self._queues: dict[str, GroupQueue] = {}
         self._held_back_queues: dict[str, GroupQueue] = {}
-        self._lanes = RequestQueues(self.held_back, clock)
-        self._losses = ReconnectSpread(random)
+        self._request_queues = RequestQueues(self.held_back, clock)
+        self._reconnect_spread = ReconnectSpread(random)
         self._outages = Outages(cluster, clock, third_party_of)
-        self._neighbours = HostHealth(cluster, clock, third_party_of)
+        self._host_health = HostHealth(cluster, clock, third_party_of)
         self.reconnects = Tally()
         self.refusals = Tally()
         self._requests: dict[str, tuple[asyncio.Lock, TokenBucket]] = {}
         self._gates: dict[int, Gate] = {}
         self._of_group: dict[str, dict[int, Gate]] = {}
-        self._working: Counter[str] = Counter()  # by the name under which a third party is held back
+        self._working: Counter[str] = Counter()  # open resources, by third party
         self._counted: set[str] = set()  # groups whose connections are counted
         backoff = partial(Backoff, random, base_s=0.05, cap_s=1.0)
         self.holdbacks = Holdbacks(node, incarnation, cluster, clock=clock, random=random, backoff=backoff())
@@ -252,12 +252,11 @@ class Limiter:
         waits: bool = False,
     ) -> Gate | None:
         """
-        Make the gate of the handle under *token*. Call `forget` in the end.
+        Create the gate for the handle with *token*. Call `forget` when the handle has exited.
 
-        *names_group* tells whether the resource itself names its *group*.
+        *names_group* indicates whether the resource names its *group* explicitly.
 
-        Return None if its resource has neither a group nor a name under which it is held back, and does not wait for
-        its former holder.
+        Return None if the resource has no group and no third party, and doesn't wait for a previous holder.
         """
         if not group and not held_back_as and not waits:
             return None
@@ -268,13 +267,13 @@ class Limiter:
         return gate
 
     def note_holder(self, assignment: Assignment) -> None:
-        """Note which handle *assignment* shows as the holder's: no other one is open any more."""
+        """Notify the gate of the holder in *assignment* that no other handle is open."""
         gate = self._gates.get(assignment.holder.token) if assignment.holder is not None else None
         if gate is not None:
             gate.is_holder()
 
     def forget(self, token: int) -> None:
-        """Drop the gate of the handle under *token*: nothing is left of the handle."""
+        """Remove the gate for *token* after its handle has exited."""
         gate = self._gates.get(token)
         if gate is not None:
             gate.note(works=False)
@@ -306,7 +305,7 @@ class Limiter:
             for gate in self._of_group.get(group, {}).values():
                 self.permits.count_if_open(gate)
 
-    # --- what gates call ---------------------------------------------------------------------------------------------
+    # --- called by gates ---------------------------------------------------------------------------------------------
 
     async def enter(self, gate: Gate, on_wait: Callable[[str], None], on_ready: Callable[[], None]) -> None:
         """See `Gate.enter`."""
@@ -326,7 +325,7 @@ class Limiter:
             await self._until_turn(gate, on_wait, takes_permit=True)
 
     def _may_wait_for(self, group: str) -> bool:
-        """Whether *group* has a budget, a holdback or a queue. Most have none."""
+        """Return whether *group* has a budget, a cooldown or a queue. Most groups have none."""
         return group in self._queues or group in self._held_back_queues or self.permits.state_of(group) is not None
 
     async def _take_permit(self, gate: Gate) -> bool:
@@ -339,25 +338,25 @@ class Limiter:
         try:
             granted = await self.permits.take_permits([Take(*gate.key, gate.token, gate.group)])
         except DrmError:
-            # This node stops, and so does the handle.
+            # This node is stopping, and so is the handle.
             return False
         return granted is not None and gate.token in granted
 
     async def _until_turn(self, gate: Gate, on_wait: Callable[[str], None], *, takes_permit: bool) -> None:
-        """Return when *gate* has had its turn in each queue that it has to pass."""
-        line_up = partial(self._line_up, gate, on_wait=on_wait, takes_permit=takes_permit)
+        """Wait until *gate* has passed every queue that applies to it."""
+        wait_in_queue = partial(self._wait_in_queue, gate, on_wait=on_wait, takes_permit=takes_permit)
         if gate.held_back_as == gate.group:
-            await line_up(gate.group, self._queues, self.permits.state_of)
+            await wait_in_queue(gate.group, self._queues, self.permits.state_of)
             return
         may_connect = False
         while not may_connect:
             if self.held_back(gate.held_back_as):
-                # Others of the group may use its permit meanwhile.
+                # Let other handles in the group use the permit in the meantime.
                 gate.gives_back = True
                 self.left(gate)
-            await line_up(gate.held_back_as, self._held_back_queues, self._holdback_state)
+            await wait_in_queue(gate.held_back_as, self._held_back_queues, self._holdback_state)
             gate.gives_back = False
-            may_connect = not gate.group or await line_up(gate.group, self._queues, self.permits.state_of)
+            may_connect = not gate.group or await wait_in_queue(gate.group, self._queues, self.permits.state_of)
             may_connect = may_connect and not self.held_back(gate.held_back_as)
 
     def _holdback_state(self, name: str) -> GroupState | None:
@@ -368,7 +367,7 @@ class Limiter:
         holdbacks = budget.holdbacks if budget is not None else ()
         return GroupState(Budget(name, holdbacks=holdbacks), 1.0, None, held_back=True)
 
-    async def _line_up(
+    async def _wait_in_queue(
         self,
         gate: Gate,
         group: str,
@@ -379,9 +378,9 @@ class Limiter:
         takes_permit: bool,
     ) -> bool:
         """
-        Return when it is the turn of *gate* in the queue of *group*, which is one of *queues*.
+        Wait for the turn of *gate* in the queue of *group*, which is stored in *queues*.
 
-        Return False if its third party is held back by now, under a name that is not *group*.
+        Return False if its third party has since entered a cooldown under a name other than *group*.
         """
         queue = queues.get(group)
         if (queue is None or queue.task is None) and state_of(group) is None:
@@ -411,7 +410,7 @@ class Limiter:
         return may_connect
 
     def count_working(self, gate: Gate) -> None:
-        """Count the resource of *gate* as open at its third party, or no longer, as `gate.works` has changed."""
+        """Update the count of open resources at the third party after `gate.works` has changed."""
         if self._gates.get(gate.token) is gate:
             before = self._working[gate.held_back_as]
             self._working[gate.held_back_as] += 1 if gate.works else -1
@@ -427,8 +426,8 @@ class Limiter:
         return self._outages.wait(gate.held_back_as, gate.token)
 
     def lost(self, gate: Gate) -> float:
-        """Note that the third party of *gate* lost its connection; return the least time before the next one."""
-        return self._losses.pause_s(gate.held_back_as, self._clock.now(), self._working[gate.held_back_as])
+        """Record a lost connection and return the minimum delay before reconnecting."""
+        return self._reconnect_spread.pause_s(gate.held_back_as, self._clock.now(), self._working[gate.held_back_as])
 
     async def _serve(self, group: str, queues: dict[str, GroupQueue]) -> None:
         queue = queues[group]
@@ -436,18 +435,18 @@ class Limiter:
             await queue.serve()
         finally:
             queue.task = None
-            # With a budget, the empty queue stays: its allowance remembers the last connections.
+            # Keep the empty queue if there is a budget: its token bucket accounts for recent connections.
             if group not in self._cluster.state.budgets:
                 del queues[group]
 
     def limits(self, group: str) -> bool:
-        """Whether *group* has a budget or is held back."""
+        """Return whether *group* has a budget or is in a cooldown."""
         return group in self._cluster.state.budgets or self.holdbacks.runs(group)
 
     async def may_request(self, gate: Gate) -> None:
-        """Return when this node may send one more request for the resource of *gate*. First come, first served."""
+        """Wait until this node may send another request for the resource of *gate*. Callers are served in order."""
         while True:
-            await self._lanes.until_not_held_back(gate.held_back_as)
+            await self._request_queues.until_not_held_back(gate.held_back_as)
             if gate.group:
                 await self._within_rate(gate.group)
             if not self.held_back(gate.held_back_as):
@@ -456,29 +455,29 @@ class Limiter:
     async def _within_rate(self, group: str) -> None:
         if self.permits.state_of(group) is None:
             return
-        lock, allowance = self._requests.setdefault(group, (asyncio.Lock(), TokenBucket()))
+        lock, bucket = self._requests.setdefault(group, (asyncio.Lock(), TokenBucket()))
         async with lock:
             since = self._clock.now()
             while (state := self.permits.state_of(group)) is not None:
                 now = self._clock.now()
                 wait_s = inf if state.held_back else 0.0
                 if not wait_s and state.budget.requests_per_s:
-                    wait_s = allowance.wait_s(now, state.budget.requests_per_s * state.share)
+                    wait_s = bucket.wait_s(now, state.budget.requests_per_s * state.share)
                     if not wait_s:
-                        allowance.take()
+                        bucket.take()
                 if not wait_s:
                     return
                 await self._clock.sleep(min(wait_s, poll_s(now - since)))
             self._requests.pop(group, None)
 
     def left(self, gate: Gate) -> None:
-        """Give back the permit of *gate* if its handle waits too long to keep it."""
+        """Return the permit of *gate* to the cluster if the next attempt is too far off to keep it."""
         assignment = self._cluster.state.assignments.get(gate.key)
         if assignment is not None:
             self.permits.give_back_unused(assignment)
 
     def held_back(self, group: str) -> bool:
-        """Whether *group* is held back now."""
+        """Return whether *group* is in a cooldown."""
         budget = self._cluster.state.budgets.get(group)
         return (budget is not None and bool(budget.holdbacks)) or self.holdbacks.runs(group)
 
@@ -493,10 +492,10 @@ class Limiter:
                 self.holdbacks.begin(gate.own_group, seconds, reason)
             return seconds
         if not self.held_back(name):
-            if spares_others and (self._working[name] > gate.works or self._neighbours.work(name, gate.key[0])):
+            if spares_others and (self._working[name] > gate.works or self._host_health.work(name, gate.key[0])):
                 gate.refusals += 1
                 return default_backoff_s(gate.refusals - 1, self._random)
-            self.holdbacks.begin_untold(name, reason)
+            self.holdbacks.begin_default(name, reason)
         left_s = self.holdbacks.left_s(name)
         if gate.own_group and not self.held_back(gate.own_group):
             self.holdbacks.begin(gate.own_group, left_s, reason)

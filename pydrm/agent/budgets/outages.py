@@ -21,16 +21,14 @@ from pydrm.core.state.records.definitions import Definition
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
 
-# An outage is over once something at the third party has been open for so long. Some accept each connection, and close
-# it at once.
+# An outage ends once a resource has stayed open for this long. Some servers accept a connection and close it at once.
 WORKS_S = 2.0
 
-# So many resources are tried at once, and the others over this time: a third party that has just started is slow.
+# Retry this many resources at once and spread the rest over this time, because a server is slow just after starting.
 FEW = 10
 SPREAD_S = 5.0
 
-# Not sooner after one outage is the end of the next one noted. A third party that comes and goes must not get more
-# connections than one that is away.
+# The minimum time between two recoveries. A flapping third party must not get more connections than one that is down.
 NEXT_S = 60.0
 
 _STEP_S = 0.05
@@ -38,15 +36,15 @@ _THIRD_PARTIES_MAX = 10_000
 _RECORDS_A_TURN = 100
 _QUARANTINES_A_TURN = 16
 
-# An answer counts for this long, because thousands of resources may be refused at once.
-_KNOWN_S = 1.0
-_KNOWN_MAX = 1000
+# Results are cached for this long, because thousands of resources may be rejected at once.
+_CACHE_S = 1.0
+_CACHE_MAX = 1000
 
-# Some 20 ms on the app's loop.
-_LOOKED_AT_MAX = 20_000
+# Takes about 20 ms on the application's event loop.
+_SCAN_MAX = 20_000
 
-# When a large provider is down, thousands of hosts refuse at once, and a loop that did nothing but look would cost the
-# node its lease. So looks take a tenth of its time, and a twentieth of a second at once.
+# When a large provider is down, thousands of hosts fail at once, and scanning nonstop would cost the node its lease.
+# Scans are therefore limited to 10% of the loop's time, in bursts of up to 50 ms.
 _SCAN_SHARE = 0.1
 _AHEAD_S = 0.5
 
@@ -54,7 +52,7 @@ _AHEAD_S = 0.5
 class Outages:
     """
     Args:
-        third_party_of: Returns the name of the third party of a definition; "" if it has none.
+        third_party_of: Returns the name of a definition's third party, or "" if it has none.
     """
 
     def __init__(self, cluster: Cluster, clock: Clock, third_party_of: Callable[[Definition], str]) -> None:
@@ -69,9 +67,9 @@ class Outages:
 
     def wait(self, third_party: str, token: int) -> asyncio.Future[None]:
         """
-        Note that the handle under *token* has failed while nothing at *third_party* is open on this node.
+        Record that the handle with *token* failed while this node had nothing open at *third_party*.
 
-        Return a future that is done when the handle is to try again.
+        Return a future that completes when the handle should retry.
         """
         if third_party not in self._waiting and len(self._waiting) >= _THIRD_PARTIES_MAX:
             del self._waiting[next(iter(self._waiting))]
@@ -80,14 +78,14 @@ class Outages:
         return again
 
     def forget(self, third_party: str, token: int) -> None:
-        """Drop the future that `wait` made for *token*, if any: nothing is left of the handle."""
+        """Discard the future that `wait` created for *token*, if any, after the handle has exited."""
         self._waiting.get(third_party, {}).pop(token, None)
 
     def note(self, third_party: str, *, works: bool, answers: bool = False) -> None:
         """
-        Note that the first resource at *third_party* has opened on this node, or that the last one has closed.
+        Record that this node opened its first resource at *third_party*, or closed its last one.
 
-        *answers* tells whether the third party certainly works, and has not only accepted a connection.
+        *answers* indicates that the third party is known to be healthy, beyond merely accepting a connection.
         """
         if not works:
             self._works_since.pop(third_party, None)
@@ -98,7 +96,7 @@ class Outages:
             self._any.set()
 
     async def run(self) -> None:
-        """Have resources tried again until cancelled."""
+        """Trigger retries after outages, until cancelled."""
         async with asyncio.TaskGroup() as self._tasks:
             while True:
                 await self._any.wait()
@@ -115,13 +113,13 @@ class Outages:
                     self._ended_at |= dict.fromkeys(over, now)
 
     def _over(self, third_parties: Iterable[str]) -> None:
-        """Have everything at *third_parties* tried again."""
+        """Retry all resources at *third_parties*."""
         over = frozenset(third_parties)
         if over and self._tasks is not None:
             self._tasks.create_task(self._end(over), name="pydrm end of outages")
 
     async def _end(self, third_parties: frozenset[str]) -> None:
-        # All at once: when a node is back in its network, hundreds of outages may be over.
+        # Run concurrently, because hundreds of outages may end when a node's network comes back.
         await asyncio.gather(*map(self._try_again, third_parties))
         await self._end_quarantines(third_parties)
 
@@ -143,7 +141,7 @@ class Outages:
             record = state.records.get(resource)
             if record is not None and self._third_party_of(record.definition) in third_parties:
                 ends.append(EndQuarantine(resource, number))
-        # Without an answer they end by themselves.
+        # If this fails, the quarantines expire on their own.
         with contextlib.suppress(DrmError):
             for begin in range(0, len(ends), _QUARANTINES_A_TURN):
                 batch = ends[begin : begin + _QUARANTINES_A_TURN]
@@ -157,38 +155,38 @@ class HostHealth:
     One host may run many services. A 503 from one of them must not stop the others, whichever nodes hold them.
 
     Args:
-        third_party_of: Returns the name of the third party of a definition; "" if it has none.
+        third_party_of: Returns the name of a definition's third party, or "" if it has none.
     """
 
     def __init__(self, cluster: Cluster, clock: Clock, third_party_of: Callable[[Definition], str]) -> None:
         self._cluster = cluster
         self._clock = clock
         self._third_party_of = third_party_of
-        self._known: dict[str, tuple[float, str]] = {}
-        self._earned_at = float("-inf")  # when the looks so far have taken no more than their part of the time
+        self._cache: dict[str, tuple[float, str]] = {}
+        self._earned_at = float("-inf")  # when the scans so far are back within their share of the time
 
     def work(self, third_party: str, refused: str) -> bool:
         """
-        Whether a resource at *third_party* is open that is not *refused*, as far as there is time to look.
+        Return whether a resource other than *refused* is open at *third_party*.
 
-        Of very many resources, only some are looked at.
+        This is best effort: scans are rate limited, and cover only some of the resources if there are very many.
         """
         now = self._clock.now()
-        until, found = self._known.get(third_party, (now, ""))
+        until, found = self._cache.get(third_party, (now, ""))
         if self._earned_at < now + _AHEAD_S and (now >= until or found == refused):
             found = self._open_at(third_party, refused)
             self._earned_at = max(self._earned_at, now) + (self._clock.now() - now) / _SCAN_SHARE
-            if len(self._known) >= _KNOWN_MAX:
-                self._known.clear()
-            self._known[third_party] = (now + _KNOWN_S, found)
+            if len(self._cache) >= _CACHE_MAX:
+                self._cache.clear()
+            self._cache[third_party] = (now + _CACHE_S, found)
         return found not in ("", refused)
 
     def _open_at(self, third_party: str, refused: str) -> str:
         """Return the id of a resource other than *refused* that is open at *third_party*; "" if there is none."""
         state = self._cluster.state
-        # To look for the name of the host takes a hundredth of the time that it takes to read a definition.
+        # Searching for the host name is a hundred times faster than decoding the definition.
         host = host_of(third_party).encode()
-        for assignment in list(islice(state.assignments.values(), _LOOKED_AT_MAX)):
+        for assignment in list(islice(state.assignments.values(), _SCAN_MAX)):
             holder = assignment.holder
             if holder is None or holder.condition is not Condition.OPEN or assignment.resource == refused:
                 continue

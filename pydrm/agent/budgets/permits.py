@@ -1,7 +1,7 @@
 """
-`Permits`: the connections and sessions that the cluster grants to this node's handles.
+Connection and session permits that the cluster grants to this node's handles.
 
-It takes permits, and gives back those that no handle can use. `limiter` has the rules.
+`Permits` acquires them and returns those that no handle can use. See `limiter` for the rules.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from pydrm.system.log import event, get_logger
 
 logger = get_logger("pydrm.agent.budgets")
 
-# A node that has no room for a resource, and found no other node for it, asks again after so long.
+# If neither this node nor any other has room for a resource, retry after this long.
 _ASK_AGAIN_S = 5.0
 
 
@@ -44,12 +44,12 @@ class PermitUser(Protocol):
 
 class Permits:
     """
-    The `PermitSource` of the groups that have budgets.
+    The `PermitSource` for groups that have a budget.
 
     Args:
         incarnation: Returns this node's incarnation.
-        gates: Those of all handles, by token.
-        backoff: Makes one.
+        gates: The gates of all handles, by token.
+        backoff: Creates a `Backoff`.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class Permits:
         self._holdbacks = holdbacks
         self._gates = gates
         self._clock = clock
-        # When to ask again whether another node takes a resource for which this one has no room.
+        # When to check again whether another node can take a resource that this node has no room for.
         self._ask_again_at: dict[str, float] = {}
         self._returns: ReportQueue[Return] = ReportQueue(
             cluster,
@@ -91,18 +91,18 @@ class Permits:
         )
 
     async def run(self) -> None:
-        """Propose what `give_back_unused` and `count_if_open` have noted, until cancelled."""
+        """Propose the changes queued by `give_back_unused` and `count_if_open`, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._returns.run(), name="pydrm permits returned")
-            tasks.create_task(self._adoptions.run(), name="pydrm permits of what is open")
+            tasks.create_task(self._adoptions.run(), name="pydrm permits for open connections")
 
     def clear(self) -> None:
-        """Drop all proposals that wait: they belong to an incarnation that is over."""
+        """Drop all pending proposals, because their incarnation has ended."""
         self._returns.clear()
         self._adoptions.clear()
 
     def give_back_unused(self, assignment: Assignment) -> None:
-        """Give back this node's permits for *assignment* that no handle can use."""
+        """Release this node's permits for *assignment* that no handle can use."""
         for claim in assignment.holders():
             if claim.permit and (claim.node, claim.incarnation) == (self._node, self._incarnation()):
                 gate = self._gates.get(claim.token)
@@ -119,7 +119,7 @@ class Permits:
     # --- called by queues --------------------------------------------------------------------------------------------
 
     def state_of(self, group: str) -> GroupState | None:
-        """Return the budget, this node's share and the permits of *group* now; None if nothing limits the group."""
+        """Return the current budget, share and permits of *group*, or None if the group is unrestricted."""
         state = self._cluster.state
         budget = state.budgets.get(group)
         held_back = self._holdbacks.runs(group)
@@ -139,9 +139,9 @@ class Permits:
 
     def _room_here(self, group: str) -> int | None:
         """
-        Return for how many handles to ask for a permit, if each node has a limit; None if it has none.
+        Return how many permits to request under a per-node limit, or None if the group has no such limit.
 
-        If this node has no room and another one has, asking for permits moves the resources there.
+        If this node is full and another one isn't, requesting permits moves the resources to that node.
         """
         state = self._cluster.state
         limit = state.per_node.get(group)
@@ -155,23 +155,23 @@ class Permits:
         return sum(max(0, candidates.room(group, name)) for name in others)
 
     def has_permit(self, key: AssignmentKey, token: int, group: str) -> bool:
-        """Whether the state shows a permit of *group* for *token*, and this node is not giving it back."""
+        """Return whether *token* has a permit for *group* that this node isn't about to release."""
         claim = self._cluster.state.holder_under(key, token)
         return claim is not None and claim.permit == group and not self._returns.holds(token)
 
     async def take_permits(self, takes: list[Take]) -> set[int] | None:
         """
-        Ask the cluster for permits; return the tokens that got one, or None if there was no answer.
+        Request permits from the cluster. Return the tokens that got one, or None if there was no response.
 
         Raises:
-            DrmError: This node stops. Never `Unavailable`.
+            DrmError: This node is stopping. Never `Unavailable`.
         """
         try:
             command = TakePermits(self._node, self._incarnation(), tuple(takes))
             answer = await ask(self._cluster, command)
         except Unavailable as error:
             logger.warning(
-                "asking for permits got no answer, and is repeated: %s",
+                "no response to a permit request, retrying: %s",
                 error,
                 extra=event("request.unanswered", node=self._node),
             )
@@ -183,7 +183,7 @@ class Permits:
                 self._ask_again_at[take.group] = self._clock.now() + _ASK_AGAIN_S
         return {take.token for take in takes if take.resource not in answer.missing}
 
-    # --- how ---------------------------------------------------------------------------------------------------------
+    # --- helpers -----------------------------------------------------------------------------------------------------
 
     def _is_kept(self, given: Return) -> bool:
         claim = self._cluster.state.holder_under((given.resource, given.slot), given.token)

@@ -35,15 +35,15 @@ from pydrm.core.state.records.budgets import Budget
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock, Random
 
-# Permits that other nodes return, and this node's share of a rate, are not announced. So a queue polls for them, the
-# more seldom the longer it has been waiting.
+# Queues aren't notified when other nodes return permits or when this node's share of a rate changes, so they poll, at
+# an interval that grows with the waiting time.
 _POLL_S = 0.05
 _POLL_MAX_S = 1.0
 
-# A shorter wait is not reported: a report costs an entry of the log.
+# Shorter waits aren't reported, because each report costs a Raft log entry.
 _WAIT_SHOWN_S = 0.25
 
-# How long before they connect handles ask for permits.
+# How long before connecting a handle requests its permit.
 _AHEAD_S = 0.1
 _AT_ONCE_MAX = 64
 
@@ -54,7 +54,7 @@ _STEPS = 10
 
 
 def poll_s(waited_s: float) -> float:
-    """Return after how long to look again at a group for which something has waited for *waited_s* seconds."""
+    """Return the polling interval for a waiter that has been blocked for *waited_s* seconds."""
     return min(max(_POLL_S, waited_s / 20), _POLL_MAX_S)
 
 
@@ -72,15 +72,15 @@ class SlowStart:
 
     @property
     def runs(self) -> bool:
-        """Whether only one may go at a time."""
+        """Whether waiters are released one at a time."""
         return self._step < _STEPS
 
     def begin(self) -> None:
-        """Note that the third party is held back."""
+        """Restart the ramp-up, because the third party is in a cooldown."""
         self._step = 0
 
     def next_pause_s(self) -> float:
-        """Return the pause after one has gone. Each is half as long as the one before; in the end there is none."""
+        """Return the delay after releasing a waiter. It halves each time and eventually drops to zero."""
         if not self.runs:
             return 0.0
         self._step += 1
@@ -89,12 +89,12 @@ class SlowStart:
 
 class GroupState(msgspec.Struct, frozen=True):
     """
-    A group as this node knows it at one moment.
+    A snapshot of a group's limits, as seen by this node.
 
     Attributes:
-        share: This node's part of the rates, from 0 to 1.
-        connections_left: How many more connections may be open; None: no limit.
-        held_back: Whether no handle may connect now.
+        share: This node's fraction of the rates, from 0 to 1.
+        connections_left: How many more connections may be opened, or None if there is no limit.
+        held_back: Whether the group is in a cooldown.
     """
 
     budget: Budget
@@ -110,7 +110,7 @@ class GroupState(msgspec.Struct, frozen=True):
 
     @property
     def waits_for_change(self) -> bool:
-        """Whether nothing may connect before the budget changes: a holdback ends, or an hour of sessions."""
+        """Whether connecting is blocked until a cooldown or an hour of the session quota ends."""
         return bool(self.budget.holdbacks) or not self.budget.sessions_left
 
 
@@ -120,15 +120,14 @@ StateOf = Callable[[str], GroupState | None]
 @attrs.define(order=True)
 class QueuedHandle:
     """
-    A handle that waits to connect.
+    A handle that is waiting to connect.
 
     Attributes:
-        urgency, refused, number: The lowest urgency goes first, of equals one that was not refused, and of those the
-            lowest number.
+        urgency, refused, number: The sort key. The lowest goes first.
         done: Resolved with True when the handle may connect, and with False when it has to wait elsewhere (rule 6).
         on_wait: Called once with the reason of a long wait.
-        held_back: Returns whether the handle's third party is held back under a name that is not the group's.
-        takes_permit: Whether it needs a permit now. One that follows another holder takes it later.
+        held_back: Returns whether the handle's third party is in a cooldown under a name other than the group's.
+        takes_permit: Whether it needs a permit now. A handle that takes over from another holder gets it later.
     """
 
     key: AssignmentKey = attrs.field(order=False)
@@ -159,7 +158,7 @@ class GroupQueue:
         state_of: Returns the limits that apply to *group*, or None if there are none.
 
     Attributes:
-        task: Runs `serve` while handles wait; None otherwise.
+        task: The task running `serve` while handles are waiting, otherwise None.
     """
 
     def __init__(self, group: str, state_of: StateOf, permits: PermitSource, *, clock: Clock, random: Random) -> None:
@@ -178,21 +177,21 @@ class GroupQueue:
         self._woken = asyncio.Event()
 
     def wake(self) -> None:
-        """Look again now: the group's budget has changed, or a handle came or went."""
+        """Re-evaluate the queue, because the budget changed or a handle was added or removed."""
         self._woken.set()
 
     def put(self, queued: QueuedHandle, *, permitted: bool) -> None:
-        """Add a handle. *permitted* tells whether it has a permit."""
+        """Add a handle. *permitted* indicates whether it already has a permit."""
         heapq.heappush(self._permitted if permitted else self._waiting, queued)
         self._unreported.append(queued)
         self.wake()
 
     async def serve(self) -> None:
-        """Let handles connect until none waits."""
+        """Admit handles until the queue is empty."""
         await self._begin()
         while self._any_waits():
             state = self._state_of(self._group)
-            if not self._may_go_on(state) or not await self._let_some_through(state):
+            if not self._may_admit(state) or not await self._admit_batch(state):
                 await self._pause()
             else:
                 self._blocked_since = None
@@ -201,14 +200,14 @@ class GroupQueue:
                     await self._clock.sleep(_POLL_S)
 
     async def _begin(self) -> None:
-        """Wait a random moment; see rule 4."""
+        """Wait for a random delay (rule 4)."""
         state = self._state_of(self._group)
         rate = state.budget.connects_per_s if state is not None else 0.0
-        # The higher the rate, the shorter the moment: it only has to keep the nodes apart.
+        # A higher rate gets a shorter delay, which only needs to stagger the nodes.
         await self._clock.sleep(self._random.random() * min(_JITTER_MAX_S, 1 / rate if rate else _POLL_S))
 
     def _any_waits(self) -> bool:
-        """Drop handles that do not wait any more, and report those that wait for long; return whether any is left."""
+        """Drop finished waiters, report long waits, and return whether any handle is still waiting."""
         for heap in (self._permitted, self._waiting):
             while heap and heap[0].done.done():
                 heapq.heappop(heap)
@@ -224,19 +223,19 @@ class GroupQueue:
         ):
             queued = self._unreported.popleft()
             if not queued.done.done():
-                text = text or self._what_they_wait_for()
+                text = text or self._wait_reason()
                 queued.on_wait(text)
 
-    def _what_they_wait_for(self) -> str:
+    def _wait_reason(self) -> str:
         state = self._state_of(self._group)
         if state is not None and state.held_back:
             reasons = [holdback.reason for holdback in state.budget.holdbacks if holdback.reason]
-            return f"waits because {self._group} is held back{f': {reasons[-1]}' if reasons else ''}"
+            return f"waiting for the cooldown of {self._group}{f': {reasons[-1]}' if reasons else ''}"
         if self._slow_start.runs:
-            return f"waits because {self._group} was held back"
-        return f"waits for the budget of {self._group}"
+            return f"waiting while {self._group} ramps up after a cooldown"
+        return f"waiting for the budget of {self._group}"
 
-    def _may_go_on(self, state: GroupState | None) -> bool:
+    def _may_admit(self, state: GroupState | None) -> bool:
         if state is None:
             return True
         if state.held_back:
@@ -248,24 +247,24 @@ class GroupQueue:
         rate = state.budget.connects_per_s
         return self._connects.wait_s(self._clock.now(), rate * state.share) if rate else 0.0
 
-    async def _let_some_through(self, state: GroupState | None) -> bool:
-        """Let the next handles connect; return whether there were any."""
+    async def _admit_batch(self, state: GroupState | None) -> bool:
+        """Admit the next handles and return whether there were any."""
         chosen = self._choose(state)
         try:
             granted = await self._permit(chosen, state)
         except DrmError:
-            # This node stops, and so do the handles that wait.
+            # This node is stopping, and so are the waiting handles.
             granted = []
         for queued in chosen:
             if queued not in granted:
-                # Without an answer it may have got its permit all the same.
+                # If the request timed out, the permit may still have been granted.
                 self._put_back(queued)
         for queued in granted:
             await self._admit(queued)
         return bool(granted)
 
     def _choose(self, state: GroupState | None) -> list[QueuedHandle]:
-        """Take the handles that go next out of the queue. They may still need a permit."""
+        """Remove and return the next handles from the queue. They may still need a permit."""
         count, room = 1 if self._slow_start.runs else _AT_ONCE_MAX, _AT_ONCE_MAX
         if state is not None:
             if not state.budget.sessions_left:
@@ -278,7 +277,7 @@ class GroupQueue:
         return chosen + _pop(self._waiting, min(count - len(chosen), room))
 
     async def _permit(self, chosen: list[QueuedHandle], state: GroupState | None) -> list[QueuedHandle]:
-        """Return which of *chosen* may connect, after asking for permits where they are needed."""
+        """Request permits where needed, and return the handles in *chosen* that may connect."""
         if state is None or not (state.budget.connections or state.budget.sessions_per_day):
             return chosen
         counted = state.budget.sessions_per_day > 0
@@ -295,10 +294,10 @@ class GroupQueue:
         return [queued for queued in chosen if queued not in asking or (granted and queued.token in granted)]
 
     async def _admit(self, queued: QueuedHandle) -> None:
-        """Let one handle connect when the rate has room for it and the group is not held back."""
+        """Admit one handle as soon as the rate allows it and the group isn't in a cooldown."""
         while not _is_over(queued):
             state = self._state_of(self._group)
-            if self._may_go_on(state):
+            if self._may_admit(state):
                 if state is not None and state.budget.connects_per_s:
                     self._connects.take()
                 queued.done.set_result(True)
@@ -313,7 +312,7 @@ class GroupQueue:
         heapq.heappush(self._permitted if permitted else self._waiting, queued)
 
     async def _pause(self) -> None:
-        """Return when it is worth looking at the group's state again."""
+        """Sleep until the group's state should be checked again."""
         now = self._clock.now()
         if self._blocked_since is None:
             self._blocked_since = now
@@ -326,7 +325,7 @@ class GroupQueue:
                     await self._woken.wait()
             state = self._state_of(self._group)
         wait_s = self._wait_s(state) if state is not None and not state.held_back else 0.0
-        # Without a rate, the random part keeps the nodes from looking at the same instant.
+        # Without a rate, the jitter keeps the nodes from polling at the same instant.
         await self._clock.sleep(min(wait_s, most) if wait_s else most * (0.5 + self._random.random() / 2))
 
 
@@ -340,19 +339,19 @@ def _pop(heap: list[QueuedHandle], count: int) -> list[QueuedHandle]:
 
 
 def _is_over(queued: QueuedHandle) -> bool:
-    """Whether *queued* does not wait here any more. If its third party is held back, it leaves the queue now."""
+    """Return whether *queued* has stopped waiting. If its third party is in a cooldown, evict it first."""
     if not queued.done.done() and queued.held_back():
         queued.done.set_result(False)
     return queued.done.done()
 
 
-class _Lane(msgspec.Struct, eq=False):
+class _RequestQueue(msgspec.Struct, eq=False):
     """
-    The requests that wait until a third party is not held back.
+    The requests that are waiting for one third party's cooldown to end.
 
     Attributes:
-        waiting: How many there are.
-        passed: Whether one of them has gone.
+        waiting: The number of waiting requests.
+        passed: Whether any request has been let through.
     """
 
     lock: asyncio.Lock = msgspec.field(default_factory=asyncio.Lock)
@@ -366,33 +365,33 @@ class RequestQueues:
     Delays requests until the cooldown of their third party ends, with one queue per third party.
 
     Args:
-        held_back: Returns whether the third party with this name is held back.
+        held_back: Returns whether the named third party is in a cooldown.
     """
 
     def __init__(self, held_back: Callable[[str], bool], clock: Clock) -> None:
         self._held_back = held_back
         self._clock = clock
-        self._lanes: dict[str, _Lane] = {}
+        self._queues: dict[str, _RequestQueue] = {}
 
     async def until_not_held_back(self, name: str) -> None:
-        """Return when *name* is not held back. Of those that waited, one goes at first, and then more and more."""
-        lane = self._lanes.get(name)
-        if lane is None:
+        """Wait until the cooldown of *name* ends. Waiters are released with a slow start."""
+        queue = self._queues.get(name)
+        if queue is None:
             if not self._held_back(name):
                 return
-            lane = self._lanes[name] = _Lane()
-        lane.waiting += 1
+            queue = self._queues[name] = _RequestQueue()
+        queue.waiting += 1
         try:
-            async with lane.lock:
+            async with queue.lock:
                 since = self._clock.now()
                 while self._held_back(name):
-                    lane.slow_start.begin()
+                    queue.slow_start.begin()
                     await self._clock.sleep(poll_s(self._clock.now() - since))
-                # The pause comes first here, because nothing can follow the last one.
-                if lane.passed and lane.slow_start.runs:
-                    await self._clock.sleep(lane.slow_start.next_pause_s())
-                lane.passed = True
+                # Pause before a request rather than after it, so that the last one isn't delayed needlessly.
+                if queue.passed and queue.slow_start.runs:
+                    await self._clock.sleep(queue.slow_start.next_pause_s())
+                queue.passed = True
         finally:
-            lane.waiting -= 1
-            if not lane.waiting and self._lanes.get(name) is lane:
-                del self._lanes[name]
+            queue.waiting -= 1
+            if not queue.waiting and self._queues.get(name) is queue:
+                del self._queues[name]

@@ -1,10 +1,9 @@
 """
-`ReconnectSpread`: spreads out the return of many connections that one third party has lost at about the same time. Sans
-I/O.
+Adds jitter to reconnects when a third party drops many connections at about the same time. Sans I/O.
 
-A third party that restarts loses all its connections at once. If all came back within a tenth of a second, that could
-bring it down again (RFC 6455, section 7.2.3). The first few come back as soon as a single one would. Where thousands
-are open, some are lost every second while all is well, so it takes a notable part of them.
+A restarting server drops all its connections at once. If they all came back within 100 ms, it could go down again (RFC
+6455, section 7.2.3). The first few reconnect without extra delay. With thousands of open connections, a few are lost
+every second in normal operation, so the jitter only applies once a significant fraction is lost.
 """
 
 from __future__ import annotations
@@ -23,12 +22,12 @@ _THIRD_PARTIES_MAX = 1000
 
 class _Series(msgspec.Struct):
     """
-    Losses that follow one another.
+    A burst of lost connections.
 
     Attributes:
-        begun: When the first one was.
-        few: After how many losses the next ones are spread out.
-        count: How many there were.
+        begun: The time of the first loss.
+        few: The number of losses after which reconnects are delayed.
+        count: The number of losses so far.
     """
 
     begun: float
@@ -46,10 +45,10 @@ class ReconnectSpread:
 
     def pause_s(self, third_party: str, now: float, connections: int) -> float:
         """
-        Note that a connection was lost; return the least time in seconds before it may be opened again.
+        Record a lost connection and return the minimum delay before reconnecting, in seconds.
 
         Args:
-            connections: How many were open there just before, on this node.
+            connections: How many connections this node had open to the third party just before.
         """
         series = self._series.get(third_party)
         if series is None or series.is_over(now):

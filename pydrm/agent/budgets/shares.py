@@ -1,17 +1,17 @@
 """
-`Shares`: this node's part of each group's rates. Sans I/O; written on the engine's thread, read from any.
+This node's share of each group's rate limits. Sans I/O; written on the engine's thread and read from any thread.
 
-A commit for each request would cost more than most requests. So each node uses a part of the rate, in proportion to how
-many of the group's resources it has. Every node knows that from the assignments.
+A commit per request would cost more than most requests do. Instead, each node uses a share of the rate proportional to
+the number of the group's resources that it holds, which every node can compute from the assignments.
 
-    Rule 1.  A share that shrinks takes effect at once.
-    Rule 2.  A share that grows takes effect one lease_ttl later: the smallest share of that time counts. The entry of
-             the log that makes one node's share grow makes another's shrink. A node that has not applied that entry one
-             lease_ttl later holds nothing any more, because no later entry can have renewed its lease (see `lease`).
-    Rule 3.  This node does not know its share from before it began to look. So it begins with 0, and grows by rule 2.
-    Rule 4.  While no node has a resource of the group, each has the whole rate, so that the first need not wait.
+    Rule 1.  A decrease takes effect immediately.
+    Rule 2.  An increase takes effect one lease_ttl later: the smallest share in that period applies. The log entry that
+             increases one node's share decreases another's. A node that hasn't applied that entry within one lease_ttl
+             no longer holds anything, because no later entry can have renewed its lease (see `lease`).
+    Rule 3.  This node doesn't know its share from before it started tracking, so it starts at 0 and follows rule 2.
+    Rule 4.  While no node holds a resource of the group, each has the full rate, so the first resource doesn't wait.
 
-So the shares in use never add up to more than one, however far a node lags.
+As a result, the shares in use never add up to more than one, however far a node lags behind.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from itertools import dropwhile
 from pydrm.core.state.changes import BudgetChanged, BudgetDropped, Change
 from pydrm.core.state.state import State
 
-# Each share with the time until which it was in force; the newest last, and each larger than the ones before it.
+# Pairs of (end time, share), oldest first. Each share is larger than the previous ones.
 _Steps = tuple[tuple[float, float], ...]
 
-_FOR_EVER = float("inf")
+_FOREVER = float("inf")
 
-# Of two shares that together were in force for less than this part of a lease_ttl, only the smaller one is kept.
+# If two shares together lasted less than this fraction of lease_ttl, only the smaller one is kept.
 _SHORTEST = 0.05
 
 _NEARLY = 1 - 1e-9
@@ -38,7 +38,7 @@ class Shares:
         self._steps: dict[str, _Steps] = {}
 
     def of(self, group: str, now: float, lease_ttl_s: float) -> float:
-        """Return this node's part of the group's rates now, from 0 to 1."""
+        """Return this node's current share of the group's rates, from 0 to 1."""
         steps = self._steps.get(group, ())
         return next((share for until, share in steps if until > now - lease_ttl_s), 0.0)
 
@@ -47,7 +47,7 @@ class Shares:
         return list(self._steps)
 
     def note(self, state: State, change: Change, now: float) -> None:
-        """Note a change that was applied at *now*; only changes of budgets matter."""
+        """Process a change applied at *now*. Only budget changes are relevant."""
         if isinstance(change, BudgetChanged) and change.budget.group not in self._steps:
             self._begin(state, change.budget.group, now)
         elif isinstance(change, BudgetDropped):
@@ -69,7 +69,7 @@ class Shares:
         state.index.touched.clear()
 
     def _begin(self, state: State, group: str, now: float) -> None:
-        self._steps[group] = ((now, 0.0), (_FOR_EVER, self._share(state, group)))
+        self._steps[group] = ((now, 0.0), (_FOREVER, self._share(state, group)))
 
     def _note(self, state: State, group: str, now: float) -> None:
         share = self._share(state, group)
@@ -84,7 +84,7 @@ class Shares:
                 before.append((now, newest))
         kept = dropwhile(lambda step: step[0] <= now - lease_ttl_s, before)
         smaller = [step for step in kept if step[1] < share]
-        self._steps[group] = (*smaller, (_FOR_EVER, share))
+        self._steps[group] = (*smaller, (_FOREVER, share))
 
     def _share(self, state: State, group: str) -> float:
         nodes = state.index.groups.get(group)
@@ -109,7 +109,7 @@ class TokenBucket:
         """
         Return how many seconds until the bucket is full at *rate_per_s*: 0 if it is full, infinity at a rate of 0.
 
-        The time since the last call counts at *rate_per_s*. So call this often if the rate changes.
+        The bucket is refilled at *rate_per_s* for the time since the last call, so call this often if the rate changes.
         """
         if self._filled_at is not None:
             self._level = min(1.0, self._level + max(now - self._filled_at, 0.0) * rate_per_s)

@@ -1,3 +1,1 @@
-"""
-How far handlers have got, on its way into the log.
-"""
+"""Replicates the progress of handlers: checkpoints and watermarks."""

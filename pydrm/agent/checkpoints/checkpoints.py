@@ -1,13 +1,12 @@
 """
-`Checkpoints`: how far this node's handlers have got, on its way into the log.
+Batches the checkpoints of this node's handlers and writes them to the Raft log.
 
-A handler may note a new checkpoint with each message. Only the newest counts, so it replaces one that still waits. Each
-resource's checkpoint goes into the log at most once in an interval. Those of many resources go together, because an
-entry of the log costs much more than one more checkpoint in it; so a handler that can wait tells for how long. When a
-handler ends, its unsaved checkpoint goes with the release. When a node dies, the checkpoints that its handlers noted in
-the last interval are lost.
+A handler may set a new checkpoint for every message. Only the latest matters, so it replaces any pending one. Each
+resource's checkpoint is written at most once per interval. Checkpoints of many resources are batched, because a log
+entry costs much more than an extra checkpoint in it, and handlers specify how long they can wait. When a handler exits,
+its unsaved checkpoint is sent with the release. If a node crashes, the checkpoints of the last interval are lost.
 
-Handlers that act at set times raise the node's watermark instead: see `watermark`.
+Handlers that act on a schedule raise the node's watermark instead; see `watermark`.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ logger = get_logger("pydrm.agent.checkpoints")
 
 GATHER_S = 0.003
 
-# When this many wait, they are worth an entry of the log.
+# A batch is written as soon as this many checkpoints are pending.
 GATHERED_MIN = 64
 
 _Propose = Callable[[Callable[[], SaveCheckpoints | None]], Awaitable[Answer | None]]
@@ -46,9 +45,9 @@ class _Noted(msgspec.Struct):
     A checkpoint that is not saved yet.
 
     Attributes:
-        waiters: Handlers that wait for this checkpoint, or for one that it replaced.
-        from_s: When it may be saved at the earliest: one interval after the last one.
-        by_s: When it has to be saved at the latest: the handler does not want to wait longer.
+        waiters: The handlers waiting for this checkpoint, or for one that it replaced.
+        from_s: The earliest time to save it, one interval after the previous checkpoint.
+        by_s: The deadline for saving it, set by the handler.
     """
 
     key: AssignmentKey
@@ -96,9 +95,7 @@ class Checkpoints:
         self._woken = asyncio.Event()
 
     def newest(self, key: AssignmentKey, token: int) -> bytes | None:
-        """
-        Return the checkpoint that the handle under *token* noted last, or else the one that the state has; or None.
-        """
+        """Return the pending checkpoint of the handle with *token*, or else the saved one, or None."""
         noted = self._noted.get(token)
         if noted is not None:
             return noted.value
@@ -107,15 +104,15 @@ class Checkpoints:
 
     def watermark_us(self, key: AssignmentKey) -> int:
         """
-        Return until when the holder that saved the last checkpoint may have acted since then.
+        Return the time up to which the holder that saved the last checkpoint may have acted afterwards.
 
-        In microseconds since the epoch; 0 if it has not acted without a new checkpoint.
+        The time is in microseconds since the epoch, or 0 if the holder hasn't acted since that checkpoint.
         """
         state = self._state()
         checkpoint = state.checkpoints.get(key)
         if checkpoint is None:
             return 0
-        # That holder may still exist: this node, before its handler ran again; or with overlap the one before.
+        # That holder may still exist: this node before a handler restart, or the previous holder with overlap.
         claim = state.holder_under(key, checkpoint.token)
         now = state.watermarks.get((claim.node, claim.incarnation)) if claim is not None else None
         return max(checkpoint.watermark_us, now.until_us if now is not None else 0)
@@ -135,14 +132,13 @@ class Checkpoints:
         parting: bool = False,
     ) -> None:
         """
-        Have *value* saved. It replaces a checkpoint of the same token that still waits.
+        Schedule *value* to be saved, replacing any pending checkpoint for the same token.
 
         Args:
-            patience_s: How many seconds it may wait for checkpoints of other resources, counted from when it may be
-                saved.
-            waiter: Resolved when *value* or a newer one is saved; raises `Fenced` if that cannot happen any more.
-            parting: Whether the handler notes it while it ends. Then it goes with the release, even if it is saved
-                already.
+            patience_s: How many seconds it may be delayed for batching, from the earliest time it can be saved.
+            waiter: Resolved when *value* or a newer one is saved. Fails with `Fenced` if that is no longer possible.
+            parting: Whether the handler is shutting down. If so, the value is also sent with the release, even if it
+                was already saved.
         """
         if parting:
             self._parting[token] = value
@@ -163,8 +159,8 @@ class Checkpoints:
         """
         Return the checkpoint to send with the release of *token*, and whether it is final.
 
-        A checkpoint is final if the handler noted it while it ended. Otherwise it is the one that is not saved yet, or
-        b"".
+        A checkpoint is final if the handler set it while shutting down. Otherwise the result is the unsaved checkpoint,
+        or b"" if there is none.
         """
         parting = self._parting.get(token)
         if parting is not None:
@@ -173,7 +169,7 @@ class Checkpoints:
         return (noted.value if noted is not None else b""), False
 
     def forget(self, token: int) -> None:
-        """Drop the handle under *token*: a checkpoint that is not saved by now never will be."""
+        """Discard the state for *token*, including any unsaved checkpoint."""
         self._from_s.pop(token, None)
         self._parting.pop(token, None)
         noted = self._noted.pop(token, None)
@@ -181,7 +177,7 @@ class Checkpoints:
             self._fail(token, noted)
 
     async def run(self) -> None:
-        """Save checkpoints until cancelled, or until the node can propose nothing any more."""
+        """Save checkpoints until cancelled or until the node stops."""
         while True:
             await self._gather()
             try:
@@ -190,7 +186,7 @@ class Checkpoints:
                 return
 
     async def flush(self) -> None:
-        """Try once to save all checkpoints now. Those that cannot be saved are lost, and that is logged."""
+        """Make one attempt to save all pending checkpoints. Log a warning if any are lost."""
         while self._noted:
             try:
                 await self._save(self._propose_once, lambda: float("inf"))
@@ -199,7 +195,7 @@ class Checkpoints:
                 return
 
     def clear(self) -> None:
-        """Drop everything: it belongs to an incarnation that is over."""
+        """Discard all pending checkpoints, because their incarnation has ended."""
         for token in [*self._noted]:
             self.forget(token)
         self._from_s.clear()
@@ -207,7 +203,7 @@ class Checkpoints:
         self.rising.clear()
 
     async def _gather(self) -> None:
-        """Return when a checkpoint has to be saved, or enough of them wait."""
+        """Wait until a checkpoint reaches its deadline or enough are pending."""
         while self._gathered < GATHERED_MIN:
             self._woken.clear()
             self._wakes_s = min((noted.by_s for noted in self._noted.values()), default=float("inf"))
@@ -241,7 +237,7 @@ class Checkpoints:
         try:
             answer = await propose(make)
         except BaseException:
-            # Also if this call is cancelled: otherwise the batch would stay marked as under way, and never be saved.
+            # Also on cancellation. Otherwise the batch would stay marked as in flight and never be saved.
             self._not_saved(batch)
             raise
         if answer is not None:
@@ -252,7 +248,7 @@ class Checkpoints:
         return await ask(self._proposer, command) if command is not None else None
 
     def _settle(self, batch: dict[int, _Noted], answer: Answer) -> list[Waiter]:
-        """Drop checkpoints that are saved or refused; return the waiters of those that are saved."""
+        """Remove saved and rejected checkpoints, and return the waiters of the saved ones."""
         saved: list[Waiter] = []
         refused = answer.missing if isinstance(answer, Done) else [str(token) for token in batch]
         from_s = self._clock.now() + self._interval_s
@@ -270,7 +266,7 @@ class Checkpoints:
         return saved
 
     def _not_saved(self, batch: dict[int, _Noted]) -> None:
-        """Have *batch* saved again: it is unknown whether it was. A newer checkpoint takes over the waiters."""
+        """Requeue *batch*, whose outcome is unknown. A newer checkpoint takes over the waiters."""
         for token, noted in batch.items():
             noted.under_way = False
             newest = self._noted.get(token)

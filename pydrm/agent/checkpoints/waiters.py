@@ -1,6 +1,4 @@
-"""
-`Waiter`: a handler that waits until something of it is in the log.
-"""
+"""Futures on which handlers wait for a checkpoint or a watermark to be committed."""
 
 from __future__ import annotations
 
@@ -11,13 +9,13 @@ from pydrm.errors import Fenced
 
 Waiter = asyncio.Future[None]
 
-# How many handlers go on in one turn of the loop. If all handlers of an entry did, all objects that they make would
-# exist at the same time. Then Python's collector would run for each entry and find nothing to collect.
+# How many handlers resume per loop iteration. If all handlers of a log entry resumed together, their allocations would
+# be live at the same time and trigger a useless garbage collection for every entry.
 RESOLVED_AT_ONCE = 8
 
 
 def resolve(waiters: list[Waiter]) -> None:
-    """Let *waiters* go on, some now and the others in the next turns of the loop."""
+    """Resolve *waiters* in batches, spread over several iterations of the event loop."""
     for waiter in waiters[:RESOLVED_AT_ONCE]:
         if not waiter.done():
             waiter.set_result(None)
@@ -26,7 +24,7 @@ def resolve(waiters: list[Waiter]) -> None:
 
 
 def fail(waiters: Iterable[Waiter], detail: str) -> None:
-    """Raise `Fenced` in all *waiters*, with *detail* as its text."""
+    """Fail all *waiters* with `Fenced(detail)`."""
     for waiter in waiters:
         if not waiter.done():
             waiter.set_exception(Fenced(detail))

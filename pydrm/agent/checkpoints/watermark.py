@@ -1,9 +1,9 @@
 """
-`RisingWatermark`: records, for all handlers of this node at once, until when they may have acted.
+The watermark: a single record of the time up to which all handlers on this node may have acted.
 
-A handler that acts at set times, such as one that polls, has the time in the log before it acts. So the next holder
-neither repeats nor skips an act. Thousands of such handlers would save thousands of checkpoints. Instead, handlers that
-are due wait a little for others, and one record counts for all of them.
+A handler that acts on a schedule, such as a poller, commits the time before it acts, so that the next holder neither
+repeats nor skips an action. Thousands of such handlers would save thousands of checkpoints. Instead, handlers that are
+due wait briefly for others, and one record covers them all.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from pydrm.core.state.answers import Done
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
 
-_OVER = "the node that it was held by is another incarnation now"
+_OVER = "the hold has ended because this node lost its lease"
 
 
 class RisingWatermark:
@@ -48,11 +48,11 @@ class RisingWatermark:
         """
         Record that this node may act on everything that is due by *until_s*, in seconds since the epoch.
 
-        Returns a future that is done when a majority has the record. It raises `Fenced` if this incarnation is over
-        before.
+        Return a future that completes when a quorum has stored the record. It fails with `Fenced` if this incarnation
+        ends first.
 
         Args:
-            patience_s: How many seconds the record may wait for others.
+            patience_s: How many seconds the record may be delayed for batching.
         """
         waiter: Waiter = asyncio.get_running_loop().create_future()
         until_us = ceil(until_s * 1e6)
@@ -68,7 +68,7 @@ class RisingWatermark:
         return waiter
 
     async def run(self) -> None:
-        """Propose records until cancelled, or until the node can propose nothing any more."""
+        """Propose watermarks until cancelled or until the node stops."""
         while True:
             await self._gather()
             self._under_way, self._waiters = self._waiters, []
@@ -85,7 +85,7 @@ class RisingWatermark:
                 fail(waiters, _OVER)
 
     def clear(self) -> None:
-        """Fail all waiters and start over: their incarnation is over."""
+        """Fail all waiters and reset the watermark, because their incarnation has ended."""
         fail([*self._under_way, *self._waiters], _OVER)
         self._waiters.clear()
         self._raised_us = self._wanted_us = 0

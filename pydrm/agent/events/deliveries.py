@@ -1,9 +1,9 @@
 """
-`Deliveries`: this node's claims and results of webhook deliveries; and `DeliveryAccess`, one subscription's access to
-them.
+Replicates this node's claims and results for webhook deliveries.
 
-The engine's thread names deliveries that are due. Claims and results go into the log, those of all subscriptions
-together. The kind chooses the next delivery, and judges the response. All of this runs on the app's loop.
+The engine's thread reports which deliveries are due. Claims and results of all subscriptions are batched and written to
+the Raft log. The kind picks the next delivery and interprets the response. This module runs on the application's event
+loop.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from pydrm.system.log import event, get_logger
 
 logger = get_logger("pydrm.agent.deliveries")
 
-# How many commands of one sort may be under way. Items that come meanwhile go together in the next one.
+# The maximum number of in-flight commands per type. Items that arrive in the meantime are batched into the next one.
 PROPOSALS_MAX = 4
 
-_OVER = "the incarnation that proposed this is over"
+_OVER = "the incarnation that proposed this command has ended"
 
 T = TypeVar("T")
 
@@ -69,7 +69,7 @@ class Deliveries:
         self.settlements: _Batcher[Settlement] = _Batcher(cluster, settlements, clock=clock, backoff=backoff)
 
     def access(self, resource: str, token: int) -> DeliveryAccess:
-        """Open the access to the deliveries of *resource*, held here under *token*. Close it when the hold ends."""
+        """Return a `DeliveryAccess` for *resource*, held with *token*. Close it when the hold ends."""
         access = DeliveryAccess(self, resource, token)
         # Watch before listing the deliveries that exist, so that none is missed in between.
         self._accesses.setdefault(resource, []).append(access)
@@ -90,12 +90,12 @@ class Deliveries:
             tasks.create_task(self.settlements.run(), name="pydrm results")
 
     def clear(self) -> None:
-        """Fail all claims and results that wait: their incarnation is over."""
+        """Fail all pending claims and results, because their incarnation has ended."""
         self.claims.clear()
         self.settlements.clear()
 
     def close(self, access: DeliveryAccess) -> None:
-        """Take *access* off the list. Idempotent."""
+        """Unregister *access*. Idempotent."""
         accesses = self._accesses.get(access.resource, [])
         if access in accesses:
             accesses.remove(access)
@@ -121,23 +121,23 @@ class DeliveryAccess:
         self._news: dict[int, None] = {}
 
     def notify(self, deliveries: Iterable[Delivery]) -> None:
-        """Add *deliveries* to what `take` returns."""
+        """Queue *deliveries* for `take`."""
         self._news.update((delivery.event, None) for delivery in deliveries)
         if self._news:
             self.news.set()
 
     def take(self) -> list[int]:
         """
-        Return the numbers of events that `notify` has named since the last call.
+        Return the numbers of the events passed to `notify` since the last call.
 
-        Their deliveries are due, or will be. The state has the details.
+        Their deliveries are due now or later. Use `delivery` to get the details.
         """
         self.news.clear()
-        told, self._news = self._news, {}
-        return list(told)
+        events, self._news = self._news, {}
+        return list(events)
 
     def delivery(self, event: int) -> Delivery | None:
-        """Return the delivery of *event* as this node knows it now."""
+        """Return the delivery of *event* from this node's copy of the state."""
         return self._deliveries.cluster.state.ledger.delivery(self.resource, event)
 
     def event(self, number: int) -> Event | None:
@@ -145,12 +145,12 @@ class DeliveryAccess:
         return self._deliveries.cluster.state.ledger.events.get(number)
 
     def due_at(self, delivery: Delivery) -> float:
-        """Return when to try *delivery*, in seconds of the node's clock."""
+        """Return when *delivery* is due, in seconds on the node's clock."""
         return self._deliveries.watch.due_at(delivery)
 
     @property
     def was_given_up(self) -> bool:
-        """Whether a node has given the subscription up lately, and attempts may be made early."""
+        """Whether a node recently gave the subscription up, which allows early attempts."""
         state = self._deliveries.cluster.state
         assignment = state.assignments.get((self.resource, 0))
         return assignment is not None and bool(assignment.failed) and in_force(state.settings, 3)
@@ -159,10 +159,10 @@ class DeliveryAccess:
         """
         Claim a delivery for one attempt; return whether this holder has it. If so, send it and call `settle`.
 
-        Returns when the claim is applied. *once* allows no second attempt if this holder dies.
+        Waits until the claim is applied. With *once*, the delivery isn't retried if this holder crashes.
 
         Raises:
-            DrmError: This node stops, or its incarnation is over. The delivery may be claimed or not.
+            DrmError: This node is stopping or its incarnation has ended. The claim may or may not have succeeded.
         """
         await self._deliveries.claims.put(Claim(self.resource, 0, self._token, event, attempt, once))
         delivery = self.delivery(event)
@@ -172,10 +172,10 @@ class DeliveryAccess:
         self, event: int, attempt: int, verdict: Verdict, *, delay_s: float = 0.0, reason: str = "", early: bool = False
     ) -> None:
         """
-        Record the result of a claimed attempt; return when it is applied.
+        Record the result of a claimed attempt and wait until it is applied.
 
         Raises:
-            DrmError: This node stops, or its incarnation is over. The claim may be left open.
+            DrmError: This node is stopping or its incarnation has ended. The claim may remain open.
         """
         settlement = Settlement(
             self.resource, self._token, event, attempt, verdict, round(delay_s * 1000), shown(reason), early
@@ -187,13 +187,13 @@ class DeliveryAccess:
         Pause the subscription, which ends this hold.
 
         Raises:
-            DrmError: No answer; the subscription may be paused or not.
+            DrmError: There was no response. The subscription may or may not be paused.
         """
         pause = PauseResources((self.resource,), shown(reason))
         await self._deliveries.cluster.propose(pause, timeout=ANSWER_TIMEOUT_S)
 
     def close(self) -> None:
-        """End the access. Idempotent."""
+        """Stop receiving deliveries. Idempotent."""
         self._deliveries.close(self)
 
     def _is_mine(self, delivery: Delivery, attempt: int) -> bool:
@@ -202,7 +202,7 @@ class DeliveryAccess:
 
 
 class _Batcher(Generic[T]):
-    """Proposes items of many callers together, and repeats a command until the cluster has answered it."""
+    """Batches items from many callers into commands, and retries each command until the cluster responds."""
 
     def __init__(
         self,
@@ -218,15 +218,15 @@ class _Batcher(Generic[T]):
         self._backoff = backoff
         self._waiting: dict[asyncio.Future[None], T] = {}
         self._any = asyncio.Event()
-        self._life = 0
+        self._generation = 0
 
     async def put(self, item: T) -> None:
         """
-        Have *item* proposed; return when its command is applied on this node.
+        Queue *item* and wait until its command is applied on this node.
 
         Raises:
-            Fenced: The command was refused, or this node's incarnation is over.
-            DrmError: This node stops; the command may still take effect.
+            Fenced: The command was rejected, or this node's incarnation has ended.
+            DrmError: This node is stopping; the command may still take effect.
         """
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting[done] = item
@@ -234,12 +234,12 @@ class _Batcher(Generic[T]):
         try:
             await done
         finally:
-            # The caller is gone. An item that is under way stays under way.
+            # The caller has stopped waiting. An item that is already in flight isn't withdrawn.
             self._waiting.pop(done, None)
 
     def clear(self) -> None:
-        """Fail all callers: their incarnation is over."""
-        self._life += 1
+        """Fail all callers, because their incarnation has ended."""
+        self._generation += 1
         waiting, self._waiting = self._waiting, {}
         _fail(waiting, Fenced(_OVER))
 
@@ -261,15 +261,15 @@ class _Batcher(Generic[T]):
 
     async def _propose(self, batch: dict[asyncio.Future[None], T]) -> None:
         command = self._command(tuple(batch.values()))
-        life, backoff = self._life, self._backoff()
-        while life == self._life:
+        generation, backoff = self._generation, self._backoff()
+        while generation == self._generation:
             try:
                 answer = await self._proposer.propose(command, timeout=ANSWER_TIMEOUT_S)
             except Unavailable as error:
                 # If the node was stopped, this task is cancelled soon.
                 if not error.stopped:
                     logger.warning(
-                        "%s got no answer, and is proposed again: %s",
+                        "no response to %s, retrying: %s",
                         type(command).__name__,
                         error,
                         extra=event("request.unanswered"),
@@ -280,7 +280,7 @@ class _Batcher(Generic[T]):
                 _fail(batch, error)
                 return
             if not isinstance(answer, Done):
-                _fail(batch, Fenced(f"{type(command).__name__} was refused: {answer.detail or answer.reason.value}"))
+                _fail(batch, Fenced(f"{type(command).__name__} was rejected: {answer.detail or answer.reason.value}"))
                 return
             for done in batch:
                 if not done.done():

@@ -1,9 +1,9 @@
 """
-`DueDeliveries`: when each webhook delivery is due, by this node's own clock. Sans I/O.
+Tracks when each webhook delivery is due, on this node's clock. Sans I/O.
 
-Every node counts a delay from when it applied the change that set it. So the next holder of a subscription knows the
-time already, and need not begin to count anew. After a restart `resume` deducts the time that has passed. The engine's
-thread writes; `due_at` and `watched` serve the app's loop.
+Every node measures a delay from the moment it applied the change, so the next holder of a subscription already knows
+the due time and doesn't restart the delay. After a restart, `resume` subtracts the elapsed time. The engine's thread
+writes; `due_at` and `watched` are used by the application's event loop.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ class DueDeliveries:
 
     def __init__(self) -> None:
         self.watched: dict[str, int] = {}
-        # resource -> event -> (the attempt before the delay, when the delay is over)
+        # resource -> event -> (the attempt before the delay, the end of the delay)
         self._due_at: dict[str, dict[int, tuple[int, float]]] = {}
         self._news: list[Delivery] = []
 
     def due_at(self, delivery: Delivery) -> float:
-        """Return when to try *delivery*, in seconds of the node's clock; -inf if it need not wait. From any thread."""
+        """Return when *delivery* is due on the node's clock, or -inf if it has no delay. Thread-safe."""
         attempt, at = self._due_at.get(delivery.resource, {}).get(delivery.event, (-1, 0.0))
         return at if attempt == delivery.attempt else float("-inf")
 
     def note(self, change: Change, now: float) -> None:
-        """Note a change that was applied at *now*; changes of anything but deliveries are ignored."""
+        """Process a change applied at *now*. Only delivery changes are relevant."""
         match change:
             case DeliveryChanged(delivery=delivery):
                 self._note_delivery(delivery, now)
@@ -44,7 +44,7 @@ class DueDeliveries:
                 self._due_at.pop(resource, None)
 
     def restored(self, state: State, now: float) -> None:
-        """Go on with *state*, read from a snapshot at *now*. Delays that were known already keep their end."""
+        """Load *state*, restored from a snapshot at *now*. Known delays keep their deadlines."""
         before, self._due_at = self._due_at, {}
         for delivery in state.ledger.deliveries():
             self._note_delivery(delivery, now)
@@ -53,7 +53,7 @@ class DueDeliveries:
                 self._due_at[delivery.resource][delivery.event] = old
 
     def resume(self, state: State, ages: Ages, now: float) -> None:
-        """Shorten each delay to what is left of it; see `resuming`."""
+        """Subtract the elapsed time from each delay; see `TimerRecovery`."""
         for resource, delays in self._due_at.items():
             for event, (attempt, at) in delays.items():
                 delivery = state.ledger.delivery(resource, event)

@@ -1,6 +1,4 @@
-"""
-`Publishing`: puts events into the log, for the app and for its handlers.
-"""
+"""Publishes events to the Raft log, for the application and its handlers."""
 
 from __future__ import annotations
 
@@ -25,16 +23,16 @@ def event_id(*parts: str | int | bytes) -> str:
     """
     Return an id that is the same for equal *parts* and differs for all others.
 
-    Use parts that name the event at its origin, such as the name of a feed and the number of the message in it. If two
-    nodes get the same message, both publish it with the same id, and the cluster keeps one event.
+    Use parts that identify the event at its origin, such as a feed name and a sequence number. If two nodes receive the
+    same message, both publish it with the same id, and the cluster keeps only one event.
 
     Raises:
-        ConfigurationError: There are no parts, or one of them is None. All such events would have one id, and the
+        ConfigurationError: There are no parts, or one of them is None. All such events would share an id, and the
             cluster would drop all but the first.
     """
     if not parts or any(part is None for part in parts):
-        message = f"needs parts that name the event, and none that is None: event_id({', '.join(map(repr, parts))})"
-        raise ConfigurationError(f"{message}; publish makes a new id if it is given none", field="event_id")
+        message = f"needs at least one part, and no part may be None: event_id({', '.join(map(repr, parts))})"
+        raise ConfigurationError(f"{message}; omit event_id to let publish generate one", field="event_id")
     hashed = sha256()
     for part in parts:
         data = part if isinstance(part, bytes) else str(part).encode("utf-8", "surrogatepass")
@@ -103,8 +101,8 @@ def _encoded(text: str) -> bytes:
 def _checked_id(id: str) -> str:
     if not isinstance(id, str) or not 0 < len(id) <= EVENT_ID_CHARACTERS_MAX:
         raise ConfigurationError(f"must have 1 to {EVENT_ID_CHARACTERS_MAX} characters: {id!r}", field="event_id")
-    # The id goes into a header, and is signed between full stops (Standard Webhooks 1.0, "Signature scheme").
+    # The id is sent in a header and signed with dots as separators (Standard Webhooks 1.0, "Signature scheme").
     if not id.isascii() or not id.isprintable() or " " in id or "." in id:
-        message = f"must be printable ASCII without spaces and full stops: {id!r}; pydrm.event_id makes one of anything"
+        message = f"must be printable ASCII without spaces or dots: {id!r}; use pydrm.event_id to derive a valid id"
         raise ConfigurationError(message, field="event_id")
     return id

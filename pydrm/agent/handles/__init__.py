@@ -1,1 +1,1 @@
-"""One held resource: its handle, the `Hold` that its handler gets, and the plan to open or close it."""
+"""The lifecycle of one held resource: its handle, the `Hold` passed to its handler, and reconciliation."""

@@ -1,9 +1,9 @@
 """
-`Handle`: one token's handler on this node, from the first try to open until nothing is left of it.
+Runs the handler for one fencing token, from the first attempt to open the resource until the handler has exited.
 
-One task runs the kind's handler, and runs it again when it fails. Ending a handle has three steps with a deadline each:
-cancel the task; shut its sockets and cancel it again; report it as stuck, and go on waiting. A handle is gone when its
-task has ended, and must not be released earlier.
+A single task runs the kind's handler and restarts it when it fails. Closing a handle takes up to three steps, each with
+a deadline: cancel the task; shut down its sockets and cancel it again; report it as stuck and keep waiting. A handle is
+gone once its task has finished, and must not be released before that.
 """
 
 from __future__ import annotations
@@ -30,31 +30,31 @@ from pydrm.system.log import event, get_logger
 
 logger = get_logger("pydrm.agent.handle")
 
-# How long a handler may take to end after its sockets were shut and its task was cancelled again.
+# How long a handler may take to exit after its sockets were shut down and its task was cancelled again.
 CUT_TIMEOUT_S = 0.25
 
-# After this long open, a handler's next failure counts as its first one, and is followed by a short pause.
+# Once a resource has been open for this long, its failure count and its backoff are reset.
 STABLE_S = 5.0
 
-# The time of the next try is reported only if it is further away: a report costs an entry of the log.
+# The time of the next attempt is only reported for longer delays, because each report costs a Raft log entry.
 NEXT_TRY_SHOWN_S = 1.0
 
-# How long to wait for another connection if the app has given up `give_up_after` of them in a row soon after the start.
+# The reconnect delay after the application dropped `give_up_after` consecutive connections soon after they opened.
 REST_S = 60.0
 
 # How long to wait, after this node gave a resource up, for the cluster to choose another node.
 DECISION_S = 1.0
 
-# A resource that has been failing for this long is given up, however few attempts that were: each may take a whole
-# timeout. With the longest default timeout, 30 s, it works elsewhere within a minute. It is longer in proportion if
-# `give_up_after` is above its default.
+# A resource that has been failing for this long is given up regardless of the number of attempts, since each attempt
+# may take a full timeout. With the longest default timeout, 30 s, it is open elsewhere within a minute. The limit
+# scales up if `give_up_after` is above its default.
 FAILING_S = 20.0
 _FAILING_TIMES = 10
 
-# If no other node is left to try, it is given up again after twice the time, and at least this often.
+# If there is no other node to try, the resource is given up again after twice as long, up to this interval.
 FAILING_AGAIN_S = 600.0
 
-# No handler waits for longer, whatever delay it asks for: the delay may come from a third party.
+# The cap on the retry delay requested by a handler, because the value may come from a third party.
 DELAY_MAX_S = 86_400.0
 
 
@@ -63,15 +63,15 @@ NO_HOOKS = HoldHooks()
 
 class Handle:
     """
-    The `HoldOwner` of its hold.
+    Runs one handler, and acts as the `HoldOwner` of its hold.
 
     Attributes:
         checkpoints: Where the handler's checkpoints are saved.
         stage: LIVE or CLOSING.
-        condition, detail, next_try_ms: What to report of the handle; see `core.state.records.definitions.Holder`.
-        proven: Whether the cluster can forget which nodes gave the resource up; see `reports.proofs`.
-        failing_s: For how long it had been failing when it was given up for that; 0 after too many failures.
-        errors: Those of the failures since it was last open for `STABLE_S`; None if there were none.
+        condition, detail, next_try_ms: The status to report; see `core.state.records.assignments.Holder`.
+        proven: Whether the cluster may forget which nodes gave the resource up; see `reports.stability`.
+        failing_s: How long it had been failing when it was given up, or 0 if the failure count was the cause.
+        errors: The errors since it was last open for `STABLE_S`, or None.
     """
 
     __slots__ = (
@@ -146,23 +146,23 @@ class Handle:
         self._failures = 0
         self._failing_since: float | None = None
         self._timer: asyncio.TimerHandle | None = None
-        # How many connections in a row were given up by the app soon after they had been opened.
+        # The number of consecutive connections that the application dropped soon after they opened.
         self._short_lived = 0
         self._hold: Hold | None = None
         self._task: asyncio.Task[None] | None = None
         self._opened_at: float | None = None
         self._cut = False
-        # Whether the handler took longer than the close timeout, and the next holder waits.
+        # Whether the handler exceeded the close timeout, delaying the next holder.
         self._overdue = False
 
     @property
     def settled(self) -> bool:
-        """Whether the first try to open is over, with success or not."""
+        """Whether the first attempt to open has finished, successfully or not."""
         return self.condition.settled
 
     @property
     def hold(self) -> Hold | None:
-        """The hold that the handler has; None before its first run, and when the handle is gone."""
+        """The handler's hold, or None before the first run and after the handle is gone."""
         return self._hold
 
     @property
@@ -172,7 +172,7 @@ class Handle:
 
     @property
     def stable(self) -> bool:
-        """Whether it is open, and has been for `STABLE_S` without a break."""
+        """Whether the resource has been continuously open for `STABLE_S`."""
         return self.condition is Condition.OPEN and self._was_stable()
 
     @property
@@ -182,12 +182,12 @@ class Handle:
         return self._opened_at if works else None
 
     def run_by(self, task: asyncio.Task[None]) -> None:
-        """Note the task of `run`. The handle is gone when *task* has ended."""
+        """Set the task that executes `run`. The handle is gone once *task* has finished."""
         self._task = task
 
     def __call__(self, task: asyncio.Task[None]) -> None:
-        """Tell that the handle is gone. It is the callback of its own task, which saves an object for each handle."""
-        # Both refer to the handle. Without these cycles a connection is freed now, and not by a late full collection.
+        """Report that the handle is gone. The handle is its own task's done callback, which saves an allocation."""
+        # Break the reference cycles, so that the connection is freed now instead of by a later full collection.
         self._task = self._hold = None
         self._stop_timer()
         self._on_gone(self)
@@ -202,19 +202,19 @@ class Handle:
                 self._start_timer()
 
     def remark(self, detail: str) -> None:
-        """Show *detail* with the condition as it is."""
+        """Set the status detail without changing the condition."""
         if self.stage is HandleStage.LIVE:
             self._set_condition(self.condition, detail, self.next_try_ms)
 
     def note_checkpoint(self, value: bytes, patience_s: float, waiter: Waiter | None) -> None:
-        """Have *value* saved; see `Checkpoints.note`."""
-        # A handler that was cut may have been anywhere when it noted this, so the checkpoint is not final.
+        """Schedule *value* to be saved; see `Checkpoints.note`."""
+        # A force-closed handler may have been interrupted at any point, so its checkpoint isn't final.
         parting = self.stage is HandleStage.CLOSING and not self._cut
         self.checkpoints.note(self.key, self.token, value, patience_s, waiter, parting=parting)
 
     async def run(self, kind: Kind, hold: Hold, hooks: HoldHooks = NO_HOOKS, close_timeout_s: float = 1.0) -> None:
         """
-        Run the handler, again after each failure, until the handle is closing or the hold is over.
+        Run the handler and restart it after each failure, until the handle is closing or the hold has ended.
 
         Args:
             close_timeout_s: How long *hooks* may take when the hold ends.
@@ -222,15 +222,15 @@ class Handle:
         self._hold = hold
         is_assigned = False
         try:
-            # Asked each time, because a handler may swallow its cancellation and return.
+            # Checked on every iteration, because a handler may swallow the cancellation and return.
             while self.stage is HandleStage.LIVE:
                 await self._enter()
-                # Noted in the fence before the lease is checked: if the lease ends in between, this handle is cut.
+                # Register before checking the lease, so that the handle is force-closed if it expires in between.
                 self._fence.opened(self.token, hold.incarnation, guarded=is_guarded(kind))
                 try:
                     if not hold.valid:
                         return
-                    # Not in a coroutine of its own: that would be one more object for each open handle.
+                    # Inlined, because a separate coroutine would cost one more object per open handle.
                     self._opened_at = None
                     hold.stays = False
                     delay: float | None
@@ -260,11 +260,11 @@ class Handle:
                 if is_assigned:
                     await hooks.released(hold, CUT_TIMEOUT_S / 2 if self._overdue else close_timeout_s)
             finally:
-                # The app may have kept the hold, in a message or a task, and another node may hold the resource now.
+                # The application may still reference the hold, while another node may now own the resource.
                 hold.revoke()
 
     async def end(self, close_timeout_s: float) -> None:
-        """Close the handle: cancel its task, cut it after *close_timeout_s*, then wait until it is gone."""
+        """Cancel the handle's task, force-close it after *close_timeout_s*, and wait until it is gone."""
         if self.stage is HandleStage.CLOSING:
             return
         self.stage = HandleStage.CLOSING
@@ -274,7 +274,7 @@ class Handle:
         if await self._ended_within(close_timeout_s):
             return
         logger.warning(
-            "close took longer than %.3g s and was cut off",
+            "close timed out after %.3g s; force-closing",
             close_timeout_s,
             extra=event("resource.close_overdue", self._fields()),
         )
@@ -282,14 +282,14 @@ class Handle:
         self.cut()
         if await self._ended_within(CUT_TIMEOUT_S):
             return
-        self._set_condition(Condition.STUCK, "its handler does not end although it was cancelled")
+        self._set_condition(Condition.STUCK, "the handler is still running after being cancelled")
         logger.error(
-            "stuck: its handler does not end although it was cancelled", extra=event("resource.stuck", self._fields())
+            "stuck: the handler is still running after being cancelled", extra=event("resource.stuck", self._fields())
         )
         await self._ended_within(None)
 
     def cut(self) -> None:
-        """Shut the handle's sockets and cancel its task. Idempotent; returns before the handle is gone."""
+        """Force-close the handle: shut down its sockets and cancel its task. Idempotent; doesn't wait for the task."""
         self.stage = HandleStage.CLOSING
         if self._cut or self._task is None:
             return
@@ -308,9 +308,9 @@ class Handle:
             nonlocal said
             # It would wait for the budget on any other node, too.
             self._stop_timer()
-            # A handle that has failed stays so until it is open; any other one is opening.
+            # A handle that has failed keeps that condition until it is open. Otherwise it is opening.
             failed = self.condition in (Condition.RETRYING, Condition.FAILED)
-            # Why it has failed is worth more than why it waits, so it is shown first.
+            # The failure matters more than the reason for waiting, so it is shown first.
             shown_detail = f"{reason}; {detail}" if failed and reason and reason not in detail else detail
             self._set_condition(self.condition if failed else Condition.OPENING, shown_detail)
             said = self.detail
@@ -321,30 +321,30 @@ class Handle:
             self._set_condition(self.condition, reason if failed else "")
 
     def _is_of_handler(self, error: BaseException) -> bool:
-        """Whether *error* is a failure of the handler, and not the end of this task or of the process."""
+        """Return whether *error* is a handler failure, as opposed to task cancellation or process exit."""
         if isinstance(error, asyncio.CancelledError):
-            # Unless this task was cancelled, the handler let out the cancellation of something that it waited for.
+            # If this task wasn't cancelled, the handler propagated the cancellation of something it awaited.
             return self._task is not None and not self._task.cancelling()
         return isinstance(error, Exception)
 
     def _delay_after(self, error: BaseException) -> float | None:
-        """Return how many seconds after *error* the handler is to run again; None for never."""
+        """Return the delay in seconds before restarting the handler after *error*, or None to never restart it."""
         match error:
             case asyncio.CancelledError():
-                return self._failed("something that the handler waited for was cancelled", error)
+                return self._failed("an operation awaited by the handler was cancelled", error)
             case Fenced():
                 return self._backoff.next_s()
             case Permanent() | ConfigurationError():
                 self._stop_timer()
-                self._report_failure(Condition.FAILED, message_of(error) or "the handler gave up for good")
+                self._report_failure(Condition.FAILED, message_of(error) or "the handler failed permanently")
                 return None
             case Reconnect():
-                return self._reconnects(message_of(error) or "the app asked for it")
+                return self._reconnects(message_of(error) or "requested by the application")
             case Elsewhere():
-                return self._failed(message_of(error) or "the handler wants another node to try", elsewhere=True)
+                return self._failed(message_of(error) or "the handler requested another node", elsewhere=True)
             case Temporary():
-                return self._failed(message_of(error) or "the handler asked for another try", delay=_delay_of(error))
-            case _:  # it must not end the agent
+                return self._failed(message_of(error) or "the handler requested a retry", delay=_delay_of(error))
+            case _:  # must not crash the agent
                 return self._failed(f"{type(error).__name__}: {message_of(error)}", error)
 
     def _failed(
@@ -367,7 +367,7 @@ class Handle:
             self._stop_timer()
         else:
             self._start_timer()
-            # Failures that come with a delay do not count: the handler knows when it will work again.
+            # Failures with an explicit delay don't count, because the handler knows when to retry.
             self._failures = max(self._failures + 1, self._give_up_after if elsewhere else 0)
             gives_up = self.stage is HandleStage.LIVE and 0 < self._give_up_after <= self._failures
             delay = max(self._backoff.next_s(), DECISION_S if gives_up else 0.0)
@@ -379,7 +379,7 @@ class Handle:
         return delay
 
     def _start_timer(self) -> None:
-        """Have the resource given up when it has been failing for long enough. Idempotent."""
+        """Start the timer that gives the resource up once it has been failing for too long. Idempotent."""
         if self._hold is None or self._hold.stays or not self._give_up_after:
             self._stop_timer()
         elif self._timer is None:
@@ -395,7 +395,7 @@ class Handle:
 
     def _on_timer(self) -> None:
         self._timer = None
-        # If the handler stays for now, its next failure starts the timer again, with the time so far.
+        # While `stays` is set, the next failure restarts the timer, including the time elapsed so far.
         if self.stage is not HandleStage.LIVE or self._hold is None or self._hold.stays or self._failing_since is None:
             return
         self.failing_s = max(round(self._clock.now() - self._failing_since), 1)
@@ -403,29 +403,27 @@ class Handle:
         self._on_give_up(self)
 
     def _reconnects(self, why: str) -> float:
-        """Return how many seconds to wait before another connection is opened, which is no failure."""
+        """Return the delay in seconds before a requested reconnect, which doesn't count as a failure."""
         if self._was_stable():
             self._backoff.reset()
             self._failures = self._short_lived = 0
             delay = 0.0
         else:
             self._short_lived += 1
-            # An app that always asks must not connect more often than one that is always refused.
+            # An application that keeps requesting reconnects must not connect more often than one that keeps failing.
             rests = 0 < self._give_up_after <= self._short_lived
             delay = max(self._backoff.next_s(), REST_S if rests else 0.0)
         next_try_ms = round((self._clock.wall() + delay) * 1000) if delay > NEXT_TRY_SHOWN_S else 0
         if self.stage is HandleStage.LIVE:
             level = logging.DEBUG if self._short_lived > 1 else logging.INFO
-            logger.log(
-                level, "opening another connection: %s", why, extra=event("resource.reconnecting", self._fields())
-            )
+            logger.log(level, "reconnecting: %s", why, extra=event("resource.reconnecting", self._fields()))
             condition = Condition.OPENING if self.condition is Condition.OPEN else self.condition
-            self._set_condition(condition, f"another connection: {why}", next_try_ms)
+            self._set_condition(condition, f"reconnecting: {why}", next_try_ms)
         return delay
 
     def _works_again(self, error: BaseException) -> asyncio.Future[None] | None:
-        """Return a future that is done when the third party works again; None if *error* does not fit that."""
-        # With a delay the third party, or the handler, has said when.
+        """Return a future that completes when the third party recovers, or None if that doesn't apply to *error*."""
+        # An explicit delay from the third party or the handler takes precedence.
         is_plain = isinstance(error, Temporary) and not isinstance(error, Elsewhere) and error.delay is None
         return self._gate.works_again() if is_plain and self._gate is not None else None
 
@@ -438,7 +436,7 @@ class Handle:
         return self._opened_at is not None and self._clock.now() - self._opened_at >= STABLE_S
 
     async def _wait(self, delay: float | None, sooner: asyncio.Future[None] | None) -> None:
-        """Return after *delay* seconds, never if it is None, or when *sooner* is done."""
+        """Sleep for *delay* seconds, or forever if it is None, but return early if *sooner* completes."""
         if delay is None:
             await asyncio.Event().wait()
         elif sooner is not None:
@@ -461,7 +459,7 @@ class Handle:
     ) -> None:
         if self.stage is not HandleStage.LIVE:
             return
-        # Warn once per outage: a third party that is away for an hour fails thousands of tries.
+        # Warn once per outage, because an hour of downtime causes thousands of failed attempts.
         level = logging.DEBUG if self.condition is Condition.RETRYING is condition else logging.WARNING
         logger.log(
             level,
@@ -493,7 +491,7 @@ class Handle:
 
 
 def _delay_of(error: Temporary) -> float | None:
-    """Return how many seconds *error* asks to wait, a day at most; None if its delay is no number."""
+    """Return the delay of *error* in seconds, capped at one day, or None if it isn't a number."""
     delay = error.delay
     if isinstance(delay, bool) or not isinstance(delay, (int, float)):
         return None

@@ -1,8 +1,8 @@
 """
 `Hold`: a handler's view of one assignment.
 
-A hold is valid or not by the lease's deadline and the clock, read each time. There is no flag, because the loop could
-be late to clear it after the lease has ended.
+Validity is computed from the lease deadline and the clock on every access. A flag wouldn't be safe, because the event
+loop might clear it too late after the lease expires.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ Reconnector = Callable[[str], None]
 # Connects to an address and disconnects without sending anything. Raises OSError.
 Probe = Callable[[], Awaitable[None]]
 
-# How far in the future the time of `raise_watermark` may lie: the clock may have been set back meanwhile.
+# How far in the future the time passed to `raise_watermark` may be, in case the clock was set back.
 AHEAD_MAX_S = 10.0
 
 
@@ -44,11 +44,11 @@ class Connection(Protocol):
     def is_open(self) -> bool: ...
 
     def reconnect(self, why: str) -> None:
-        """Close it and have another one opened, once. *why* is shown."""
+        """Close the connection and open a new one, at most once. *why* is shown in the status."""
 
 
 class _Replaceable(msgspec.Struct, frozen=True):
-    """The connection of a handler of the app's, which alone knows it."""
+    """A connection that is managed by an application's own handler."""
 
     reconnect: Reconnector
     is_open: bool = True
@@ -56,14 +56,14 @@ class _Replaceable(msgspec.Struct, frozen=True):
 
 class Hold:
     """
-    One assignment of a resource to this node, under one fencing token. Use it on the app's loop only.
+    An assignment of a resource to this node, with one fencing token. Use it only on the application's event loop.
 
     Attributes:
         resource: The definition to hold.
         token: The fencing token. No later assignment of this resource has a lower one.
         node: This node's name.
-        stays: Set it while another node could do no better, such as while the third party has asked for a pause. The
-            resource is then not moved because of how long it has been retrying. Call `retrying` after clearing it.
+        stays: Set this while moving the resource wouldn't help, for example when the third party has asked for a pause.
+            The resource is then not moved for retrying too long. Call `retrying` after clearing it.
     """
 
     __slots__ = (
@@ -121,10 +121,10 @@ class Hold:
     @property
     def valid(self) -> bool:
         """
-        Whether this node holds the resource right now. Ask again at each point of use.
+        Whether this node currently holds the resource. Check it again at each point of use.
 
-        When the assignment is over, its hold never becomes valid again. If only the lease ended, and is renewed in
-        time, the resource is opened again with a new hold.
+        Once the assignment has ended, its hold never becomes valid again. If only the lease expired and is renewed in
+        time, the resource is reopened with a new hold.
         """
         # The incarnation is read last. It is 0 between two incarnations, so the lease of a new one never counts for an
         # old one.
@@ -137,16 +137,16 @@ class Hold:
         Report the resource as open. Until then it shows as opening, or as retrying after a failure.
 
         Args:
-            detail: A remark for people, such as a restriction under which the resource works. It is shown with the
-                condition.
+            detail: A human-readable note that is shown with the condition, such as a restriction that applies to the
+                resource.
         """
         self._owner.report(Condition.OPEN, detail)
 
     def retrying(self, detail: str) -> None:
         """
-        Report the resource as down and being opened again. For handlers that reconnect without ending.
+        Report that the resource is down and being reopened. Use this in handlers that reconnect without exiting.
 
-        Unless `ready` follows within 20 seconds, another node tries; see `give_up_after` and `stays`.
+        Unless `ready` is called within 20 seconds, the resource moves to another node; see `give_up_after` and `stays`.
         """
         self._owner.report(Condition.RETRYING, detail)
 
@@ -159,29 +159,27 @@ class Hold:
 
     @property
     def last_checkpoint(self) -> Any:
-        """
-        The checkpoint that was saved last for this resource, by this holder or an earlier one; None if there is none.
-        """
+        """The latest checkpoint saved for this resource by this holder or a previous one, or None."""
         newest = self._owner.checkpoints.newest(self._key, self.token)
         return decode_checkpoint(newest) if newest is not None else None
 
     async def checkpoint(self, value: Json | bytes, *, patience: float = 0.0) -> None:
         """
-        Save *value* as the position that this handler has reached; return when a majority of nodes has it on disk.
+        Save *value* as this handler's position, and wait until a quorum of nodes has written it to disk.
 
-        The next holder gets the newest checkpoint as `last_checkpoint`. One resource's checkpoint is saved at most once
-        in `checkpoint_interval`, so this call may take that long. If a newer value replaces this one meanwhile, the
-        call returns when the newer one is saved. Cancelling ends only the wait: the value is saved all the same.
-        `note_checkpoint` does not wait.
+        The next holder receives the latest checkpoint as `last_checkpoint`. A resource's checkpoint is saved at most
+        once per `checkpoint_interval`, so this call may take that long. If a newer value replaces this one in the
+        meantime, the call returns when the newer one is saved. Cancelling only stops the wait; the value is still
+        saved. Use `note_checkpoint` to save without waiting.
 
         Args:
             value: JSON values or bytes, at most 4,096 bytes when encoded (MessagePack).
-            patience: How many seconds the value may wait for checkpoints of other resources. One command for many costs
-                little more than one for a single checkpoint, so a node with many handlers should not save each at once.
+            patience: How many seconds the value may be delayed to batch it with checkpoints of other resources. A batch
+                costs little more than a single checkpoint, so set this on nodes with many handlers.
 
         Raises:
-            Fenced: This hold is over and *value* is not saved. Another node may have gone on from the checkpoint
-                before.
+            Fenced: The hold has ended and *value* wasn't saved. Another node may have resumed from the previous
+                checkpoint.
             InvalidResource: *value* is too long or cannot be encoded; nothing was saved.
         """
         # If this is cancelled, the value is still saved: with the release, at the latest.
@@ -198,38 +196,37 @@ class Hold:
     @property
     def last_watermark(self) -> float:
         """
-        Until when the holder that saved `last_checkpoint` may have acted since then, in seconds since the epoch.
+        The time up to which the previous holder may have acted after saving `last_checkpoint`, as a Unix timestamp.
 
-        It is the time that the node of that holder had recorded with `raise_watermark`. 0.0 if there is none, or if the
-        holder noted a checkpoint while it ended in good order. Read it when the handler begins.
+        This is the time that its node recorded with `raise_watermark`. It is 0.0 if there is none, or if that holder
+        saved a checkpoint during a graceful shutdown. Read it when the handler starts.
         """
         return self._owner.checkpoints.watermark_us(self._key) / 1e6
 
     async def raise_watermark(self, until: float, *, patience: float = 0.0) -> None:
         """
-        Record that this node is about to act on everything that is due by *until*; return when a majority has it on
-        disk.
+        Record that this node is about to perform all actions due by *until*, and wait until a quorum has stored that.
 
-        For handlers that act at times which follow from their checkpoint, such as once a minute. It replaces a
-        checkpoint before each act, at a fraction of the cost, because one record counts for all resources of this node.
-        If the node dies, the next holder gets *until* as `last_watermark`. It knows then what may have been done
-        already, and does not do it twice. In turn it leaves out an act that was due by *until* and not done yet. A
-        handler that ends in good order saves its position instead.
+        This is for handlers that act on a schedule derived from their checkpoint, such as once a minute. It replaces a
+        checkpoint before each action at a fraction of the cost, because one record covers all resources on this node.
+        If the node crashes, the next holder receives *until* as `last_watermark`, and can avoid repeating actions that
+        may already have happened. The trade-off is that it skips any action that was due by *until* but not performed.
+        A handler that shuts down gracefully should save its position instead.
 
-        It counts for this resource only if this holder has saved a checkpoint: save one first. Cancelling leaves the
-        time recorded or not.
+        The watermark only applies to this resource once this holder has saved a checkpoint, so save one first. If the
+        call is cancelled, the time may or may not be recorded.
 
         Args:
-            until: When the act is due, in seconds since the epoch: now or earlier, by this node's clock.
-            patience: How many seconds the record may wait for those of other resources.
+            until: When the action is due, as a Unix timestamp. It must not be in the future on this node's clock.
+            patience: How many seconds the record may be delayed to batch it with those of other resources.
 
         Raises:
-            Fenced: This hold is over; do not act.
-            InvalidResource: *until* lies more than 10 seconds in the future; nothing was recorded.
+            Fenced: The hold has ended; don't perform the action.
+            InvalidResource: *until* is more than 10 seconds in the future; nothing was recorded.
         """
         if not until <= self._clock.wall() + AHEAD_MAX_S:
             raise InvalidResource(
-                f"must be a time that is due now, in seconds since the epoch, not {until!r}",
+                f"must be a Unix timestamp that is not in the future, not {until!r}",
                 resource=self.resource.id,
                 field="until",
             )
@@ -258,13 +255,13 @@ class Hold:
         """
         Publish an event, as `ResourceManager.publish` does, but only while this hold is valid.
 
-        Give an *event_id* that follows from the origin of the event (see `pydrm.event_id`). Then the event is published
-        once, even if the next holder comes upon the same data again. *timeout* is in seconds. After cancelling, the
-        event may be published or not.
+        Pass an *event_id* derived from the event's origin (see `pydrm.event_id`), so that the event is published only
+        once even if the next holder sees the same data again. *timeout* is in seconds. If the call is cancelled, the
+        event may or may not be published.
 
         Raises:
-            Fenced: This hold is over; nothing was published.
-            DrmError: As `ResourceManager.publish`.
+            Fenced: The hold has ended; nothing was published.
+            DrmError: See `ResourceManager.publish`.
         """
         if self._ledger is None or not self.valid:
             raise self._fenced()
@@ -286,11 +283,11 @@ class Hold:
         """
         Wait until the budget of the resource's group allows one more request. Call it before each request.
 
-        Returns at once if the group has no budget and is not held back. All nodes share the rate: each gets a part of
-        it in proportion to how many of the group's resources it holds. Cancelling uses up nothing.
+        Returns immediately if the group has no budget and no active cooldown. The rate is shared by all nodes, in
+        proportion to how many of the group's resources each one holds. A cancelled call doesn't consume any budget.
 
         Raises:
-            Fenced: This hold is over; send nothing.
+            Fenced: The hold has ended; don't send the request.
         """
         if self._budget is not None and self._budget.limits:
             await self._budget.may_request()
@@ -299,22 +296,21 @@ class Hold:
 
     @property
     def limited(self) -> bool:
-        """Whether `may_request` may have to wait, because the resource's group has a budget or is held back."""
+        """Whether `may_request` may block, because the resource's group has a budget or is in a cooldown."""
         return self._budget is not None and self._budget.limits
 
     @property
     def held_back(self) -> bool:
-        """Whether the resource's group is held back now. Ask again if time has passed since `may_request`."""
+        """Whether the resource's group is in a cooldown. Check this if time has passed since `may_request`."""
         return self._budget is not None and self._budget.held_back
 
     def hold_back(self, seconds: float, reason: str = "") -> None:
         """
-        Hold the resource's group back for *seconds*, a day at most, because the third party asked for it (HTTP 429,
-        Retry-After).
+        Start a cooldown of *seconds* for the resource's group, for example after HTTP 429 with Retry-After.
 
-        Until the time is over, nothing is opened for the group and `may_request` does not return: on this node from now
-        on, on all others as soon as they have applied it. Open connections stay. Does nothing for a resource without
-        a group. *reason* is shown to people.
+        The cooldown is capped at one day. Until it ends, no resource in the group is opened and `may_request` blocks.
+        It applies on this node immediately, and on other nodes once it is replicated. Open connections aren't affected.
+        This does nothing if the resource has no group. *reason* is shown in the status and in logs.
         """
         if self._budget is not None:
             self._budget.hold_back(seconds, reason)
@@ -354,30 +350,30 @@ class Hold:
 
     def on_send(self, sender: Sender | None) -> None:
         """
-        Have *sender* send the data of `drm.send` for this resource, from whichever node it is called; None: send no
-        more.
+        Register *sender* to handle `drm.send` calls for this resource from any node. Pass None to unregister it.
 
-        It is in force until this run of the handler ends. *sender* is called on the app's loop while the hold is valid,
-        possibly several times at once. It must return when the data has left this process. To refuse before anything
-        has left, it raises `Temporary` or `Permanent`. After any other error it is unknown whether the data has left.
+        The registration lasts until this run of the handler ends. *sender* is called on the application's event loop
+        while the hold is valid, possibly concurrently. It must return once the data has left this process. To reject
+        the data before sending any of it, raise `Temporary` or `Permanent`. After any other exception, it is unknown
+        whether the data was sent.
         """
         self._sender = sender
 
     @property
     def sends(self) -> bool:
-        """Whether the handler takes data to send now."""
+        """Whether the handler currently accepts data to send."""
         return self._sender is not None
 
     async def send(self, data: str | bytes) -> None:
         """
-        Send *data* through the handler; return when it has left this process and the hold is still valid.
+        Send *data* through the handler. Return once it has left this process, provided that the hold is still valid.
 
-        After cancelling, the data may have left or not.
+        If the call is cancelled, the data may or may not have been sent.
 
         Raises:
-            Fenced: The hold was over, and nothing was sent; or it ended meanwhile, and it is unknown whether *data* has
-                left.
-            Permanent, Temporary: The handler does not send, or not now; nothing was sent.
+            Fenced: The hold had already ended and nothing was sent, or it ended during the call and *data* may have
+                been sent.
+            Permanent, Temporary: The handler doesn't support sending, or can't send right now; nothing was sent.
         """
         if not self.valid:
             raise Fenced(f"resource {self.resource.id!r} is no longer held under token {self.token}; nothing was sent")
@@ -385,16 +381,14 @@ class Hold:
             raise Permanent(f"the handler of resource {self.resource.id!r} does not send")
         await self._sender(data)
         if not self.valid:
-            raise Fenced(
-                f"the hold of resource {self.resource.id!r} ended meanwhile; the data may have been sent or not"
-            )
+            raise Fenced(f"the hold of resource {self.resource.id!r} ended while sending; the data may have been sent")
 
     def on_reconnect(self, reconnector: Reconnector) -> None:
         """
-        Have *reconnector* called with a reason when `drm.reconnect` asks for another connection.
+        Register *reconnector* to be called with a reason when `drm.reconnect` requests a new connection.
 
-        It is in force until this run of the handler ends. It must return at once, and have the handler close its
-        connection and raise `Reconnect(reason)`.
+        The registration lasts until this run of the handler ends. *reconnector* must return immediately, and make the
+        handler close its connection and raise `Reconnect(reason)`.
         """
         self.connected(_Replaceable(reconnector))
 
@@ -422,7 +416,7 @@ class Hold:
 
     def reconnect(self, why: str = "") -> None:
         """
-        Have the handler open another connection. *why* is shown to people.
+        Ask the handler to open a new connection. *why* is shown in the status and in logs.
 
         Raises:
             Permanent: The handler has no connection that it can replace.
@@ -449,7 +443,7 @@ class Hold:
         :meta private:
         """
         self.call_begins()
-        # What ran before may have blocked the loop until the lease was over. Then nothing could cancel this task.
+        # Earlier code may have blocked the loop past the lease deadline, so that this task couldn't be cancelled.
         if not self.valid:
             self.call_ends()
             raise self._fenced()
@@ -464,18 +458,18 @@ class Hold:
 
     def guard(self, sock: socket.socket, *, shared: bool = False) -> None:
         """
-        Have *sock* shut by force when the lease ends. Call it before connecting, and again for each new socket.
+        Register *sock* to be force-closed when the lease expires. Call this for every new socket, before connecting.
 
-        That happens on a thread of its own, even if the app's loop is blocked. The handler still closes its own
-        sockets. A socket that is closed counts as cut. So if a library has another descriptor of it, close that one too
-        before anything else is awaited.
+        The socket is shut down from a separate thread, even if the application's event loop is blocked. The handler
+        must still close its own sockets. A closed socket is assumed to be disconnected, so if a library holds a
+        duplicate of its file descriptor, close that too before awaiting anything else.
 
         Args:
-            shared: Several holds of this node use *sock*. It is shut when the lease of the node ends, and not when this
-                hold does.
+            shared: Whether several holds on this node use *sock*. If so, it is shut down when the node's lease expires,
+                but not when this hold ends.
 
         Raises:
-            Fenced: This hold is over; do not connect.
+            Fenced: The hold has ended; don't connect.
         """
         # Registered before the check. In the other order the lease could end in between, and *sock* would stay open.
         registered = self._fence.register(SHARED if shared else self.token, self.incarnation, sock)

@@ -1,10 +1,10 @@
 """
-`HoldHooks`: the app's functions that are called when this node gets a resource, and when it gives one up.
+Application hooks that run when this node acquires or releases a resource.
 
-    Rule 1.  `on_assigned` ends before the first connection of a hold is made. If it raises, that was a failed try.
-    Rule 2.  `on_released` is called once for each hold whose `on_assigned` has ended, after the last connection.
-    Rule 3.  While the hold is valid, the next holder waits for `on_released`. If the lease was over before, another
-             node may hold the resource already. After a crash it is not called.
+    Rule 1.  `on_assigned` finishes before the hold's first connection. If it raises, that counts as a failed attempt.
+    Rule 2.  `on_released` is called once for each hold whose `on_assigned` finished, after the last connection.
+    Rule 3.  While the hold is valid, the next holder waits for `on_released`. If the lease expired first, another node
+             may already hold the resource. It isn't called after a crash.
 """
 
 from __future__ import annotations
@@ -23,22 +23,22 @@ HoldHook = Callable[[Hold], Awaitable[object]]
 
 
 class HoldHooks:
-    """Several functions of one sort are called one after the other, in the order in which they were registered."""
+    """The registered hooks. Hooks of the same type run sequentially, in registration order."""
 
     def __init__(self) -> None:
         self._assigned: list[HoldHook] = []
         self._released: list[HoldHook] = []
 
     def on_assigned(self, hook: HoldHook) -> None:
-        """Register *hook*. Raises `ConfigurationError` if it is no async function."""
+        """Register *hook*. Raises `ConfigurationError` if it isn't an async function."""
         self._assigned.append(_checked(hook, "on_assigned"))
 
     def on_released(self, hook: HoldHook) -> None:
-        """Register *hook*. Raises `ConfigurationError` if it is no async function."""
+        """Register *hook*. Raises `ConfigurationError` if it isn't an async function."""
         self._released.append(_checked(hook, "on_released"))
 
     async def assigned(self, hold: Hold) -> None:
-        """Call the functions for a hold that begins. Their errors are raised, and Fenced if *hold* is over before."""
+        """Run the `on_assigned` hooks. Their exceptions propagate. Raises `Fenced` if *hold* has already ended."""
         for hook in self._assigned:
             hold.may_call()
             try:
@@ -48,9 +48,9 @@ class HoldHooks:
 
     async def released(self, hold: Hold, timeout_s: float) -> None:
         """
-        Call the functions for a hold that ends; cancel them after *timeout_s*.
+        Run the `on_released` hooks, and cancel them after *timeout_s*.
 
-        Their errors are logged: nothing can be tried again. If this call is cancelled, the rest is left out.
+        Exceptions are logged, since there is nothing to retry. If this call is cancelled, remaining hooks are skipped.
         """
         if not self._released:
             return
@@ -61,7 +61,7 @@ class HoldHooks:
                 for hook in self._released:
                     try:
                         await hook(hold)
-                    except Exception:  # the border to the app's code
+                    except Exception:  # application code may raise anything
                         logger.exception("on_released failed", extra=event("callback.failed", fields))
         except TimeoutError:
             logger.warning(

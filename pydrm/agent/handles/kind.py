@@ -1,5 +1,5 @@
 """
-`Kind`: how resources of one kind are held. Each has a stable name.
+The `Kind` interface and the registry of kinds. A kind implements one type of resource and has a stable name.
 
 A replicated definition contains no function, only the kind's name. Each node looks the name up among the kinds that its
 own app has registered.
@@ -17,25 +17,25 @@ from pydrm.errors import ConfigurationError, Elsewhere
 
 
 class Kind(Protocol):
-    """How resources of one kind are held; one object serves all of them."""
+    """The implementation of one type of resource. A single instance serves all resources of that type."""
 
     def validate(self, resource: Resource) -> None:
         """
         Check the fields that this kind reads. Must not block or connect.
 
         Raises:
-            InvalidResource: A field cannot be used. The error names it.
+            InvalidResource: A field is invalid. The error names the field.
         """
 
     async def run(self, hold: Hold) -> None:
         """
         Open the resource, call `hold.ready()`, and keep it open until cancelled.
 
-        When this returns or raises, nothing of the resource may be open any more: the agent then tells the cluster so.
-        If it is cancelled while `hold.valid`, it may close politely, for as long as the close timeout. If it is
-        cancelled when the hold is not valid, or for the second time, it must cut at once.
+        When this returns or raises, the resource must be fully closed, because the agent then reports it as closed. If
+        it is cancelled while `hold.valid` is true, it may close gracefully within the close timeout. If it is cancelled
+        when the hold is invalid, or for the second time, it must force-close immediately.
 
-        After any other end the agent runs it again, with a backoff. `Permanent` ends it for good.
+        If it exits for any other reason, the agent restarts it with backoff, unless it raised `Permanent`.
         """
 
 
@@ -49,15 +49,15 @@ class Grouped(Protocol):
 
 @runtime_checkable
 class TalksToThirdParty(Protocol):
-    """A kind whose resources are held back together with all others that talk to the same third party."""
+    """A kind whose resources share cooldowns with all other resources that use the same third party."""
 
     def held_back_as(self, resource: Resource) -> str:
-        """Return the name of the third party; "" to have *resource* held back with its group."""
+        """Return the name of the third party, or "" to use the cooldowns of the resource's group."""
 
 
 @runtime_checkable
 class Named(Protocol):
-    """A kind that lists its fields. Other fields are allowed, but not if they look like a misspelt one."""
+    """A kind that lists its fields. Other fields are allowed unless they look like a typo."""
 
     @property
     def fields(self) -> frozenset[str]: ...
@@ -65,10 +65,10 @@ class Named(Protocol):
 
 @runtime_checkable
 class Remarking(Protocol):
-    """A kind that has remarks on definitions that it accepts."""
+    """A kind that can emit warnings about valid definitions."""
 
     def remark_on(self, resource: Resource) -> str:
-        """Return a remark on *resource* for people, such as that a field is ignored; "" if there is none."""
+        """Return a warning about *resource*, such as an ignored field, or "" if there is none."""
 
 
 @runtime_checkable
@@ -90,24 +90,24 @@ class Interfaces(NamedTuple):
 
 
 def is_guarded(kind: Kind) -> bool:
-    """Whether *kind* says that it acts on third parties through guarded sockets alone (`only_guarded_sockets`)."""
-    # Exactly True: a method of the app's that happens to have this name says nothing.
+    """Return whether *kind* declares that it only does I/O through guarded sockets (`only_guarded_sockets`)."""
+    # Compare with True, so that an unrelated method with the same name doesn't count.
     return getattr(kind, "only_guarded_sockets", None) is True
 
 
 class Kinds:
     """
-    The kinds that one manager knows.
+    A manager's registry of kinds.
 
     Args:
-        find: Returns a kind that the app has not registered, such as one of an installed package; None if there is
-            none.
+        find: Looks up a kind that the application hasn't registered, such as one from an installed package. Returns
+            None if there is none.
     """
 
     def __init__(self, find: Callable[[str], Kind | None] = lambda name: None) -> None:
         self._kinds: dict[str, Kind] = {}
         self._offered: dict[str, Callable[[], Kind]] = {}
-        # By the kind's name. Kept, because `isinstance` with a Protocol takes longer than all else in opening a handle.
+        # Cached by kind name, because `isinstance` with a Protocol is slower than the rest of opening a handle.
         self._interfaces: dict[str, Interfaces] = {}
         self._find = find
 
@@ -116,14 +116,14 @@ class Kinds:
         Add *kind* under *name*.
 
         Raises:
-            ConfigurationError: *name* cannot be a kind's name, or another kind has it.
+            ConfigurationError: *name* is invalid or already registered.
         """
         self._check_free(name)
         self._kinds[name] = kind
 
     def offer(self, name: str, make: Callable[[], Kind]) -> None:
         """
-        Have *make* called for the kind *name* when it is first needed, on any thread.
+        Register a factory for the kind *name*. *make* is called on first use, on any thread.
 
         Raises:
             ConfigurationError: As for `register`.
@@ -138,19 +138,19 @@ class Kinds:
                 field="kind",
             )
         if name in self._kinds or name in self._offered:
-            raise ConfigurationError(f"{name!r} has a handler already", field="kind")
+            raise ConfigurationError(f"{name!r} already has a handler", field="kind")
 
     def unmade(self, names: Collection[str]) -> set[str]:
-        """Return those of *names* that were offered and are not made yet. On any thread."""
+        """Return the *names* that have a factory but haven't been instantiated yet. Thread-safe."""
         return {name for name in names if name in self._offered and name not in self._kinds}
 
     def make_all(self) -> None:
-        """Make the kinds that were offered. In a thread: importing them takes a tenth of a second."""
+        """Instantiate all kinds that have a factory. Run this in a thread, since the imports take about 100 ms."""
         for name in self._offered:
             self.get(name)
 
     def get(self, name: str) -> Kind | None:
-        """Return the kind called *name*, or None. Raises `ConfigurationError` if there is one that cannot be used."""
+        """Return the kind called *name*, or None. Raises `ConfigurationError` if it exists but is unusable."""
         kind = self._kinds.get(name)
         if kind is None:
             kind = self._offered[name]() if name in self._offered else self._find(name)
@@ -160,20 +160,20 @@ class Kinds:
         return kind
 
     def here(self, name: str, node: str) -> Kind:
-        """Return the kind called *name*. If *node* does not have it, return one whose `run` asks for another node."""
+        """Return the kind called *name*, or a placeholder whose `run` raises `Elsewhere` if *node* doesn't have it."""
         try:
             kind = self.get(name)
-        except Exception as error:  # noqa: BLE001 (the border to what packages bring: it must not end the agent)
+        except Exception as error:  # noqa: BLE001 (third-party packages must not crash the agent)
             return _Unusable(message_of(error) or type(error).__name__)
         return kind or _Unusable(f"kind {name!r} is not registered on node {node!r}")
 
     def held_back_as(self, resource: Resource) -> str:
-        """Return the name under which the third party of *resource* is held back; "" for that of its group."""
+        """Return the name used for the cooldowns of the resource's third party, or "" to use its group."""
         talking = self.interfaces(resource.kind).talking
         return talking.held_back_as(resource) if talking is not None else ""
 
     def remark_on(self, resource: Resource) -> str:
-        """Return the remark of its kind on *resource*; "" if there is none."""
+        """Return the kind's warning about *resource*, or "" if there is none."""
         remarking = self.interfaces(resource.kind).remarking
         return remarking.remark_on(resource) if remarking is not None else ""
 
@@ -202,8 +202,8 @@ class _Unusable:
         self._why = why
 
     def validate(self, resource: Resource) -> None:
-        """Accept everything: the fields of an unknown kind are unknown."""
+        """Accept any resource, since the fields of an unknown kind can't be checked."""
 
     async def run(self, hold: Hold) -> None:
-        # Another node may have the kind: a new version of the app reaches one node after the other.
+        # During a rolling deploy, another node may already have the kind.
         raise Elsewhere(self._why)

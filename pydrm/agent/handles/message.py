@@ -21,7 +21,7 @@ class Message:
     Data that arrived for a resource while this node held it.
 
     Attributes:
-        data: As the third party sent it: text as str, binary as bytes; or as the resource's kind decoded it.
+        data: The data as received (str for text, bytes for binary), or as decoded by the resource's kind.
         hold: The hold under which the data arrived.
     """
 
@@ -36,16 +36,16 @@ class Message:
 
     @property
     def token(self) -> int:
-        """The fencing token under which the data arrived. Pass it on to systems that must refuse a former holder."""
+        """The fencing token under which the data arrived. Pass it to systems that must reject a previous holder."""
         return self.hold.token
 
     @property
     def valid(self) -> bool:
-        """Whether this node still holds the resource. Ask again right before an action that must not be done twice."""
+        """Whether this node still holds the resource. Check it right before an action that must not happen twice."""
         return self.hold.valid
 
     async def checkpoint(self, value: Json | bytes) -> None:
-        """Save *value* as the position that the app has reached, and wait until it is saved; see `Hold.checkpoint`."""
+        """Save *value* as the application's position and wait until it is stored; see `Hold.checkpoint`."""
         await self.hold.checkpoint(value)
 
     def note_checkpoint(self, value: Json | bytes) -> None:
@@ -53,15 +53,15 @@ class Message:
         self.hold.note_checkpoint(value)
 
     async def reply(self, data: str | bytes) -> None:
-        """Send *data* back over the connection that this came from; see `Hold.send`."""
+        """Send *data* over the connection on which this message arrived; see `Hold.send`."""
         await self.hold.send(data)
 
     def reconnect(self, why: str = "") -> None:
         """
-        Have the connection that this came from closed, and another one opened. *why* is shown to people.
+        Close the connection on which this message arrived and open a new one. *why* is shown in the status and in logs.
 
-        Messages that have arrived are still delivered. Asked again for the same connection, it does nothing. To drop
-        them, raise `Reconnect` in the callback.
+        Messages that were already received are still delivered; to drop them, raise `Reconnect` in the callback
+        instead. Repeated calls for the same connection have no effect.
 
         Raises:
             Permanent: Resources of this kind have no connection of their own.
@@ -74,9 +74,9 @@ class Message:
         self, topic: str, payload: bytes | str | Json, *, event_id: str | None = None, timeout: Timeout = 10
     ) -> Publication:
         """
-        Publish an event that follows from this message, but only while the hold is valid; see `Hold.publish`.
+        Publish an event derived from this message, but only while the hold is valid; see `Hold.publish`.
 
-        `ResourceManager.publish` publishes also when another node holds the resource by then, and may have published
-        the same event already.
+        In contrast, `ResourceManager.publish` publishes even if another node has taken over the resource and may
+        already have published the same event.
         """
         return await self.hold.publish(topic, payload, event_id=event_id, timeout=seconds_of(timeout))

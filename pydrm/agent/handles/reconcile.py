@@ -1,19 +1,19 @@
 """
 Decides whether the agent has to open, keep or close the handles of one assignment. Pure and level-triggered.
 
-It compares the state as it is now with the handles that this node has now, and never sees what changed. So a lost,
-repeated or late event does no harm: looking again is always right.
+It compares the current state with this node's current handles, and never looks at individual changes. Lost, duplicate
+or late events are therefore harmless, and it is always safe to reconcile again.
 
     Rule 1.  A handle belongs to a token. With `overlap` a node may have two for one assignment.
-    Rule 2.  A claim counts only if it belongs to this very incarnation. A handle without a claim is cut at once:
-             another node may hold the resource by now.
+    Rule 2.  A claim only counts if it belongs to the current incarnation. A handle without a claim is force-closed
+             (cut) immediately, because another node may already hold the resource.
     Rule 3.  A node that has proposed the release of a token never opens under it again.
-    Rule 4.  A release is proposed for as long as the state wants this node to let go and the node has no handle,
-             whether it ever had one or not.
-    Rule 5.  Only the newest revision of a definition is opened. A handle with an older revision stays open until the
-             state wants it closed.
-    Rule 6.  Nothing is opened for an assignment while a handle without a claim is left. It may belong to this node's
-             former incarnation, and then both would hold the same resource.
+    Rule 4.  A release is proposed as long as the state requires it and the node has no handle, whether or not it ever
+             had one.
+    Rule 5.  Only the latest revision of a definition is opened. A handle with an older revision stays open until the
+             state requires it to close.
+    Rule 6.  Nothing is opened for an assignment while a handle without a claim remains. That handle may belong to this
+             node's previous incarnation, and both would then hold the same resource.
 
                  no handle    live     closing    gone
     OPEN         open         -        -          -
@@ -36,10 +36,10 @@ from pydrm.core.state.records.nodes import Incarnation
 
 
 class Desired(enum.Enum):
-    """How the state wants one handle of this node: open, closed, or as it is."""
+    """The desired state of one handle on this node."""
 
     OPEN = "open"
-    KEEP = "keep"  # leave an open handle as it is, and open none
+    KEEP = "keep"  # keep an existing handle, but don't open a new one
     LET_GO = "let-go"
     CUT = "cut"  # taken by force: another node may have the resource open already
 
@@ -47,7 +47,7 @@ class Desired(enum.Enum):
 class HandleStage(enum.Enum):
     """The state of a token's handle on this node."""
 
-    LIVE = "live"  # open, opening, or waiting for the next try
+    LIVE = "live"  # open, opening, or waiting to retry
     CLOSING = "closing"
     GONE = "gone"  # its release was proposed: there is no handle, and never will be
 
@@ -55,7 +55,7 @@ class HandleStage(enum.Enum):
 class ActionType(enum.Enum):
     OPEN = "open"
     CLOSE = "close"
-    CUT = "cut"  # close without politeness
+    CUT = "cut"  # force-close
     RELEASE = "release"  # propose the release: there is no handle
     FORGET = "forget"  # the cluster has applied the release
 
@@ -66,7 +66,7 @@ class Action(msgspec.Struct, frozen=True):
 
 
 def desired(assignment: Assignment | None, record: Record | None, me: Incarnation) -> dict[int, Desired]:
-    """Return, by token, how the state wants the handles of incarnation *me* for one assignment."""
+    """Return the desired state of each handle of incarnation *me* for one assignment, by token."""
     if assignment is None or record is None:
         return {}
     mine: dict[int, Desired] = {}
@@ -86,7 +86,7 @@ def _desired(assignment: Assignment, claim: Holder, record: Record) -> Desired:
 
 
 def reconcile(wanted: Mapping[int, Desired], had: Mapping[int, HandleStage]) -> Iterator[Action]:
-    """Yield what to do for one assignment, oldest token first."""
+    """Yield the actions for one assignment, oldest token first."""
     others_left = any(stage is not HandleStage.GONE and token not in wanted for token, stage in had.items())
     for token in sorted({*wanted, *had}):
         chosen = _TABLE[wanted.get(token), had.get(token)]

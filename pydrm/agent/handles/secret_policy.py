@@ -1,9 +1,9 @@
 """
-`SecretPolicy`: the variables and files of this node that definitions may refer to.
+Restricts which environment variables and files on this node definitions may reference.
 
-A definition refers to secrets as `{env:NAME}` and `{file:PATH}`, and also names the host to which they are sent. So
-without a limit, everyone who may add resources could have any variable or file of the holder's process sent to a host
-of their own. The limit is checked before any handler runs, because every kind may read references.
+A definition references secrets as `{env:NAME}` and `{file:PATH}`, and also names the host that they are sent to.
+Without a restriction, anyone who can add resources could send any variable or file of the holder's process to their own
+host. The policy is checked before any handler runs, because every kind may resolve references.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from pydrm.agent.handles.kind import Kind, is_guarded
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Temporary
 
-# Where a secret may be: in a variable of the environment, or in a file.
+# Secrets are read from environment variables or from files.
 SECRET_SOURCES = ("env", "file")
 
-# A reference to a secret: its source, and a name or a path. Kinds and sources find references with this pattern or with
-# a stricter one, so the limits below hold for every reference that is read.
+# A reference to a secret: its source, and a name or a path. Kinds and sources use this pattern or a stricter one, so
+# the policy below covers every reference that is resolved.
 REFERENCE = re.compile(rf"\{{({'|'.join(SECRET_SOURCES)}):([^{{}}]*)\}}")
 
 
@@ -45,7 +45,7 @@ class SecretPolicy(msgspec.Struct, frozen=True):
         return self.variables is not None or self.directories is not None
 
     def problem(self, resource: Resource) -> str:
-        """Return in words why *resource* must not be opened here; "" if it may. Reads directories, so it may block."""
+        """Return why *resource* must not be opened on this node, or "" if it is allowed. May block on file I/O."""
         for source, name in _references(dict(resource.fields)):
             problem = self.variable_problem(name) if source == "env" else self.file_problem(name)
             if problem:
@@ -53,15 +53,16 @@ class SecretPolicy(msgspec.Struct, frozen=True):
         return ""
 
     def variable_problem(self, name: str) -> str:
-        """Return in words why variable *name* must not be read; "" if it may."""
+        """Return why the variable *name* must not be read, or "" if it is allowed."""
         if self.variables is None or any(name.startswith(prefix) for prefix in self.variables):
             return ""
         return "may not be read here: readable_variables does not allow it"
 
     def file_problem(self, path: str | Path) -> str:
         """
-        Return in words why the file *path* must not be read; "" if it may. Links can change: ask right before opening
-        it.
+        Return why the file *path* must not be read, or "" if it is allowed.
+
+        Symlinks can change, so call this right before opening the file.
         """
         if self.directories is None:
             return ""
@@ -75,7 +76,7 @@ class SecretPolicy(msgspec.Struct, frozen=True):
 
 
 class Guarded:
-    """A kind that runs only if the resource refers to nothing but readable variables and files."""
+    """Wraps a kind so that it only runs if the policy allows all variables and files that the resource references."""
 
     def __init__(self, kind: Kind, readable: SecretPolicy) -> None:
         self._kind = kind
@@ -88,7 +89,7 @@ class Guarded:
     async def run(self, hold: Hold) -> None:
         problem = ""
         if _refers(hold.resource):
-            # In a thread, because a directory may be on a network.
+            # Use a thread, because the directory may be on a network file system.
             problem = await asyncio.to_thread(self._readable.problem, hold.resource)
         if problem:
             # Temporary, because another node may have other limits.
@@ -97,12 +98,12 @@ class Guarded:
 
 
 def _refers(resource: Resource) -> bool:
-    """Whether *resource* refers to any variable or file. Most do not, and need no thread, which costs a millisecond."""
+    """Return whether *resource* references any secret. Most don't, which saves a 1 ms hop to a thread."""
     return any(True for _ in _references(dict(resource.fields)))
 
 
 def _references(value: Json) -> Iterator[tuple[str, str]]:
-    """Yield the source and the name of each reference in *value*, also in the names of members."""
+    """Yield the source and the name of each reference in *value*, including those in mapping keys."""
     if isinstance(value, str):
         yield from REFERENCE.findall(value)
     elif isinstance(value, Mapping):

@@ -1,4 +1,4 @@
-"""What a hold needs of its agent: where its reports, checkpoints, events and requests go."""
+"""The interfaces through which a hold reaches the agent, for reports, checkpoints, events and budgets."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pydrm.core.state.records.assignments import AssignmentKey, Condition
 
 
 class CheckpointStore(Protocol):
-    """Saves the checkpoints of all handles and the watermark of this node. The agent's `Checkpoints`."""
+    """Saves the checkpoints of all handles and this node's watermark. Implemented by `Checkpoints`."""
 
     def note(
         self,
@@ -34,7 +34,7 @@ class CheckpointStore(Protocol):
 
 
 class HoldOwner(Protocol):
-    """Takes the reports and checkpoints of a handler from its hold. The agent's `Handle`."""
+    """Receives a handler's reports and checkpoints from its hold. Implemented by `Handle`."""
 
     @property
     def checkpoints(self) -> CheckpointStore: ...
@@ -43,12 +43,12 @@ class HoldOwner(Protocol):
         """Report the condition of the resource to the cluster."""
 
     def note_checkpoint(self, value: bytes, patience_s: float, waiter: Waiter | None) -> None:
-        """Have *value* saved; it may wait *patience_s* seconds for others. Resolve *waiter* when it is saved."""
+        """Save *value*, batching it with others for up to *patience_s* seconds. Resolve *waiter* once it is saved."""
 
 
 class LedgerAccess(msgspec.Struct, frozen=True):
     """
-    Gives a hold access to events: to deliver them, and to publish some.
+    Lets a hold deliver and publish events.
 
     Attributes:
         deliveries: Claims deliveries, for kinds such as webhooks.
@@ -60,24 +60,24 @@ class LedgerAccess(msgspec.Struct, frozen=True):
 
 
 class GroupBudget(Protocol):
-    """The budget of a resource's group, as its hold needs it. The agent's `Gate`."""
+    """The budget of a resource's group, as seen by its hold. Implemented by `Gate`."""
 
     @property
     def limits(self) -> bool:
-        """Whether the group has a budget or is held back."""
+        """Whether the group has a budget or is in a cooldown."""
 
     async def may_request(self) -> None:
-        """Return when one more request is within the budget."""
+        """Wait until the budget allows another request."""
 
     @property
     def held_back(self) -> bool:
-        """Whether the group is held back now: no handler may connect or send a request."""
+        """Whether the group is in a cooldown, during which no handler may connect or send requests."""
 
     def hold_back(self, seconds: float | None, reason: str, *, spares_others: bool = False) -> float:
-        """Hold the third party back for *seconds* on all nodes; see the agent's `Gate`."""
+        """Start a cooldown of *seconds* for the third party on all nodes; see `Gate.hold_back`."""
 
     def lost(self) -> None:
-        """Note that the third party has lost a connection that was open."""
+        """Record that the third party dropped an open connection."""
 
     def answered(self) -> None:
-        """Note that the third party certainly works."""
+        """Record that the third party is known to be healthy."""

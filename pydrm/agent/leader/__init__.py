@@ -1,3 +1,1 @@
-"""
-The duties of the leader for all nodes. They run on the engine's thread.
-"""
+"""Cluster-wide tasks of the leader. They run on the engine's thread."""

@@ -1,11 +1,11 @@
 """
-`BudgetWatch`: ends holdbacks, and the hours in which sessions are counted. Sans I/O.
+Timers for cooldowns and for the hourly buckets of session quotas. Sans I/O.
 
-As with leases, each node counts from when it applied the beginning itself, and each command names the holdback or the
+As with leases, each node starts a timer when it applies the change, and each command identifies the cooldown or the
 hour that it ends.
 
-After a restart `resume` deducts the time that has passed, from protocol 3 on. The leader also replaces a long holdback
-from time to time by what is left of it. That works under any protocol, and keeps the duration in the state current.
+From protocol 3 on, `resume` subtracts the elapsed time after a restart. The leader also periodically replaces a long
+cooldown with its remainder. This works with any protocol and keeps the duration in the state up to date.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from pydrm.core.state.state import State
 
 HOUR_S = 3600.0
 
-# How long a holdback runs until it is replaced by what is left of it, if that is long.
+# A cooldown is replaced with its remainder after `REPLACED_AFTER_S`, if more than `LONG_S` remains.
 REPLACED_AFTER_S = 600.0
 LONG_S = 1200.0
 
@@ -37,7 +37,7 @@ class BudgetWatch:
         self._replacements: Timetable[EndHoldback] = Timetable()
 
     def note(self, change: Change, now: float) -> None:
-        """Note a change that was applied at *now*; only changes of budgets matter."""
+        """Process a change applied at *now*. Only budget changes are relevant."""
         match change:
             case BudgetChanged(budget=budget):
                 self._note_budget(budget, now)
@@ -45,14 +45,14 @@ class BudgetWatch:
                 self._put(group, {}, now)
 
     def restored(self, state: State, now: float) -> None:
-        """Go on with *state*, read from a snapshot at *now*. Holdbacks and hours that were known keep their ends."""
+        """Load *state*, restored from a snapshot at *now*. Known cooldowns and hours keep their deadlines."""
         for group in [group for group in self._of if group not in state.budgets]:
             self._put(group, {}, now)
         for budget in state.budgets.values():
             self._note_budget(budget, now)
 
     def resume(self, state: State, ages: Ages, now: float) -> None:
-        """Shorten each holdback and each hour to what is left of it."""
+        """Subtract the elapsed time from each cooldown and each hour."""
         for group, budget in state.budgets.items():
             for holdback in budget.holdbacks:
                 rest_s = holdback.duration_ms / 1000 - ages.age_s(holdback.number)
@@ -60,11 +60,11 @@ class BudgetWatch:
             self._ends.advance(EndHour(group, budget.hour), now + HOUR_S - ages.age_s(budget.hour))
 
     def due(self, now: float, leads_since: float | None) -> list[EndHoldback | EndHour]:
-        """Return the commands for the holdbacks and hours that are over; none unless this node leads."""
+        """Return commands to end expired cooldowns and hours, if this node is the leader."""
         return self._ends.due(now, _ENDS_AT_ONCE_MAX, _AGAIN_S) if leads_since is not None else []
 
     def replacements(self, now: float, node: Node | None, state: State) -> list[HoldBack]:
-        """Return commands to hold back for what is left of long holdbacks. *node* is this node, which leads."""
+        """Return commands that replace long cooldowns with their remainder. *node* is this node, the leader."""
         if node is None:
             return []
         commands = []
@@ -79,7 +79,7 @@ class BudgetWatch:
 
     @property
     def next_at(self) -> float:
-        """When the next holdback or hour may be over, or is to be replaced."""
+        """The earliest time at which a cooldown or an hour may expire or need replacing."""
         return min(self._ends.next_at, self._replacements.next_at)
 
     def _note_budget(self, budget: Budget, now: float) -> None:
@@ -91,7 +91,7 @@ class BudgetWatch:
         self._put(budget.group, lasts_s, now)
 
     def _put(self, group: str, lasts_s: dict[EndHoldback | EndHour, float], now: float) -> None:
-        """Set the ends of *group*, in seconds from *now*. An end that is known already keeps its time."""
+        """Set the timers of *group*, in seconds from *now*. Existing timers keep their deadlines."""
         for end in self._of.pop(group, ()):
             if end not in lasts_s:
                 self._ends.drop(end)
@@ -107,7 +107,7 @@ class BudgetWatch:
         self._end_replaced([end for end in lasts_s if isinstance(end, EndHoldback) and end in self._replacements], now)
 
     def _end_replaced(self, long: list[EndHoldback], now: float) -> None:
-        """Of *long* holdbacks of one group, oldest first, end those now that the newest one replaces."""
+        """End the cooldowns that the newest one supersedes. *long* lists a group's long cooldowns, oldest first."""
         for end in long[:-1]:
             if self._ends.at(end) <= self._ends.at(long[-1]):
                 self._replacements.drop(end)

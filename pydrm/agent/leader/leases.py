@@ -1,6 +1,4 @@
-"""
-`LeaseWatch`: ends leases that were not renewed. Sans I/O; the voters' half of the rule in `lease`.
-"""
+"""Expires leases that weren't renewed. Sans I/O; this is the voters' side of the protocol in `lease`."""
 
 from __future__ import annotations
 
@@ -28,8 +26,8 @@ class _Watched:
 class LeaseWatch:
     """
     Attributes:
-        next_at: When the first lease is over if it is not renewed, or earlier: a renewal does not move it. So a tick
-            before this time needs to look at no lease.
+        next_at: A lower bound on the next lease expiry, which renewals don't update. Earlier ticks can skip checking
+            the leases.
     """
 
     def __init__(self) -> None:
@@ -37,7 +35,7 @@ class LeaseWatch:
         self._watched: dict[str, _Watched] = {}
 
     def note(self, change: Change, now: float) -> None:
-        """Note a change that was applied at *now*. When the log is replayed, that is the time of the replay."""
+        """Process a change applied at *now*. During log replay, *now* is the time of the replay."""
         match change:
             case NodeChanged(node=node):
                 self._note_node(node, now)
@@ -45,7 +43,7 @@ class LeaseWatch:
                 self._watched.pop(node.name, None)
 
     def restored(self, state: State, now: float) -> None:
-        """Go on with *state*, read from a snapshot at *now*. A lease that was renewed meanwhile counts from *now*."""
+        """Load *state*, restored from a snapshot at *now*. Leases renewed in the meantime count from *now*."""
         before, self._watched = self._watched, {}
         self.next_at = -math.inf
         for node in state.nodes.values():
@@ -57,9 +55,9 @@ class LeaseWatch:
 
     def due(self, now: float, leads_since: float | None) -> list[Expire]:
         """
-        Return an Expire for each lease that is over; none unless this node leads.
+        Return an Expire for each expired lease, if this node is the leader.
 
-        A new leader waits a little first, so that living nodes can renew with it.
+        A new leader waits briefly first, to give live nodes a chance to renew.
         """
         if leads_since is None or now <= self.next_at:
             return []

@@ -1,8 +1,8 @@
 """
-`QuarantineWatch`: ends the quarantine of resources that no node could open. Sans I/O.
+Ends the quarantine of resources that no node could open. Sans I/O.
 
-As with leases, each node counts from when it applied the quarantine itself, and the command names the quarantine.
-After a restart `resume` deducts the time that has passed.
+As with leases, each node starts a timer when it applies the change, and the command identifies the quarantine. After a
+restart, `resume` subtracts the elapsed time.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class QuarantineWatch:
         self._ends: Timetable[tuple[str, int]] = Timetable()
 
     def note(self, change: Change, now: float) -> None:
-        """Note a change that was applied at *now*; only changes of definitions matter."""
+        """Process a change applied at *now*. Only definition changes are relevant."""
         match change:
             case Defined(record=record):
                 self._note_record(record, now)
@@ -32,28 +32,28 @@ class QuarantineWatch:
                 self._forget(resource)
 
     def restored(self, state: State, now: float) -> None:
-        """Go on with *state*, read from a snapshot at *now*. Quarantines that were known keep their end."""
+        """Load *state*, restored from a snapshot at *now*. Known quarantines keep their deadlines."""
         for resource in [known for known in self._numbers if known not in state.quarantined]:
             self._forget(resource)
         for resource in state.quarantined:
             self._note_record(state.records[resource], now)
 
     def resume(self, state: State, ages: Ages, now: float) -> None:
-        """Shorten each quarantine to what is left of it."""
+        """Subtract the elapsed time from each quarantine."""
         for resource, number in state.quarantined.items():
             parked = state.records[resource].parked
             assert parked is not None
             self._ends.advance((resource, number), now + parked.duration_ms / 1000 - ages.age_s(number))
 
     def due(self, now: float, leads_since: float | None) -> list[EndQuarantine]:
-        """Return commands for quarantines that are over, a limited number at once; none unless this node leads."""
+        """Return a limited batch of commands to end expired quarantines, if this node is the leader."""
         if leads_since is None:
             return []
         return [EndQuarantine(*end) for end in self._ends.due(now, _ENDS_AT_ONCE_MAX, _AGAIN_S)]
 
     @property
     def next_at(self) -> float:
-        """When the next quarantine may be over."""
+        """The earliest time at which a quarantine may expire."""
         return self._ends.next_at
 
     def _note_record(self, record: Record, now: float) -> None:

@@ -1,15 +1,14 @@
 """
-`EvennessWatch`: tells when nodes get their share of the resources. Sans I/O; `core.decide.placement.rebalance_delay`
-has the rules.
+Decides when to rebalance resources. Sans I/O; see `core.decide.placement.rebalance_delay` for the rules.
 
-One time rules all: `even_after`, 60 s by default.
+All delays derive from `even_after`, 60 s by default.
 
-- A node that has joined, or whose cordon has ended, gets its share when that has happened to no node for that long. A
-  node that joins again and again does not put it off for ever: after ten times as long it is time anyway.
-- A node that is passed over gets its share after half of that time. With each further loss it takes twice as long, up
-  to ten times `even_after`.
+- After a node joins or is uncordoned, rebalancing starts once no such event has happened for that long. A node that
+  keeps rejoining can't postpone it forever: it starts after ten times that delay at the latest.
+- A node that is excluded as unstable is included again after half that delay. The delay doubles with each additional
+  lease loss, up to ten times `even_after`.
 
-As with leases, each node counts from when it applied a change itself. So a new leader may be late, and never early.
+As with leases, each node measures from the moment it applied the change, so a new leader may be late but never early.
 """
 
 from __future__ import annotations
@@ -27,21 +26,21 @@ _AGAIN_S = 0.5
 _LONGEST = 10
 
 
-class EvennessWatch:
+class RebalanceWatch:
     def __init__(self, even_after_s: float) -> None:
         self._even_after_s = even_after_s
         self._newest = 0
         self._counted = 0
         self._uncordoned: tuple[str, ...] = ()
-        # When the newest node joined, and the first one that waits for its share.
+        # When the latest node joined, and when the first node that is still waiting for rebalancing joined.
         self._joined_at = -math.inf
         self._waits_since = math.inf
         self._proposed_at = -math.inf
-        # For each node that is passed over: the number of the loss, and until when.
+        # For each excluded node: the number of the lease loss, and the end of the exclusion.
         self._until: dict[str, tuple[int, float]] = {}
 
     def note(self, change: Change, now: float) -> None:
-        """Note a change that was applied at *now*; only joins, cordons and changes of evenness matter."""
+        """Process a change applied at *now*. Only joins, cordons and rebalancing changes are relevant."""
         match change:
             case NodeChanged(node=node) if node.incarnation > self._newest:
                 self._newest = node.incarnation
@@ -53,7 +52,7 @@ class EvennessWatch:
                 self._note_evenness(evenness, now)
 
     def restored(self, state: State, now: float) -> None:
-        """Go on with *state*, read from a snapshot at *now*."""
+        """Load *state*, restored from a snapshot at *now*."""
         newest = max([node.incarnation for node in state.nodes.values()], default=0)
         if newest > self._newest:
             self._newest = newest
@@ -61,7 +60,7 @@ class EvennessWatch:
         self._note_evenness(state.evenness, now)
 
     def due(self, now: float, leads_since: float | None, state: State) -> list[Even | Trust]:
-        """Return the commands that are due; none unless this node leads."""
+        """Return the commands that are due, if this node is the leader."""
         if leads_since is None or not speaks(state.settings, Even) or now - self._proposed_at < _AGAIN_S:
             return []
         due: list[Even | Trust] = [Trust(node, number) for node, (number, until) in self._until.items() if now >= until]

@@ -25,7 +25,7 @@ class Timetable(Generic[K]):
 
     def __init__(self) -> None:
         self._entries: dict[K, tuple[float, int]] = {}
-        # Entries that were replaced or dropped stay here until their time, or until they outnumber the valid ones.
+        # Replaced and dropped entries stay in the heap until they expire or outnumber the valid ones.
         self._heap: list[tuple[float, int, K]] = []
         self._numbers = count()
 
@@ -34,7 +34,7 @@ class Timetable(Generic[K]):
 
     @property
     def next_at(self) -> float:
-        """When something may be due; it may turn out to be nothing."""
+        """A lower bound on the time at which the next key is due."""
         return self._heap[0][0] if self._heap else math.inf
 
     def at(self, key: K) -> float:
@@ -42,7 +42,7 @@ class Timetable(Generic[K]):
         return self._entries[key][0]
 
     def put(self, key: K, at: float) -> None:
-        """Set the time at which *key* is due. It replaces an earlier time."""
+        """Set the time at which *key* is due, replacing any previous time."""
         entry = (at, next(self._numbers))
         self._entries[key] = entry
         if len(self._heap) > 2 * len(self._entries) + _ENTRIES_IDLE_MAX:
@@ -88,7 +88,7 @@ class TimerRecovery:
         self._renewals: set[tuple[int, int]] | None = None
 
     def restored(self) -> None:
-        """Note that the state was replaced by a snapshot."""
+        """Reset, because the state was replaced by a snapshot."""
         self._is_done, self._renewals = False, None
 
     def due(self, state: State) -> Ages | None:

@@ -1,18 +1,18 @@
 """
-`UpgradeWait`: raises the protocol once all nodes have been able to apply the newer one for a day. Sans I/O.
+Activates a newer protocol version once all nodes have supported it for a day. Sans I/O.
 
-Until then a node can go back to its former version, so a bad deploy can be undone.
+Until then, a node can be downgraded to its previous version, so a bad deploy can be rolled back.
 
-An older node must not meet anything new, so the state cannot say since when the day runs. Each node counts for itself,
-in `Counted`, which `manager.api.upgrade` keeps in its data directory. A node that was restarted counts on. So does one
-that
-was cut off. It can do that because the state shows who has joined meanwhile, and with which version: see `seen_since`.
+The start of that day can't be replicated, because older nodes must not see any new state. Instead, each node counts the
+time in `Counted`, which the manager stores in the data directory. A node resumes counting after a restart or a
+partition. This is safe because the state shows which nodes joined in the meantime, and their versions; see
+`seen_since`.
 
-    Rule 1.  Time counts only while this node knows the newest state, and every node can apply the protocol.
-    Rule 2.  The count begins anew when a node that is too old is there, or may have been there unseen.
-    Rule 3.  Before it has counted anything, a node takes all joins since the first one for counted. So where no older
-             version ever ran, the day is over at once: a new cluster begins with the newest protocol of its founders.
-    Rule 4.  The first voter whose day is over proposes to raise the protocol, whether it leads or not.
+    Rule 1.  Time only counts while this node is up to date and every node supports the protocol.
+    Rule 2.  The count restarts when an outdated node is present, or may have been present unnoticed.
+    Rule 3.  Before its first count, a node treats all joins since the first one as counted. If no older version ever
+             ran, there is therefore no wait: a new cluster starts with the newest protocol of its initial nodes.
+    Rule 4.  The first voter to complete the day proposes the upgrade, whether or not it is the leader.
 """
 
 from __future__ import annotations
@@ -40,16 +40,16 @@ _LOOK_SOON_S = 0.1
 _PROPOSE_AGAIN_S = 0.5
 _UP_TO_DATE_S = 1.0
 
-# While nodes start, one reason follows the other, and each ends without help from an operator.
+# Log only reasons that last this long. During startup, several come and go without operator action.
 _LASTS_S = 5.0
 
 
 class Counted(msgspec.Struct, frozen=True):
     """
-    How long all nodes have been able to apply a protocol, as far as one node knows.
+    How long all nodes have supported a protocol, as observed by one node.
 
     Attributes:
-        protocol: 0: any.
+        protocol: The protocol version, or 0 for any.
         next_incarnation: `State.next_incarnation` at the end of that time.
     """
 
@@ -60,11 +60,11 @@ class Counted(msgspec.Struct, frozen=True):
 
 class UpgradeWait:
     """
-    Belongs to the engine's thread; the attributes may be read from any.
+    Counts the waiting period. Runs on the engine's thread; the attributes may be read from any thread.
 
     Attributes:
-        counted: To be kept, and given back as the first one after a restart.
-        waits_for: Why the newest protocol of this version is not in force, for people; "" if it is.
+        counted: The progress so far. Persist it and restore it after a restart.
+        waits_for: A human-readable reason why the newest supported protocol isn't active, or "" if it is.
     """
 
     def __init__(self, node: str) -> None:
@@ -77,25 +77,23 @@ class UpgradeWait:
         self._in_force = 0
         self._reason = ""
         self._reason_since = 0.0
-        self._is_told = True
+        self._is_logged = True
 
     @property
     def is_over(self) -> bool:
-        """Whether nothing is waited for but the next join of a node, or the next entry of the log."""
+        """Whether the waiting period has elapsed, so that only the next join or log entry is still needed."""
         return self.counted.seconds >= WAIT_S
 
     def due(self, now: float, status: RaftStatus, state: State) -> RaiseProtocol | None:
         """Count the time up to *now*; return the command to propose, if there is one."""
         settings = state.settings
-        # A join is looked at at once. So the first resources of a new cluster come after its newest protocol.
+        # Check immediately after a join, so that a new cluster upgrades before its first resources are added.
         has_joined = state.next_incarnation != self.counted.next_incarnation
         if settings is None or (now < self._look_at and not has_joined):
             return None
         if settings.protocol > self._in_force:
             if self._in_force:
-                _log.info(
-                    "protocol %d is in force", settings.protocol, extra=event("protocol.in_force", node=self._node)
-                )
+                _log.info("protocol %d is active", settings.protocol, extra=event("protocol.in_force", node=self._node))
             self._in_force = settings.protocol
         if settings.protocol >= protocol.PROTOCOL:
             self.waits_for = ""
@@ -106,7 +104,7 @@ class UpgradeWait:
             return None
         to = raisable(state)
         self._count(now, state, to)
-        self._tell(state, to, now, leads=status.leads_since is not None)
+        self._update_reason(state, to, now, leads=status.leads_since is not None)
         if to is None or not self.is_over or settings.voter(self._node) is None:
             return None
         if now - self._proposed_at < _PROPOSE_AGAIN_S:
@@ -125,27 +123,27 @@ class UpgradeWait:
             counted = replace(counted, seconds=min(counted.seconds + now - since, WAIT_S))
         self.counted = replace(counted, protocol=to or counted.protocol, next_incarnation=state.next_incarnation)
 
-    def _tell(self, state: State, to: int | None, now: float, *, leads: bool) -> None:
-        """Set `waits_for`; the leader logs each reason that lasts."""
+    def _update_reason(self, state: State, to: int | None, now: float, *, leads: bool) -> None:
+        """Update `waits_for`. The leader logs each reason that persists."""
         left_s = WAIT_S - self.counted.seconds
         if to is not None and left_s > 0:
-            reason = "all nodes must have been able to apply it for a day"
-            self.waits_for = f"{reason}, which is over in {_in_words(left_s)}; to have it now: pydrm upgrade finish"
+            reason = "all nodes must have supported it for a day"
+            self.waits_for = f"{reason} ({_format_duration(left_s)} left); to activate it now: pydrm upgrade finish"
         else:
             answer = decide_raise_protocol(state, RaiseProtocol(protocol.PROTOCOL)).answer
             self.waits_for = reason = answer.detail if isinstance(answer, Refused) else ""
         if not leads or reason != self._reason:
-            self._reason, self._reason_since, self._is_told = reason, now, not reason
-        if leads and not self._is_told and now - self._reason_since >= _LASTS_S:
-            self._is_told = True
+            self._reason, self._reason_since, self._is_logged = reason, now, not reason
+        if leads and not self._is_logged and now - self._reason_since >= _LASTS_S:
+            self._is_logged = True
             _log.info(
-                "protocol %d waits: %s",
+                "protocol %d is pending: %s",
                 protocol.PROTOCOL,
                 self.waits_for,
                 extra=event("protocol.waits", node=self._node),
             )
 
 
-def _in_words(seconds: float) -> str:
+def _format_duration(seconds: float) -> str:
     minutes = math.ceil(seconds / 60)
     return f"{minutes} min" if minutes < 120 else f"{math.ceil(minutes / 60)} h"

@@ -1,9 +1,9 @@
 """
-`Fence`: every handle that has to be cut when the lease ends, with its sockets.
+The registry of handles and sockets that must be force-closed when the lease expires.
 
-The agent notes a handle before it can exist, and strikes it out when it is gone for certain. Readers take no lock,
-because the end of a lease must not wait for a thread of the app: each change is one statement on a dictionary,
-which the interpreter makes atomic, and readers copy the dictionary.
+The agent registers a handle before starting it, and removes it once it has definitely exited. Readers take no lock,
+because fencing must not wait for an application thread. Each update is a single dictionary operation, which the
+interpreter makes atomic, and readers copy the dictionary.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from typing import Any, Protocol
 from pydrm.agent.lease.unsent import discard_unsent
 from pydrm.system.forks import keep_from_children
 
-# The token of connections that several handles share. No handle has it: tokens begin at 1.
+# The token for connections shared by several handles. Real tokens start at 1.
 SHARED = 0
 
 _FEW = 8
 
 
 class Sock(Protocol):
-    """A socket, or the object by which an event loop's transport stands for one."""
+    """A socket, or the socket wrapper provided by an event loop's transport."""
 
     def fileno(self) -> int: ...
 
@@ -33,12 +33,12 @@ class Sock(Protocol):
 
 
 class Fence:
-    """All methods are safe from any thread, quick, and never raise."""
+    """Tracks the sockets of all handles. All methods are thread-safe, fast, and never raise."""
 
     def __init__(self) -> None:
         self._writing = Lock()
-        # By incarnation and token. Most handles have one socket, and a tuple without elements is no object more for
-        # Python's collector to look at.
+        # Keyed by incarnation and token. Most handles have one socket, and an empty tuple adds no object for the
+        # garbage collector to traverse.
         self._handles: dict[int, dict[int, tuple[Sock, ...]]] = {}
         self._unguarded: set[int] = set()
         self._forget_at = 0
@@ -48,9 +48,9 @@ class Fence:
 
     def opened(self, token: int, incarnation: int, *, guarded: bool) -> None:
         """
-        Note that there may be a handle under *token* from now on. Call it before anything is connected.
+        Register a handle for *token*. Call this before connecting.
 
-        *guarded* means that the handler acts through guarded sockets alone: nothing is left of it when they are shut.
+        *guarded* means that the handler only does I/O through guarded sockets, so shutting them down fences it fully.
         """
         with self._writing:
             if not guarded:
@@ -58,7 +58,7 @@ class Fence:
             self._of(incarnation).setdefault(token, ())
 
     def closed(self, token: int) -> None:
-        """Strike the handle out: nothing is left of it."""
+        """Unregister a handle that has exited."""
         with self._writing:
             for handles in self._handles.values():
                 handles.pop(token, None)
@@ -66,7 +66,7 @@ class Fence:
 
     def register(self, token: int, incarnation: int, sock: Sock) -> bool:
         """
-        Add a socket of a handle, or with the token `SHARED` one that several handles share.
+        Add a socket of a handle. Use the token `SHARED` for a socket that several handles share.
 
         Returns False if the handle is gone. Then *sock* must not be connected.
         """
@@ -76,8 +76,8 @@ class Fence:
             if others is None:
                 return False
             keep_from_children(sock.fileno())
-            # Closed ones are forgotten: a handler may reconnect for years. Of thousands of shared ones, each time that
-            # there are twice as many.
+            # Prune closed sockets, because a handler may reconnect for years. There may be thousands of shared sockets,
+            # so long lists are only pruned when they have doubled.
             if len(others) < _FEW or len(others) >= self._forget_at:
                 others = tuple([old for old in others if old.fileno() != -1])
                 self._forget_at = 2 * len(others)
@@ -85,16 +85,16 @@ class Fence:
             return True
 
     def called(self, token: int, resource: str) -> None:
-        """Note that a callback of the app runs for *resource*, until `returned`."""
+        """Record that an application callback is running for *resource*, until `returned` is called."""
         # A new object, by which `SlowCalls` recognises the call.
         self._calls[token] = (resource,)
 
     def returned(self, token: int) -> None:
-        """Note that the callback has returned."""
+        """Record that the callback has returned."""
         self._calls.pop(token, None)
 
     def cut(self, token: int) -> None:
-        """Shut the sockets of one handle."""
+        """Shut down the sockets of one handle."""
         for handles in self._handles.copy().values():
             for sock in handles.get(token, ()):
                 shut(sock)
@@ -110,7 +110,7 @@ class Fence:
     # --- for any thread, without a lock ------------------------------------------------------------------------------
 
     def incarnations(self) -> dict[int, dict[int, tuple[Sock, ...]]]:
-        """Return the handles of each incarnation: their sockets by token. They change; copy them to go through them."""
+        """Return the sockets by incarnation and token. The inner dictionaries are live; copy them before iterating."""
         return self._handles.copy()
 
     def tokens(self) -> list[int]:
@@ -118,21 +118,21 @@ class Fence:
         return sorted(token for handles in self.incarnations().values() for token in handles.copy() if token != SHARED)
 
     def is_guarded(self, token: int) -> bool:
-        """Whether nothing is left of the handle when its sockets are shut."""
+        """Return whether shutting down the handle's sockets is enough to fence it."""
         return token not in self._unguarded
 
     def calls(self) -> dict[int, tuple[str]]:
-        """Return the resources for which a callback of the app runs, by token. Each call has a tuple of its own."""
+        """Return the resources with a running callback, by token. Each call is a distinct tuple object."""
         return self._calls.copy()
 
 
 def shut(sock: Sock) -> bool:
     """
-    Cut *sock*: nothing is sent or received on it any more, not even queued data. Return whether that stays so.
+    Shut down *sock* so that nothing more is sent or received, including queued data. Return whether this is final.
 
-    A socket that is not connected yet can still be connected after it was shut.
+    It isn't final for a socket that isn't connected yet, which can still connect afterwards.
 
-    By shutdown(2), not close(2): the descriptor stays the owner's, and a thread that waits for it sees the end.
+    This uses shutdown(2) rather than close(2), so the owner keeps the descriptor and a blocked thread sees EOF.
     """
     try:
         if sock.fileno() != -1:
@@ -140,13 +140,13 @@ def shut(sock: Sock) -> bool:
             # A simulated connection has no real descriptor.
             if isinstance(sock, (socket.socket, TransportSocket, _Numbered)):
                 discard_unsent(sock.fileno)
-    except Exception:  # noqa: BLE001 (a border: whatever one socket raises, the others must be cut)
+    except Exception:  # noqa: BLE001 (one failing socket must not keep the others open)
         return False
     return True
 
 
 def cuttable(sock: Sock) -> Sock:
-    """Return *sock*, or an object that can be cut in its place."""
+    """Return *sock*, or a substitute that `shut` can operate on."""
     # uvloop's transports give a `PseudoSocket`: its `shutdown` raises TypeError, and it does not notice when the
     # transport closes the descriptor.
     return _Numbered(sock.fileno()) if type(sock).__module__.partition(".")[0] == "uvloop" else sock
@@ -154,10 +154,10 @@ def cuttable(sock: Sock) -> Sock:
 
 class _Numbered:
     """
-    A socket that is known by the number of its descriptor.
+    A socket identified by its file descriptor number.
 
-    It keeps no descriptor of its own open: the connection would outlive the owner's close. The inode tells whether the
-    number has become another file's.
+    It doesn't keep a duplicate descriptor, which would keep the connection alive after the owner closes it. The inode
+    is used to detect that the number was reused for another file.
     """
 
     __slots__ = ("_inode", "_number")
@@ -170,11 +170,11 @@ class _Numbered:
         return self._number if self._inode is not None and _inode(self._number) == self._inode else -1
 
     def shutdown(self, how: int, /) -> None:
-        # Of a duplicate: its number cannot become another file's between the look and the cut.
+        # Use a duplicate, whose number can't be reused between the check and the shutdown.
         try:
             sock = socket.socket(fileno=os.dup(self._number))
         except OSError:
-            # No descriptor is left for a duplicate. The risk is smaller than that of a connection which stays.
+            # Out of file descriptors. The race is a smaller risk than leaving the connection open.
             self._shut_itself(how)
             return
         with sock:

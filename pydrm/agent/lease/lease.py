@@ -1,8 +1,8 @@
 """
-The lease rule: when this node may hold anything at all. Sans I/O; its caller is the engine's thread.
+The lease protocol, which determines when this node may hold resources. Sans I/O; runs on the engine's thread.
 
-A node holds resources only under a lease, and others take them over only when that lease is over. The clocks of two
-nodes are never compared. The rule compares durations on two clocks whose rates differ by less than 1 %:
+A node holds resources only under a lease, and others take them over only after that lease has expired. Timestamps of
+different nodes are never compared. The protocol compares durations on clocks whose rates differ by less than 1 %:
 
     the holder      records the time, then sends Renew(count)            r
                     sees that renewal applied; its lease runs until      r + ttl - margin
@@ -13,18 +13,18 @@ nodes are never compared. The rule compares durations on two clocks whose rates 
     applied before it was sent, and the margin is larger than 1 % of ttl. Expire names the count. If a newer renewal
     comes first in the log, Expire does nothing: the log's order decides, and no clock does.
 
-    Rule 1.  The time is recorded before any queue, by the thread that makes the renewal. A renewal is never sent
-             again: each try has its own count, and so its own recorded time. A Join is renewal 0 under the same rule;
-             each try has its own nonce.
-    Rule 2.  Only a healthy node renews. A node that does not hear the leader, has not applied what it heard of, or
-             has an app that does not answer could not learn that it lost something. So it must let its lease end.
-    Rule 3.  The lease is valid while now < deadline, computed at each point of use. There is no flag, which would
-             have to be cleared in time.
-    Rule 4.  A lease that ended is fenced: everything under it is cut. It goes on only by a renewal that was recorded
-             after the fence. An expired incarnation is over for ever; the node joins as a new one.
-    Rule 5.  A lease runs by the ttl that its newest renewal carried, on both sides. That is the cluster's as this node
-             knows it, and never the one of its configuration. After a renewal with a shorter ttl was sent, the lease
-             runs no longer than that one allows: it may be applied without this node learning of it.
+    Rule 1.  The time is recorded before any queue, by the thread that creates the renewal. A renewal is never resent:
+             each attempt has its own count and its own recorded time. A Join is renewal 0 under the same rule; each
+             attempt has its own nonce.
+    Rule 2.  Only a healthy node renews. A node that can't reach the leader, lags in applying the log, or has an
+             unresponsive application couldn't learn that it lost a resource, so it must let its lease expire.
+    Rule 3.  The lease is valid while now < deadline, computed at each point of use. There is no flag, which would have
+             to be cleared in time.
+    Rule 4.  A lease that ran out is fenced: all its handles are force-closed. Only a renewal recorded after the fencing
+             restores it. An incarnation that the cluster expired is never restored; the node joins as a new one.
+    Rule 5.  Both sides use the ttl carried by the latest renewal. This is the cluster's ttl as known to this node,
+             never the locally configured one. Once a renewal with a shorter ttl has been sent, it limits the lease,
+             because it may be applied without this node finding out.
 
 This follows Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File Cache Consistency"
 (SOSP 1989), with the grant timed on the holder's side from the request.
@@ -47,35 +47,35 @@ from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused, DrmError, Outdated, Superseded
 
 _RENEWALS_PER_TTL = 5
-# A renewal that is due waits for a tick for this part of the ttl. Most often a heartbeat comes meanwhile. Then all
-# nodes renew at that heartbeat, and none wakes up for it.
+# A due renewal waits up to this fraction of the ttl for a tick. Usually a heartbeat arrives in that time, so all nodes
+# renew on the same heartbeat and none needs an extra wakeup.
 _SLACK = 1 / 20
 _SLACK_MAX_S = 0.1
-# A node waits for a heartbeat only if its last renewal was applied within this part of the ttl.
+# A node waits for a heartbeat only if its last renewal was applied within this fraction of the ttl.
 _QUICK = 1 / 40
 _JOIN_AGAIN_S = 0.2
 
 
 def margin_s(ttl_s: float) -> float:
     """
-    Return how long before the end of its lease a node stops. This covers the clocks' rates and the time to cut
-    everything.
+    Return the safety margin by which a node stops before its lease expires.
 
-    At least 0.3 s, which is enough to abort the handles of a node (benchmarks/failover.py measures it).
+    It covers clock drift and the time to force-close all handles. The minimum of 0.3 s is enough for the latter, as
+    measured by benchmarks/failover.py.
     """
     return max(0.15 * ttl_s, 0.3)
 
 
 class Lease:
     """
-    Whether this node may hold anything. Written by the engine's thread, read by all.
+    This node's lease. Written by the engine's thread and read from any thread.
 
     Attributes:
         incarnation: 0 while the node has not joined.
-        deadline: When the lease is over, in seconds of the node's clock.
-        length_s: For how long the newest renewal is good on this node.
-        margin_s: How much earlier the lease is over on this node than for the cluster.
-        cut_at: When `Watchdog` last found the lease over and cut connections. Written by its threads.
+        deadline: When the lease expires, in seconds on the node's clock.
+        length_s: How long the latest renewal is valid on this node.
+        margin_s: How much earlier the lease expires on this node than for the cluster.
+        cut_at: When `Watchdog` last force-closed connections because the lease had expired. Written by its threads.
     """
 
     def __init__(self) -> None:
@@ -88,8 +88,8 @@ class Lease:
     def valid(self, now: float) -> bool:
         return now < self.deadline
 
-    def runs_short(self, now: float) -> bool:
-        """Whether renewals come late: less than half of the lease is left."""
+    def is_low(self, now: float) -> bool:
+        """Return whether less than half of the lease remains, which means that renewals are late."""
         return self.deadline - now < self.length_s / 2
 
 
@@ -99,13 +99,13 @@ class Step(enum.Enum):
     NOTHING = "nothing"
     JOINED = "joined"
     RENEWED = "renewed"
-    RESTORED = "restored"  # the lease was fenced, and goes on
-    ENDED = "ended"  # this incarnation is over; the node may join as a new one
+    RESTORED = "restored"  # the lease was fenced and is valid again
+    ENDED = "ended"  # this incarnation has ended; the node may join as a new one
     FAILED = "failed"  # the node has to stop: see `LeaseKeeper.failure`
 
 
 def _deadline(recorded: float, ttl_s: float) -> float:
-    """Return when a lease is over on this node by a renewal that was recorded then."""
+    """Return the local expiry time of a lease whose renewal was created at *recorded*."""
     return recorded + ttl_s - margin_s(ttl_s)
 
 
@@ -115,7 +115,7 @@ class _Renewal(msgspec.Struct):
 
 
 class LeaseKeeper:
-    """Makes this node's joins and renewals, and finds out when its lease is over."""
+    """Creates this node's joins and renewals, and detects when its lease expires."""
 
     def __init__(
         self,
@@ -144,14 +144,14 @@ class LeaseKeeper:
         self._lag_s = 0.0  # from the last renewal until it was applied
         self._count = 0
         self._fenced_at: float | None = None
-        # When the renewal that the lease runs by was recorded, and its ttl.
+        # The recorded time and the ttl of the renewal that the lease is based on.
         self._recorded = float("-inf")
         self._ttl_s = math.inf
         self._resigned = False
 
     @property
     def fenced_at(self) -> float | None:
-        """When the lease was found to be over; None while it runs."""
+        """When the expiry of the lease was detected, or None while it is valid."""
         return self._fenced_at
 
     def resign(self) -> None:
@@ -159,7 +159,7 @@ class LeaseKeeper:
         self._resigned = True
 
     def note_new_leader(self) -> None:
-        """Renew at once if a renewal is under way: the former leader may have taken it along."""
+        """Renew immediately if a renewal is in flight, because it may have been lost with the previous leader."""
         if self._renewals:
             self._renewed_at = -math.inf
 
@@ -174,7 +174,7 @@ class LeaseKeeper:
             return self._join(now, state, ttl_ms)
         if now < min(self._renew_at, self._renewed_at + min(self._ttl_s, ttl_ms / 1000) / _RENEWALS_PER_TTL):
             return None
-        # The others made theirs so much earlier than this node learns of it, and make the next one with it.
+        # The other nodes renewed this much earlier than this node found out. Align the next renewal with theirs.
         ahead_s = min(self._lag_s, self._ttl_s / _RENEWALS_PER_TTL / 2) if self._joins_others else 0.0
         self._joins_others = False
         self._passed_at = math.inf
@@ -186,13 +186,13 @@ class LeaseKeeper:
 
     @property
     def next_at(self) -> float:
-        """When the lease has to be renewed or is over, whichever comes first."""
+        """When the lease must be renewed or expires, whichever comes first."""
         renew_at = self._renew_at if not self._resigned and self.failure is None else math.inf
         return min(renew_at, self._lease.deadline if self._fenced_at is None else math.inf)
 
     @property
     def _renew_at(self) -> float:
-        """When the lease that runs has to be renewed."""
+        """When the current lease must be renewed."""
         if self._joins_others:
             return self._renewed_at
         is_quick = not self._renewals and self._lag_s < _QUICK * self._ttl_s
@@ -200,10 +200,10 @@ class LeaseKeeper:
         return self._renewed_at + self._ttl_s / _RENEWALS_PER_TTL + slack_s
 
     def over(self, now: float) -> bool:
-        """Whether the lease has just ended. True once for each end: the caller must then cut everything."""
+        """Return True once per expiry of the lease. The caller must then force-close all handles."""
         if self._lease.incarnation == 0 or self._fenced_at is not None:
             return False
-        # A renewal that was recorded before all was cut may have been applied just after.
+        # A renewal recorded before the watchdog closed the connections may have been applied just afterwards.
         if self._lease.valid(now) and self._lease.cut_at <= self._recorded:
             return False
         self._fenced_at = now
@@ -235,8 +235,8 @@ class LeaseKeeper:
 
     def applied_renew(self, command: Renew, answer: Done | Refused, now: float) -> Step:
         if (command.node, command.incarnation) != (self._node, self._lease.incarnation):
-            # Renewals that are made at the same time share an entry of the log. So a node whose own is due soon renews
-            # together with the others from now on.
+            # Simultaneous renewals share a log entry. A node whose renewal is due soon therefore aligns its schedule
+            # with the others.
             since_s = now - self._applied_at if not self._renewals else 0.0
             self._joins_others |= since_s > self._ttl_s / _RENEWALS_PER_TTL / 2
             self._passed_at = min(self._passed_at, now)
@@ -249,7 +249,7 @@ class LeaseKeeper:
             return Step.NOTHING
         self._lag_s = now - renewal.recorded
         if self._passed_at < now and not self._renewals:
-            # It has just missed the entry of the others. At the same pace it would miss each of their entries.
+            # This renewal just missed the other nodes' entry, and at the same pace it would miss every one.
             sooner_s = min(now - self._passed_at, _SLACK * self._ttl_s)
             self._renewed_at = min(self._renewed_at, renewal.recorded - sooner_s)
         if self._fenced_at is not None and renewal.recorded <= self._fenced_at:
@@ -261,7 +261,7 @@ class LeaseKeeper:
         return Step.RESTORED
 
     def lease_ended(self, node: str, incarnation: int, now: float) -> Step:
-        """Note that *incarnation* of *node* was expired, has resigned or was replaced."""
+        """Record that *incarnation* of *node* expired, resigned or was replaced."""
         if (node, incarnation) != (self._node, self._lease.incarnation):
             return Step.NOTHING
         self._lease.deadline = float("-inf")
@@ -272,7 +272,7 @@ class LeaseKeeper:
 
     def restored(self, node: Node | None, now: float) -> list[Step]:
         """
-        Go on with a state that was read from a snapshot at *now*; return what that means for the lease.
+        Load a state restored from a snapshot at *now*, and return the effects on the lease.
 
         *node* is this node's record in the state, or None.
         """

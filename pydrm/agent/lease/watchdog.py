@@ -1,15 +1,14 @@
 """
-`Watchdog`: cuts all connections of this node when its lease is over, and ends the process if that is not enough.
+Force-closes this node's connections when its lease expires, and exits the process if that isn't enough.
 
-It runs on threads of its own and does nothing else. It takes no lock, logs nothing and waits for no other thread. So
-whatever stops the engine's thread or the app's (a terminal, a disk, a finalizer, a debugger) costs the lease, and
-nothing is held twice.
+The watchdog runs on dedicated threads. It takes no lock, logs nothing and waits for no other thread. If the engine's or
+the application's thread is blocked (by a terminal, a disk, a finalizer or a debugger), the node therefore loses its
+lease, but no resource is held twice.
 
-    Rule 1.  A handle may go on while the lease is valid and belongs to the incarnation that opened the handle. All
-             others are cut: their sockets are shut, again and again where they are not connected yet.
-    Rule 2.  A handle whose handler acts through guarded sockets alone is cut by that. Any other one must be gone
-             within half the margin, which lies between the end of the lease on this node and its end for the cluster.
-             If it is not, the process ends.
+    Rule 1.  A handle may run while the lease is valid and belongs to the incarnation that opened the handle. The
+             sockets of all other handles are shut down, repeatedly if they aren't connected yet.
+    Rule 2.  That fully fences a handler that only uses guarded sockets. Any other handler must exit within half the
+             margin between the lease's expiry on this node and its expiry for the cluster. Otherwise the process exits.
 """
 
 from __future__ import annotations
@@ -23,19 +22,19 @@ from pydrm.text.doc_pages import see
 
 EXIT_UNFENCED = 70  # EX_SOFTWARE, sysexits.h
 
-# How soon it looks again at handles that are cut and not gone; each time twice as long.
+# The polling interval for force-closed handles that haven't exited yet. It doubles each time.
 _AGAIN_S = 0.005
 _AGAIN_MAX_S = 0.05
 
 
 class Watchdog:
     """
-    To be used by one thread; each thread has one of its own.
+    Enforces the lease deadline. Not thread-safe; each watchdog thread has its own instance.
 
     Args:
-        exits: Whether the process ends for what cannot be cut. If not, the third party has to refuse old tokens.
-        exit: Ends the process with a code and a reason.
-        wake_app: Has the app's loop cut the handles whose lease is over. It must not wait.
+        exits: Whether to exit if a handler can't be fenced. Otherwise the third party must reject stale tokens.
+        exit: Exits the process with a status code and a reason.
+        wake_app: Tells the application's loop to force-close handles whose lease has expired. It must not block.
     """
 
     def __init__(
@@ -54,14 +53,14 @@ class Watchdog:
         self._exits = exits
         self._exit = exit
         self._wake_app = wake_app
-        # Since when each handle has to be gone.
+        # When each handle was first required to exit.
         self._since: dict[int, float] = {}
-        # The sockets of each handle that are shut for good.
+        # The sockets of each handle that are permanently shut down.
         self._shut: dict[tuple[int, int], tuple[Sock, ...]] = {}
         self._again_s = _AGAIN_S
 
     def look(self) -> float:
-        """Cut the handles that may not go on; return after how many seconds to look again."""
+        """Force-close the handles without a valid lease, and return the seconds until the next check."""
         # Read first: a handle of a new incarnation is opened only after the lease has that incarnation.
         handles = self._fence.incarnations()
         now = self._clock.now()
@@ -80,21 +79,21 @@ class Watchdog:
         if new:
             self._again_s = _AGAIN_S
             self._wake_app()
-        self._end_what_is_left(now)
+        self._exit_if_unfenced(now)
         if self._since or not all_shut:
             self._again_s = min(2 * self._again_s, _AGAIN_MAX_S)
             return self._again_s
         return self._rest_s(now, valid=valid)
 
     def _rest_s(self, now: float, *, valid: bool) -> float:
-        # Often, although the lease may have long to go: a sleep does not count the time that a machine is suspended.
+        # Check often even if the deadline is far off, because sleeping doesn't count time spent in system suspend.
         every_s = self._lease.margin_s / 4
-        # Both threads look at the same instants, because waking a processor costs more than looking.
+        # Both threads check at the same instants, because waking a CPU costs more than the check.
         rest = max(every_s - now % every_s, _AGAIN_S)
         return min(rest, max(self._lease.deadline - now, 0.0)) if valid else rest
 
     def _shut_sockets(self, over: dict[tuple[int, int], tuple[Sock, ...]]) -> bool:
-        """Shut all sockets that are not shut yet; return whether all are shut for good."""
+        """Shut down the remaining sockets, and return whether all are now permanently shut down."""
         before, self._shut = self._shut, {}
         for handle, socks in over.items():
             if before.get(handle) is not socks:
@@ -104,7 +103,7 @@ class Watchdog:
             self._shut[handle] = socks
         return len(self._shut) == len(over)
 
-    def _end_what_is_left(self, now: float) -> None:
+    def _exit_if_unfenced(self, now: float) -> None:
         limit = now - self._lease.margin_s / 2
         uncut = [token for token, since in self._since.items() if since < limit and not self._fence.is_guarded(token)]
         if uncut and self._exits:
@@ -112,6 +111,6 @@ class Watchdog:
             tokens = ", ".join(map(str, uncut[:10]))
             self._exit(
                 EXIT_UNFENCED,
-                f"{len(uncut)} handlers go on after the lease and cannot be cut (tokens {tokens}): "
+                f"{len(uncut)} handlers outlived the lease and cannot be force-closed (tokens {tokens}): "
                 f"this process exits with {EXIT_UNFENCED}; {see('limits')}",
             )

@@ -22,29 +22,29 @@ from pydrm.system.log import event, get_logger
 
 _log = get_logger("pydrm.agent.story")
 
-# For how long a line waits for others like it.
+# How long a record is delayed to aggregate it with similar ones.
 _GATHER_S = 0.2
 
-# Of many resources, so many are named.
+# How many resource ids an aggregated record lists.
 _NAMED = 3
 
 _WHY_LOST = {
-    "failover": "whose lease was over",
-    "restart": "which was started again",
-    "stop": "which stops",
-    "drain": "which is drained",
-    "hand": "by hand",
-    "balance": "so that the load is even",
+    "failover": "whose lease expired",
+    "restart": "which restarted",
+    "stop": "which is stopping",
+    "drain": "which is being drained",
+    "hand": "in a manual move",
+    "balance": "to rebalance the load",
     "failures": "which could not open it",
     "force": "from which it was taken by force",
     "new definition": "which had an older definition",
 }
 
 _WHY_GIVEN = {
-    "stop": "this node stops",
-    "drain": "this node is drained",
-    "hand": "it was moved by hand",
-    "balance": "the load is even now",
+    "stop": "this node is stopping",
+    "drain": "this node is being drained",
+    "hand": "it was moved manually",
+    "balance": "the load was rebalanced",
     "failures": "this node could not open it",
     "force": "it was taken from this node by force",
     "new definition": "it has a new definition",
@@ -69,7 +69,7 @@ _suspects_log = get_logger("pydrm.agent.suspects")
 class _Line(msgspec.Struct, frozen=True):
     """
     Attributes:
-        one, many: The text, with room for an id, or for a number and some ids.
+        one, many: The format strings for a single id, and for a count and a list of ids.
         other: The other node, if there is one.
     """
 
@@ -83,7 +83,7 @@ _OPENED = _Line("resource.opened", "%s is open", "%d resources are open: %s")
 
 
 class MoveLog:
-    """`opened` is for the app's loop. All else is for the engine's thread."""
+    """Aggregates and logs moves. `opened` runs on the application's loop, everything else on the engine's thread."""
 
     def __init__(self, node: str) -> None:
         self._node = node
@@ -92,34 +92,34 @@ class MoveLog:
         self._since = 0.0
 
     def opened(self, resource: str, token: int) -> None:
-        """Note that this node has opened a resource."""
+        """Record that this node opened a resource."""
         self._opened.append((resource, token))
 
     def taken_over(self, resource: str, token: int, former: str, reason: str) -> None:
-        """Note that this node has a resource that the node *former* had. `MoveTracker` has the reasons."""
+        """Record that this node took over a resource from the node *former*. *reason* comes from `MoveTracker`."""
         why = _WHY_LOST[reason]
         one, many = f"took %s over from {former}, {why}", f"took %d resources over from {former}, {why}: %s"
         self._note(_Line("resource.taken_over", one, many, former), resource, token)
 
     def handed_over(self, resource: str, token: int, next_holder: str, reason: str) -> None:
-        """Note that the node *next_holder* has a resource that this one had."""
+        """Record that this node handed a resource over to the node *next_holder*."""
         if reason in _WHY_GIVEN:
             to = f"to {next_holder}, because {_WHY_GIVEN[reason]}"
             one, many = f"handed %s over {to}", f"handed %d resources over {to}: %s"
             self._note(_Line("resource.handed_over", one, many, next_holder), resource, token)
 
     def quarantined(self, resource: str, token: int, reason: str) -> None:
-        """Note that no node could open a resource. Each of them has warned of its first failure."""
+        """Record that no node could open a resource. Each node has already logged its first failure."""
         text = reason.replace("%", "%%")
         line = _Line(
             "resource.quarantined",
-            f"%s is in quarantine, because no node could open it: {text}",
-            f"%d resources are in quarantine, because no node could open them ({text}): %s",
+            f"%s is quarantined because no node could open it: {text}",
+            f"%d resources are quarantined because no node could open them ({text}): %s",
         )
         self._note(line, resource, token)
 
     def tell(self, now: float, *, at_once: bool = False) -> None:
-        """Log the events that were noted, once others like them had the time to come."""
+        """Log the recorded events once the aggregation delay has passed."""
         while self._opened:
             self._note(_OPENED, *self._opened.popleft())
         if not self._lines:
@@ -154,14 +154,14 @@ class MoveTracker:
 
     A move takes several changes, and the last one doesn't carry the reason, so every node tracks the moves in progress.
 
-    On the engine's thread; other threads may read.
+    Runs on the engine's thread; other threads may read.
 
     Args:
-        story: Gets each move from or to this node.
+        move_log: Receives each move from or to this node.
 
     Attributes:
-        taken: How many resources have come from another node to this one, by reason.
-        joined: Whether this process has joined. What it applies before has happened to former ones.
+        taken: The number of resources taken over from other nodes, by reason.
+        joined: Whether this process has joined. Changes applied before that concern earlier processes.
     """
 
     def __init__(self, node: str, move_log: MoveLog) -> None:
@@ -171,19 +171,19 @@ class MoveTracker:
         self._node = node
         self._under_way: dict[AssignmentKey, _Origin] = {}
         self._deaths: dict[str, str] = {}
-        # Since when each resource waits for a holder; the oldest is the first.
+        # When each unassigned resource started waiting for a holder, oldest first.
         self._unheld: dict[AssignmentKey, float] = {}
 
     def unheld_s(self, now: float) -> float:
-        """For how long the resource that has waited the longest has had no holder. From any thread."""
+        """Return the longest time that any resource has currently been without a holder. Thread-safe."""
         return now - min(list(self._unheld.values()), default=now)
 
     def lease_ended(self, node: str, by: Command) -> None:
-        """Note that the command *by* has ended a lease of *node*. Its resources lose their holder after this."""
+        """Record that the command *by* ended the lease of *node*. Its resources lose their holder afterwards."""
         self._deaths[node] = _DEATHS.get(type(by), "failover")
 
     def note(self, assignment: Assignment, cause: Cause, now: float) -> None:
-        """Note a changed assignment."""
+        """Process a changed assignment."""
         key = assignment.key
         match assignment.phase:
             case Phase.HELD:
@@ -205,12 +205,12 @@ class MoveTracker:
                     self._under_way[key] = _Origin(assignment.holder.node, _REASONS[cause])
 
     def dropped(self, key: AssignmentKey) -> None:
-        """Note that a resource is to have no holder any more."""
+        """Stop tracking a resource that no longer needs a holder."""
         self._unheld.pop(key, None)
         self._under_way.pop(key, None)
 
     def restored(self, waiting: Iterable[AssignmentKey], now: float) -> None:
-        """Go on with the state of a snapshot, in which *waiting* have no holder."""
+        """Reset after a snapshot in which the resources *waiting* have no holder."""
         before = self._unheld
         self._under_way = {}
         self._unheld = {key: before.get(key, now) for key in waiting}
@@ -226,7 +226,7 @@ class MoveTracker:
 
 
 def warn_of_suspects(node: str, state: State, changes: Iterable[Change]) -> None:
-    """Log a suspicion if one of its resources has lost its holder by *changes*."""
+    """Warn if a resource that lost its holder in *changes* is suspected of crashing nodes; see `core.suspects`."""
     found = suspicion(state)
     if found is None:
         return

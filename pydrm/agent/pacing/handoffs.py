@@ -1,15 +1,14 @@
 """
-`Handoffs`: how many resources are on their way from this node to their next holder.
+Flow control for resources that move from this node to their next holder.
 
-A node that gives away a thousand resources could close them all at once. Then each would be without a holder until the
-receivers have worked through their queues. Instead the node closes a few, and goes on as the receivers report them
-open, like a window of unacknowledged segments. So each resource has only the gap of one small batch. `window` says how
-many that are.
+If a node closed a thousand resources at once, each would have no holder until the receivers had worked through their
+queues. Instead, the node closes a few and continues as the receivers report them open, like a window of unacknowledged
+TCP segments. Each resource is then only down for the duration of one small batch. `Window` determines the size.
 
-When a node joins, all others give it resources at the same time. Then each of them has its part of that window.
+When a node joins, all other nodes hand resources to it at the same time, so each uses a fraction of the window.
 
-It goes on when half of the window is over, not for each single one. So resources go in groups, and so do the reports on
-them: each entry of the log costs every node much more than a resource in it.
+Handoffs resume when half of the window has completed, rather than one by one. This batches the resources and their
+reports, which matters because a log entry costs every node much more than an extra resource in it.
 """
 
 from __future__ import annotations
@@ -24,12 +23,12 @@ QUEUED = 6
 class Handoffs:
     """
     Args:
-        window: How many handoffs may be under way at least.
-        window_most: And at most.
-        patience_s: How long one handoff counts at most, so that a slow third party cannot stop a drain.
+        window: The minimum window size.
+        window_most: The maximum window size.
+        patience_s: The longest time that a handoff occupies the window, so that a slow third party can't stall a drain.
 
     Attributes:
-        part: Which part of the window is for this node; see `part_of`.
+        part: This node's fraction of the window; see `part_of`.
     """
 
     def __init__(self, window: int, *, window_most: int | None = None, patience_s: float = 1.0) -> None:
@@ -41,17 +40,17 @@ class Handoffs:
 
     @property
     def any(self) -> bool:
-        """Whether any handoff is under way."""
+        """Whether any handoff is in flight."""
         return bool(self._under_way)
 
     @property
     def most(self) -> int:
-        """How many may be under way."""
+        """The maximum number of handoffs in flight."""
         return max(round(self._window.size * self.part), 1)
 
     @property
     def full(self) -> bool:
-        """Whether no more may begin until some are over."""
+        """Whether new handoffs must wait for others to complete."""
         return self._rests
 
     def began(self, key: AssignmentKey, token: int, now: float) -> None:
@@ -60,11 +59,11 @@ class Handoffs:
         self._rests = len(self._under_way) >= self.most
 
     def keep_pace(self, per_s: float) -> None:
-        """Have so many handoffs done each second, if the window's largest size is enough for that."""
+        """Aim for *per_s* handoffs per second, as far as the maximum window size allows."""
         self._window.pace_per_s = per_s
 
     def update(self, state: State, now: float) -> None:
-        """Drop the handoffs that are over according to *state*, or have taken too long."""
+        """Remove the handoffs that have completed according to *state*, or have timed out."""
         if not self._under_way:
             return
         takers = any(node.state is NodeState.ALIVE for node in list(state.nodes.values()))
@@ -80,15 +79,11 @@ class Handoffs:
 
 
 def part_of(state: State, node: str) -> float:
-    """
-    Return which part of the receivers' time is for what *node* gives, if fewer nodes receive than give.
-
-    On any thread.
-    """
+    """Return the fraction of the receivers' capacity that *node* may use if senders outnumber them. Thread-safe."""
     nodes = [record for record in list(state.nodes.values()) if record.state is NodeState.ALIVE]
     loads = {record.name: state.index.load.get(record.name, 0) for record in nodes}
     if node not in loads:
-        return 1.0  # it stops, and the others receive
+        return 1.0  # this node is stopping, and all others receive
     mean = sum(loads.values()) / len(loads)
     givers = sum(load > mean for load in loads.values())
     return min((len(loads) - givers) / givers, 1.0) if givers else 1.0
@@ -96,10 +91,10 @@ def part_of(state: State, node: str) -> float:
 
 def is_over(assignment: Assignment | None, token: int, *, takers: bool) -> bool:
     """
-    Whether the handoff from the handle under *token* needs no more waiting.
+    Return whether the handoff from the handle with *token* has completed.
 
-    That includes a receiver that tried to open the resource and failed: waiting would not help it. *takers* tells
-    whether any node is left that could be the next holder.
+    A failed attempt by the receiver counts as complete, since waiting wouldn't help. *takers* indicates whether any
+    node could still become the next holder.
     """
     if assignment is None or assignment.phase is Phase.PARKED:
         return True
@@ -108,7 +103,7 @@ def is_over(assignment: Assignment | None, token: int, *, takers: bool) -> bool:
     holder = assignment.holder
     assert holder is not None
     if holder.token == token:
-        # This node still closes it, however long that takes: the patience is for the receiver.
+        # This node is still closing the resource. Keep waiting; the timeout is meant for the receiver.
         return assignment.phase is Phase.REMOVING
     return holder.condition.settled
 
@@ -126,8 +121,8 @@ class Window:
     that deadline, and it queues twice as many handoffs because several nodes receive them.
 
     Attributes:
-        size: How many handoffs may be under way.
-        pace_per_s: How many have to be over each second.
+        size: The number of handoffs that may be in flight.
+        pace_per_s: The number of handoffs that must complete per second.
     """
 
     def __init__(self, least: int, most: int) -> None:
@@ -140,13 +135,13 @@ class Window:
         self._took_s: list[float] = []
 
     def note(self, began: float, now: float) -> None:
-        """Note that a handoff which began at *began* is over."""
+        """Record the completion of a handoff that started at *began*."""
         took_s = max(now - began, 1e-6)
         self._quickest_s = min(self._quickest_s, took_s)
         self._took_s.append(took_s)
         if began < self._round_began:
             return
-        # The first one that began after the last change of the size: now its effect can be seen.
+        # This is the first handoff started after the last resize, so the effect of that resize is now measurable.
         mean_s = sum(self._took_s) / len(self._took_s)
         queued = 2 * QUEUED if self.pace_per_s else QUEUED
         aim = max(self.size * self._quickest_s / mean_s + queued, self.pace_per_s * mean_s)

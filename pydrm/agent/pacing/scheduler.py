@@ -1,19 +1,18 @@
 """
-`HandleScheduler`: which handle is opened or closed next, and how many at once. Sans I/O.
+Decides which handle to open or close next, and how many at once. Sans I/O.
 
-    Rule 1.  At most `open_concurrency` handles are in their first try to open. One that takes long loses its slot,
-             because a handler that never reports ready must not keep others from being opened.
-    Rule 2.  At most `close_concurrency` handles are closing politely.
-    Rule 3.  A handle that another node is to open next is closed only while few others are on their way there: see
-             `handoffs`. The first of many wait until all of them are known: the cluster decides about some hundred in
-             one step, each step keeps every node busy, and what is closed meanwhile has no holder for longer.
+    Rule 1.  At most `open_concurrency` handles are in their first attempt to open. A slow one loses its slot, because a
+             handler that never reports ready must not block the others.
+    Rule 2.  At most `close_concurrency` handles are closing gracefully.
+    Rule 3.  A handle that moves to another node is closed only while few other handoffs are in flight; see `handoffs`.
+             A large batch waits until all its handoffs are known: the cluster decides a few hundred per step, each step
+             keeps every node busy, and resources closed in the meantime would be down for longer.
     Rule 4.  First come, first served.
-    Rule 5.  While the lease runs short, only few are opened or handed over at once. Thousands of connections that are
-             opened keep the processor and the interpreter's lock from the thread that renews the lease, and without the
-             lease all of them are lost.
-    Rule 6.  While the cluster reassigns the resources of a dead node in several steps, nothing is opened, for
-             `TAKEOVER_MOST_S` at most. Steps and openings share the interpreter's lock. So a step beside openings takes
-             twice as long, and each renewal waits for several steps.
+    Rule 5.  While the lease is running low, only a few handles are opened or handed over at once. Opening thousands of
+             connections starves the renewing thread of CPU time and the GIL, and losing the lease loses them all.
+    Rule 6.  While the cluster reassigns a dead node's resources in several steps, nothing is opened, for up to
+             `TAKEOVER_MOST_S`. Steps and opens compete for the GIL, so a concurrent step takes twice as long, and each
+             renewal waits for several steps.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ from pydrm.core.state.state import State
 
 OPEN_SLOT_S = 1.0
 FEW = 4
-# After so long without another order to hand something over, all of them are known.
+# A batch of handoffs is considered complete after this long without a new one.
 ORDERED_S = 0.1
 ORDERED_MOST_S = 1.0
 TAKEOVER_MOST_S = 2.0
@@ -38,11 +37,11 @@ Turn = tuple[AssignmentKey, int]
 # Not a dict: finding its first key means passing all keys deleted before, which takes seconds for a hundred thousand.
 _Queue = OrderedDict[int, AssignmentKey]
 
-# Leases that are lost so soon after each other are lost in a row.
+# Lease losses within this interval count as consecutive.
 IN_A_ROW_S = 30.0
 FIRST_PER_S = 8.0
 GROWTH_PER_S = 1.5
-# With so many it has recovered.
+# Above this rate the limit is lifted.
 MOST_PER_S = 500.0
 
 
@@ -61,7 +60,7 @@ class HandleScheduler:
         self._to_close: _Queue = OrderedDict()
         self._to_hand_off: _Queue = OrderedDict()
         self._queues = (self._to_open, self._to_close, self._to_hand_off)
-        self._opening: dict[int, float] = {}  # token -> when the try began
+        self._opening: dict[int, float] = {}  # token -> when the attempt started
         self._closing: set[int] = set()
         self._handoffs = Handoffs(handoff_window, window_most=handoff_window_most)
         self._ordered = False  # whether another handoff was queued since the last `update`
@@ -77,12 +76,12 @@ class HandleScheduler:
 
     @property
     def opens(self) -> bool:
-        """Whether any handle is in its first try to open."""
+        """Whether any handle is in its first attempt to open."""
         return bool(self._opening)
 
     @property
     def closes(self) -> bool:
-        """Whether any handle is closing politely."""
+        """Whether any handle is closing gracefully."""
         return bool(self._closing)
 
     def queue_to_open(self, key: AssignmentKey, token: int) -> None:
@@ -90,7 +89,7 @@ class HandleScheduler:
         self._to_open[token] = key
 
     def queue_to_close(self, key: AssignmentKey, token: int, *, moves: bool) -> None:
-        """Queue the handle under *token* to be closed. *moves* tells that another node is to open the resource next."""
+        """Queue the handle with *token* to be closed. *moves* indicates that another node opens the resource next."""
         (self._to_hand_off if moves else self._to_close)[token] = key
         self._ordered |= moves
 
@@ -110,11 +109,11 @@ class HandleScheduler:
         self._handoffs.clear()
 
     def keep_pace(self, per_s: float) -> None:
-        """Have so many handoffs done each second, even if that makes each gap longer."""
+        """Aim for *per_s* handoffs per second, even if each resource is then down for longer."""
         self._handoffs.keep_pace(per_s)
 
     def update(self, state: State, node: str, now: float) -> None:
-        """Free the slots of handoffs of *node* that are over, and of handles that have been opening for too long."""
+        """Free the slots of completed handoffs from *node*, and of handles that have been opening for too long."""
         if self._to_hand_off:
             self._handoffs.part = part_of(state, node)
         self._handoffs.update(state, now)
@@ -125,7 +124,7 @@ class HandleScheduler:
             self._opening = {token: began for token, began in self._opening.items() if now - began <= OPEN_SLOT_S}
 
     def _wait_for_orders(self, now: float) -> None:
-        """Put the first of many handoffs off while others are still being queued."""
+        """Delay the start of a large batch of handoffs while more are still being queued."""
         if not self._to_hand_off:
             self._ordered_since = math.inf
         elif self._ordered:
@@ -134,31 +133,31 @@ class HandleScheduler:
                 self._hand_off_at = min(now + ORDERED_S, self._ordered_since + ORDERED_MOST_S)
         self._ordered = False
 
-    def next_to_open(self, *, spares: bool = False) -> Turn | None:
+    def next_to_open(self, *, lease_is_low: bool = False) -> Turn | None:
         """
         Take the next handle to open out of its queue. Call `opening` if it is opened.
 
         Args:
-            spares: Whether the lease runs short.
+            lease_is_low: Whether the lease is running low.
         """
-        most = min(FEW, self._open_concurrency) if spares else self._open_concurrency
+        most = min(FEW, self._open_concurrency) if lease_is_low else self._open_concurrency
         if not self._to_open or self._waits_for_takeover or len(self._opening) >= most:
             return None
         token, key = self._to_open.popitem(last=False)
         return key, token
 
-    def next_to_close(self, now: float, *, spares: bool = False) -> Turn | None:
+    def next_to_close(self, now: float, *, lease_is_low: bool = False) -> Turn | None:
         """
         Take the next handle to close out of its queue. Call `closing` if it is closed.
 
         Args:
-            spares: Whether the lease runs short.
+            lease_is_low: Whether the lease is running low.
         """
         if len(self._closing) >= self._close_concurrency:
             return None
         if self._to_close:
             token, key = self._to_close.popitem(last=False)
-        elif self._may_hand_off(now) and not (spares and len(self._closing) >= FEW):
+        elif self._may_hand_off(now) and not (lease_is_low and len(self._closing) >= FEW):
             token, key = self._to_hand_off.popitem(last=False)
             self._handoffs.began(key, token, now)
         else:
@@ -169,11 +168,11 @@ class HandleScheduler:
         return bool(self._to_hand_off) and not self._handoffs.full and now >= self._hand_off_at
 
     def opening(self, token: int, now: float) -> None:
-        """Give the handle under *token* a slot for its first try to open."""
+        """Reserve an opening slot for the first attempt of the handle with *token*."""
         self._opening[token] = now
 
     def free_open_slot(self, token: int) -> bool:
-        """Free the slot of a handle whose first try is over, or that waits; return whether it had one."""
+        """Free the slot of a handle that finished its first attempt or is waiting. Return whether it had one."""
         return self._opening.pop(token, None) is not None
 
     def closing(self, token: int) -> None:
@@ -181,11 +180,11 @@ class HandleScheduler:
         self._closing.add(token)
 
     def stuck(self, token: int) -> None:
-        """Free the slot of a handle that does not end: others can still be closed."""
+        """Free the slot of a stuck handle, so that others can still be closed."""
         self._closing.discard(token)
 
     def gone(self, token: int) -> None:
-        """Free all that the handle under *token* had."""
+        """Free all slots and queue entries of the handle with *token*."""
         self._opening.pop(token, None)
         self._closing.discard(token)
         self.unqueue((token,))
@@ -213,11 +212,11 @@ class Reopening:
         self._lost_at = self._looked_at = now
 
     def room(self, now: float, *, short: bool) -> float:
-        """Return how many handles may be opened now; *short* tells that the lease runs short."""
+        """Return how many handles may be opened now. *short* indicates that the lease is running low."""
         if self._per_s > MOST_PER_S or now - self._lost_at > 2 * IN_A_ROW_S:
             self._per_s = math.inf
             return math.inf
-        # While there was no lease, nothing got better.
+        # Time without a lease doesn't count towards the ramp-up.
         passed_s = min(now - self._looked_at, 0.1)
         self._looked_at = now
         self._per_s = FIRST_PER_S if short else self._per_s * GROWTH_PER_S**passed_s

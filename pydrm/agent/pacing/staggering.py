@@ -4,11 +4,11 @@
 The state machine may begin several moves of a group at once. Each holder keeps its resource open until its turn. All
 nodes apply the same log, so they agree on the order without a message or a replicated record.
 
-    Rule 1.  Planned moves of a group take turns in the order in which the log has asked for their releases.
+    Rule 1.  Planned moves within a group proceed in the order in which their releases appear in the Raft log.
     Rule 2.  A turn begins when no other resource of the group is in transit: closed by a move, a failover or a new
              definition, and not yet open again.
     Rule 3.  A resource counts as in transit for `timeout_s` at most, and not at all if it was failing before.
-    Rule 4.  A node that stops waits only until its deadline.
+    Rule 4.  A stopping node waits only until its deadline.
     Rule 5.  A pause, a removal and a new definition never wait.
 """
 
@@ -23,7 +23,7 @@ from pydrm.core.state.records.assignments import Assignment, Condition, Phase
 from pydrm.core.state.records.definitions import Record
 from pydrm.core.state.records.requirements import requirements_of
 
-# With OPENED the next holder is ready, after a move by hand or within a budget.
+# OPENED means that the next holder is ready, after a manual move or within a budget.
 _PLANNED = (Cause.BALANCED, Cause.STOPPED, Cause.DRAINED, Cause.OPENED)
 _FAILING = (Condition.RETRYING, Condition.FAILED, Condition.STUCK)
 _TIMEOUTS_AT_ONCE_MAX = 1000
@@ -34,27 +34,27 @@ class Staggering:
     The engine's thread writes; the app's loop calls `may_close` and sets `deadline`.
 
     Args:
-        on_turn: Called with the id of a resource that has waited and may be closed now.
+        on_turn: Called with the id of a waiting resource when it may be closed.
 
     Attributes:
-        deadline: From this time on nothing waits on this node (rule 4).
+        deadline: The time after which no resource on this node waits (rule 4).
     """
 
     def __init__(self, timeout_s: float, on_turn: Callable[[str], None]) -> None:
         self.deadline = math.inf
         self._timeout_s = timeout_s
         self._on_turn = on_turn
-        # The group of each resource that waits or is in transit, and these resources by group.
-        # Those that wait have the revision of their definition.
+        # The group of each resource that is waiting or in transit, and the same resources by group. Waiting resources
+        # map to the revision of their definition.
         self._group_of: dict[str, str] = {}
         self._waiting: dict[str, dict[str, int]] = {}
         self._in_transit: dict[str, set[str]] = {}
         self._timeouts: Timetable[str] = Timetable()
-        # The token of each release that was noted. The app's loop may see a release in the state before that.
+        # The token of each release seen by `note`. The application's loop may see a release in the state earlier.
         self._noted: dict[str, int] = {}
 
     def may_close(self, assignment: Assignment, record: Record) -> bool:
-        """Whether the holder may close a resource that it has to release. If not, `on_turn` follows."""
+        """Return whether the holder may close a resource that it must release. If not, `on_turn` is called later."""
         resource, holder = assignment.resource, assignment.holder
         if assignment.phase is not Phase.RELEASING or holder is None:
             return True
@@ -64,7 +64,7 @@ class Staggering:
         return not group or (self._noted.get(resource) == holder.token and resource not in self._waiting.get(group, ()))
 
     def note(self, assignment: Assignment, record: Record | None, cause: Cause, now: float) -> None:
-        """Note a changed assignment, which was applied at *now*."""
+        """Process an assignment change applied at *now*."""
         resource, holder = assignment.resource, assignment.holder
         if record is None or assignment.phase in (Phase.PARKED, Phase.REMOVING):
             self.drop(resource, now)
@@ -82,7 +82,7 @@ class Staggering:
             self._begin_transit(resource, group, now)
 
     def redefined(self, record: Record, now: float) -> None:
-        """Note a new definition or a pause: the resource waits no longer (rule 5)."""
+        """Process a new definition or a pause, which ends the resource's wait (rule 5)."""
         resource = record.definition.id
         group = self._group_of.get(resource)
         if group is None or resource not in self._waiting.get(group, ()):
@@ -91,12 +91,12 @@ class Staggering:
             self._begin_transit(resource, group, now)
 
     def drop(self, resource: str, now: float) -> None:
-        """Note that *resource* is open again, or is not going to be."""
+        """Stop tracking *resource*, because it is open again or won't be reopened."""
         self._noted.pop(resource, None)
         self._leave(resource, now)
 
     def restored(self, mine: list[Assignment]) -> None:
-        """Start over after a snapshot, which does not tell the order. Releases among *mine* do not wait."""
+        """Reset after a snapshot, which doesn't preserve the order. Releases in *mine* don't wait."""
         self._group_of, self._waiting, self._in_transit, self._timeouts = {}, {}, {}, Timetable()
         self._noted = {one.resource: one.holder.token for one in mine if one.holder and one.phase is Phase.RELEASING}
 

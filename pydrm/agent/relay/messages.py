@@ -1,7 +1,7 @@
 """
-`Order`: a request of one node to the holder of a resource, such as to send data; and `OrderAnswer`.
+RPC messages to the holder of a resource: the request `Order` and the response `OrderAnswer`.
 
-Both are arrays on the wire. A node of an older version passes over elements that it does not know.
+Both are encoded as arrays. Older versions ignore unknown elements.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ Outcome = Literal["delivered", "not-held", "not-open", "no-send", "no-reconnect"
 
 class Order(msgspec.Struct, frozen=True, array_like=True):
     """
-    An order to send data, or to open another connection.
+    A request to send data or to reconnect.
 
     Attributes:
-        token: The token under which the resource is held; 0 in an order to open another connection. Nodes of version
-            0.1.0 take each order for one to send data, and hold nothing under the token 0.
-        content: The data, or the reason for another connection; text is encoded as UTF-8.
-        reconnects: The token under which the connection is to be replaced; 0: the order is to send data.
+        token: The holder's fencing token, or 0 in a reconnect request. Version 0.1.0 treats every request as a send,
+            and never holds anything with token 0.
+        content: The data, or the reason for reconnecting. Text is encoded as UTF-8.
+        reconnects: The token of the connection to replace, or 0 in a send request.
     """
 
     resource: str

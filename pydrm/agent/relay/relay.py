@@ -1,13 +1,13 @@
 """
-`Relay`: passes data from any node to the holder of a resource, and returns the outcome. See `drm.send`.
+Forwards data and reconnect requests from any node to the holder of a resource. See `drm.send` and `drm.reconnect`.
 
     sender                                             holder
     finds the holder in its own state  ------------->  looks for the handle under that token, and a valid lease
       (resource, token, data)                            gives the data to the handler
-                                       <-------------  delivered | a refusal | unknown
+                                       <-------------  delivered | rejected | unknown
 
-Every answer but "unknown" is certain. While a resource moves, its holder refuses, or there is none. Then the sender
-waits and asks again. `send_line` keeps the order of the data meanwhile.
+Every response except "unknown" is definitive. While a resource is moving, it has no holder or its holder rejects the
+request, so the sender waits and retries. `send_queue` preserves the order of the data in the meantime.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ logger = get_logger("pydrm.agent.courier")
 DATA_BYTES_MAX = 1024 * 1024
 TIMEOUT_S_MAX = 600.0
 
-# How long a sender waits before it asks again: twice as long each time, up to the second figure.
+# The sender's retry delay, which doubles from the first value up to the second.
 _ASK_SOON_S = 0.005
 _ASK_AGAIN_S = 0.1
 _ANSWER_LEAST_S = 0.3
 
-# After a refusal, the last part of the time is left to the answer: without one, nobody knows whether the data was sent.
+# After a rejection, reserve the end of the timeout for the response. Without one, the outcome would be unknown.
 _ANSWER_S = 0.25
 _ANSWER_SHARE = 0.1
 
@@ -51,26 +51,26 @@ class Messenger(Protocol):
 
     async def ask(self, node: str, payload: bytes, *, timeout: float) -> bytes:
         """
-        Send *payload* to another *node*; return that node's answer.
+        Send *payload* to another *node* and return its response.
 
         Raises:
-            Unavailable: No answer came within *timeout* seconds.
+            Unavailable: No response arrived within *timeout* seconds.
         """
 
 
 class Relay:
     """
-    Use it on the app's loop only.
+    Use it only on the application's event loop.
 
     Attributes:
-        reconnects: Has holders open other connections.
+        reconnects: Sends reconnect requests to holders.
     """
 
     def __init__(self, node: str, messenger: Messenger, agent: Agent) -> None:
         self._node = node
         self._messenger = messenger
         self._agent = agent
-        self._lines = SendQueues()
+        self._send_queues = SendQueues()
         self.reconnects = Reconnects(lambda: messenger.state, self._ask)
 
     async def send(self, resource: str, data: str | bytes, *, timeout: float) -> Delivered:
@@ -81,19 +81,19 @@ class Relay:
         last_ask_at = deadline - min(_ANSWER_S, _ANSWER_SHARE * timeout)
         refusal: DrmError = _not_held(resource)
         pause_s = 0.0
-        with self._lines.line(resource) as line:
-            place = line.place()
+        with self._send_queues.queue(resource) as queue:
+            place = queue.place()
             while True:
                 try:
-                    async with asyncio.timeout_at(deadline), line.turn(place):
-                        if line.is_late(place):
+                    async with asyncio.timeout_at(deadline), queue.turn(place):
+                        if queue.is_late(place):
                             raise refusal
                         if pause_s:
                             await asyncio.sleep(pause_s)
                         holder = await self._holder(resource)
                         if pause_s and loop.time() > last_ask_at:
                             raise refusal
-                        line.asked()
+                        queue.asked()
                 except TimeoutError:
                     raise refusal from None
                 order = Order(resource, holder.token, isinstance(data, str), content, deadline - loop.time())
@@ -101,21 +101,23 @@ class Relay:
                 try:
                     answer = await self._request(holder, order)
                 finally:
-                    line.answered(place, sent=isinstance(answer, Delivered), waits=isinstance(answer, DrmError))
+                    queue.answered(place, sent=isinstance(answer, Delivered), waits=isinstance(answer, DrmError))
                 if isinstance(answer, Delivered):
                     return answer
                 refusal, pause_s = answer, min(2 * pause_s, _ASK_AGAIN_S) or _ASK_SOON_S
                 if deadline - loop.time() < _ANSWER_LEAST_S:
-                    # The holder could not answer in time, and then it would be unknown whether the data was sent.
+                    # The holder couldn't respond in time, which would leave the outcome unknown.
                     raise refusal
 
     def receive(self, origin: str, payload: bytes, answer: Callable[[bytes], None]) -> None:
-        """Take a request of node *origin* to send data over a connection of this node. *answer* is called once."""
+        """Handle a request from node *origin* for a connection on this node. *answer* is called exactly once."""
 
         def answered(delivery: asyncio.Task[OrderAnswer]) -> None:
-            # Answer even if the task was cancelled before its first step: a request without an answer keeps its place.
+            # Respond even if the task was cancelled before it started, or the request would keep its slot.
             gone = delivery.cancelled() or delivery.exception() is not None
-            answer(_readable(OrderAnswer("unknown", "the node stopped meanwhile") if gone else delivery.result()))
+            answer(
+                _readable(OrderAnswer("unknown", "the node stopped during the request") if gone else delivery.result())
+            )
 
         try:
             order = order_of(payload)
@@ -152,7 +154,7 @@ class Relay:
 
     async def _request(self, holder: Holder, order: Order) -> Delivered | DrmError:
         """
-        Ask *holder* to send the data. Return the refusal if *holder* or the next one may send it soon.
+        Ask *holder* to send the data. If it is rejected but a retry may soon succeed, return the error.
 
         Raises:
             ClusterRefused: It was not sent, and waiting does not help.
@@ -184,7 +186,7 @@ class Relay:
 
     async def _ask(self, holder: Holder, order: Order) -> OrderAnswer:
         if order.timeout_s <= 0:
-            raise _unsent(f"no time is left to ask {holder.node}")
+            raise _unsent(f"timed out before contacting {holder.node}")
         if holder.node == self._node:
             return await self._deliver(order)
         try:
@@ -192,9 +194,9 @@ class Relay:
                 reply = await self._messenger.ask(holder.node, encoded(order), timeout=order.timeout_s)
             return answer_of(reply)
         except TimeoutError:
-            return OrderAnswer("unknown", f"{holder.node} did not answer within {order.timeout_s:.3g} s")
+            return OrderAnswer("unknown", f"{holder.node} did not respond within {order.timeout_s:.3g} s")
         except UNREADABLE:
-            return OrderAnswer("unknown", f"the answer of {holder.node} cannot be read")
+            return OrderAnswer("unknown", f"the response from {holder.node} cannot be decoded")
 
     # --- the holder's side -------------------------------------------------------------------------------------------
 
@@ -217,22 +219,22 @@ class Relay:
             async with asyncio.timeout(min(order.timeout_s, TIMEOUT_S_MAX)):
                 await hold.send(data)
         except HandlerError as refused:
-            return OrderAnswer("refused", str(refused)[:200] or "its handler refused")
+            return OrderAnswer("refused", str(refused)[:200] or "rejected by the handler")
         except TimeoutError:
-            return OrderAnswer("unknown", "it could not be written in time")
+            return OrderAnswer("unknown", "the write timed out")
         except Fenced:
-            return OrderAnswer("unknown", "the hold ended meanwhile")
+            return OrderAnswer("unknown", "the hold ended while sending")
         except asyncio.CancelledError:
             if _is_being_cancelled():
                 raise
-            return OrderAnswer("unknown", "something that its handler waited for was cancelled")
-        except Exception as error:  # noqa: BLE001 (the border to the handler's code)
-            # Not the error's message: it may show the secrets with which the connection was opened.
+            return OrderAnswer("unknown", "an operation awaited by the handler was cancelled")
+        except Exception as error:  # noqa: BLE001 (handler code may raise anything)
+            # Omit the error message, which may contain the secrets used to open the connection.
             if not isinstance(error, DrmError):
                 logger.info(
                     "sending failed: %s", type(error).__name__, extra=event("send.failed", resource=order.resource)
                 )
-            return OrderAnswer("unknown", f"{type(error).__name__} while it was written")
+            return OrderAnswer("unknown", f"{type(error).__name__} while sending")
         return OrderAnswer("delivered")
 
 
@@ -276,11 +278,11 @@ class Reconnects:
 
     Concurrent calls for the same resource share one request, so the connection is replaced only once.
 
-    Use it on the app's loop only.
+    Use it only on the application's event loop.
 
     Args:
-        state: Returns the state as this node knows it.
-        ask: Gives an order to a holder and returns its answer.
+        state: Returns this node's copy of the state.
+        ask: Sends a request to a holder and returns the response.
     """
 
     def __init__(self, state: Callable[[], State], ask: Callable[[Holder, Order], Awaitable[OrderAnswer]]) -> None:
@@ -295,7 +297,7 @@ class Reconnects:
             order = asyncio.create_task(self._order(resource, reason, timeout), name=f"pydrm reconnect {resource}")
             self._under_way[resource] = order
             order.add_done_callback(lambda _: self._under_way.pop(resource))
-        # The others still wait for it if this call is cancelled.
+        # Other callers keep waiting for the request if this call is cancelled.
         await asyncio.shield(order)
 
     async def _order(self, resource: str, reason: str, timeout: float) -> None:
@@ -310,10 +312,10 @@ class Reconnects:
             case "delivered":
                 return
             case "unknown":
-                raise Unavailable(f"{answer.detail}; it is unknown whether resource {resource!r} is connected anew")
+                raise Unavailable(f"{answer.detail}; it is unknown whether resource {resource!r} has reconnected")
             case "not-held":
                 raise ClusterRefused(
-                    f"{holder.node} cannot open another connection for resource {resource!r}: it stops, or its pydrm "
+                    f"{holder.node} cannot reconnect resource {resource!r}: the node is stopping, or its pydrm version "
                     "is too old. Pause the resource and resume it instead",
                     reason="unsupported",
                 )
@@ -321,14 +323,14 @@ class Reconnects:
 
 
 def reconnect(agent: Agent, order: Order) -> OrderAnswer:
-    """Replace the connection that *order* names, if this node has it open; return the answer."""
+    """Replace the connection identified by *order* if it is open on this node, and return the response."""
     handle = agent.handle(order.resource, order.reconnects)
     hold = handle.hold if handle is not None else None
     if handle is None or hold is None or handle.condition not in (Condition.OPEN, Condition.FAILED):
-        # There is no connection now, or another holder has one of its own: the next one is another one.
+        # There is no connection, or another holder has its own, so the next connection is a new one anyway.
         return OrderAnswer("delivered")
     if handle.condition is Condition.FAILED:
-        return OrderAnswer("not-open", f"it is failed: {handle.detail}")
+        return OrderAnswer("not-open", f"it has failed: {handle.detail}")
     if not hold.reconnects:
         return OrderAnswer("no-reconnect", f"kind {hold.resource.kind!r} has no connection that can be replaced")
     hold.reconnect(order.content.decode(errors="replace"))

@@ -1,9 +1,9 @@
 """
-`SendQueues`: keeps data for one resource in the order of the calls while some of it waits for the next holder.
+Preserves the order of `send` calls for a resource while some of the data is waiting for the next holder.
 
-    Rule 1.  Data goes to the holder at once while nothing waits; its answer is not awaited before the next data goes.
-    Rule 2.  Data that a holder refused waits until no answer is outstanding. Later data waits behind it.
-    Rule 3.  If later data was sent meanwhile, it is too late: the refusal stands.
+    Rule 1.  While nothing is queued, requests are sent immediately, without waiting for earlier responses.
+    Rule 2.  A rejected request waits until no response is outstanding. Later requests queue behind it.
+    Rule 3.  If later data was sent in the meantime, the rejected request fails instead of being retried.
 """
 
 from __future__ import annotations
@@ -16,29 +16,29 @@ from contextlib import asynccontextmanager, contextmanager
 
 
 class SendQueues:
-    """The lines of a node, one for each resource for which there is data. Use it on one event loop."""
+    """A node's send queues, one per resource with pending data. Use it on a single event loop."""
 
     def __init__(self) -> None:
-        self._lines: dict[str, SendQueue] = {}
+        self._queues: dict[str, SendQueue] = {}
 
     @contextmanager
-    def line(self, resource: str) -> Iterator[SendQueue]:
-        line = self._lines.setdefault(resource, SendQueue())
-        line.users += 1
+    def queue(self, resource: str) -> Iterator[SendQueue]:
+        queue = self._queues.setdefault(resource, SendQueue())
+        queue.users += 1
         try:
-            yield line
+            yield queue
         finally:
-            line.users -= 1
-            if not line.users:
-                del self._lines[resource]
+            queue.users -= 1
+            if not queue.users:
+                del self._queues[resource]
 
 
 class SendQueue:
     """
-    The data for one resource. A call takes a place, and asks the holder in its turn.
+    The send queue of one resource. Each call takes a place, and contacts the holder when its turn comes.
 
     Attributes:
-        users: How many calls use the line.
+        users: The number of calls using the queue.
     """
 
     def __init__(self) -> None:
@@ -55,10 +55,10 @@ class SendQueue:
 
     @asynccontextmanager
     async def turn(self, place: int) -> AsyncIterator[None]:
-        """Wait until it is the turn of *place*, and have it until the end of the block."""
+        """Wait until it is the turn of *place*, and keep the turn until the end of the block."""
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         heapq.heappush(self._waiting, (place, turn))
-        self._go_on()
+        self._advance()
         try:
             if not turn.done():
                 await turn
@@ -66,36 +66,36 @@ class SendQueue:
         finally:
             if turn.done() and not turn.cancelled():
                 self._has_turn = False
-                self._go_on()
+                self._advance()
 
     def asked(self) -> None:
-        """Note that an answer is outstanding."""
+        """Record that a response is outstanding."""
         self._unanswered += 1
 
     def answered(self, place: int, *, sent: bool, waits: bool) -> None:
         """
-        Note an answer.
+        Record a response.
 
         Args:
             sent: Whether the data was sent.
-            waits: Whether it was refused, and waits for another turn.
+            waits: Whether it was rejected and will be retried.
         """
         self._unanswered -= 1
         self._was_refused |= waits
         if sent:
             self._newest_sent = max(self._newest_sent, place)
         if not waits:
-            self._go_on()
+            self._advance()
 
     def is_late(self, place: int) -> bool:
-        """Whether later data than that of *place* was sent."""
+        """Return whether data from a later place than *place* has been sent."""
         return place < self._newest_sent
 
     def _is_free(self) -> bool:
         return not self._has_turn and not (self._was_refused and self._unanswered)
 
-    def _go_on(self) -> None:
-        """Give the turn to the first place that waits."""
+    def _advance(self) -> None:
+        """Give the turn to the first waiting place."""
         while self._waiting and self._is_free():
             _, turn = heapq.heappop(self._waiting)
             if not turn.done():

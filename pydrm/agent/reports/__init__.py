@@ -1,3 +1,1 @@
-"""
-Reports on the handles of this node, repeated until the cluster has answered.
-"""
+"""Reports the status of this node's handles to the cluster, retrying until it responds."""

@@ -1,9 +1,8 @@
 """
-`Backoff`: how long to wait before the next try.
+Exponential backoff with full jitter.
 
-Full jitter (Brooker, "Exponential Backoff And Jitter", AWS Architecture Blog, 2015): uniform between
-nothing and an exponentially growing ceiling, so that a thousand handlers that failed at the same
-instant do not try again at the same instant.
+The delay is uniform between zero and an exponentially growing ceiling, so that handlers which failed at the same
+instant don't retry at the same instant (Brooker, "Exponential Backoff And Jitter", AWS Architecture Blog, 2015).
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ import msgspec
 from pydrm.system.clock import Random
 
 
-# Each of tens of thousands of handles has one, so Python's collector should not have to look at it.
+# Tens of thousands of handles have one each, so exclude it from garbage collection.
 class Backoff(msgspec.Struct, gc=False):
     """
     Attributes:
@@ -27,11 +26,11 @@ class Backoff(msgspec.Struct, gc=False):
 
     def next_s(self) -> float:
         """Return a random number of seconds to wait now, up to the ceiling. Each call raises the ceiling."""
-        # The exponent is bounded because 2 ** tries would grow without end while a third party is away.
+        # Bound the exponent, because 2 ** tries would grow indefinitely during an outage.
         ceiling = min(self.cap_s, self.base_s * 2.0 ** min(self.tries, 32))
         self.tries += 1
         return self.random.random() * ceiling
 
     def reset(self) -> None:
-        """Begin again at the first ceiling."""
+        """Reset the ceiling to its initial value."""
         self.tries = 0

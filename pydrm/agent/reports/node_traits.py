@@ -1,7 +1,7 @@
 """
-`NodeTraits`: tells the cluster the kinds, callbacks and labels of this node, after each join and whenever that changes.
+Reports this node's kinds, callbacks and labels to the cluster, after each join and whenever they change.
 
-An app may register a callback after the start, and nothing announces that. So the names are compared once a second.
+An application may register a callback after startup without any notification, so the names are polled once a second.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ _TIMEOUT_S = 5.0
 
 class Abilities(msgspec.Struct, frozen=True):
     """
-    The names that the app of this node has registered, and the node's labels and capacity.
+    The names that this node's application has registered, and the node's labels and capacity.
 
     Attributes:
-        kinds, callbacks, hooks: Return the names that are registered now. Hooks are those for connections.
-        capacity: In proportion to other nodes.
+        kinds, callbacks, hooks: Return the currently registered names. The hooks are connection hooks.
+        capacity: The node's capacity relative to other nodes.
     """
 
     kinds: Callable[[], Iterable[str]]
@@ -59,11 +59,11 @@ class NodeTraits:
         self._woken = asyncio.Event()
 
     def look(self) -> None:
-        """Have `run` compare soon: this node has joined, or the protocol in force has changed."""
+        """Trigger a check, because this node has joined or the active protocol has changed."""
         self._woken.set()
 
     async def run(self) -> None:
-        """Tell the cluster after each join and each change, until cancelled."""
+        """Report the traits after each join and each change, until cancelled."""
         while True:
             self._woken.clear()
             await self.catch_up(_TIMEOUT_S)
@@ -74,10 +74,10 @@ class NodeTraits:
                 pass
 
     async def catch_up(self, timeout: float) -> None:
-        """Tell the cluster what has changed; return when it knows that, or after *timeout* seconds."""
+        """Report any changes, and wait up to *timeout* seconds for the cluster to apply them."""
         command = self._due()
         if command is not None:
-            await self._tell(command, timeout)
+            await self._report(command, timeout)
 
     def _due(self) -> Describe | None:
         state, incarnation = self._cluster.state, self._incarnation()
@@ -94,11 +94,11 @@ class NodeTraits:
         )
         return command if state.traits.get(self._node) != traits_of(command) else None
 
-    async def _tell(self, command: Describe, timeout: float) -> None:
+    async def _report(self, command: Describe, timeout: float) -> None:
         try:
             answer = await self._cluster.propose(command, timeout=timeout)
         except DrmError as error:
-            logger.debug("cannot tell what this node can hold: %s", error, extra=event("node.describing"))
+            logger.debug("cannot report this node's capabilities: %s", error, extra=event("node.describing"))
             return
         if isinstance(answer, Refused):
-            logger.debug("the cluster refused what this node can hold: %s", answer, extra=event("node.describing"))
+            logger.debug("the cluster rejected this node's capabilities: %s", answer, extra=event("node.describing"))

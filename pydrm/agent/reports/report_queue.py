@@ -1,10 +1,10 @@
 """
-`ReportQueue`: reports on many handles, in one proposal at a time.
+Batches reports about many handles, with one proposal in flight at a time.
 
-Reports that come while a proposal is under way wait, and go together in the next one. So a busy node sends few large
-commands, and an idle one sends small ones at once. Of several reports on one token only the newest is kept. A proposal
-without an answer is repeated, so every report must be safe to repeat. When the node stops by itself, nothing more is
-proposed: the cluster learns the rest when the lease is over.
+Reports that arrive while a proposal is in flight are sent together in the next one. A busy node therefore sends a few
+large commands, and an idle node sends small ones immediately. Only the latest report per token is kept. Proposals
+without a response are retried, so reports must be idempotent. If the node stops on its own, nothing more is proposed,
+and the cluster catches up when the lease expires.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from pydrm.system.log import event, get_logger
 
 logger = get_logger("pydrm.agent.outbox")
 
-# Well below the longest request that the engine takes, so that a large command does not keep others waiting.
+# Well below the engine's maximum request size, so that a large command doesn't delay others.
 BATCH_BYTES_MAX = 128 * 1024
 BATCH_ITEMS_MAX = 256
 
-# So many are not worth waiting for more. An entry of the log costs about as much as ten of them, and a renewal that
-# comes behind hundreds of them may be late on a busy machine.
+# Stop waiting for more items at this size. A log entry costs about as much as ten items, and a renewal queued behind
+# hundreds of them may be late on a busy machine.
 BATCH_ITEMS_ENOUGH = 100
 
 
@@ -43,7 +43,7 @@ P = TypeVar("P")
 
 
 def fitting(items: Iterable[P]) -> list[P]:
-    """Return the first of *items* that fit into one command together; at least one, if there is any."""
+    """Return the longest prefix of *items* that fits into one command, but at least one item if there are any."""
     batch: list[P] = []
     size = 0
     for item in items:
@@ -59,14 +59,14 @@ def fitting(items: Iterable[P]) -> list[P]:
 class ReportQueue(Generic[T]):
     """
     Args:
-        command: Makes one command of a batch.
-        is_due: Whether an item still has to be proposed; asked right before.
+        command: Builds a command from a batch.
+        is_due: Returns whether an item still needs to be proposed. Called right before proposing.
         on_done: Called with each batch that took effect.
-        gather_s: How many seconds to wait for more items before a proposal that nothing waits for.
-        gather_most_s: And how many at most while *more_come*.
-        more_come: Whether more items are likely to come soon.
-        is_awaited: Whether something waits for an item to take effect.
-        gather_awaited_s: How many seconds to wait at most then.
+        gather_s: How many seconds to wait for more items if no item is urgent.
+        gather_most_s: The maximum wait while *more_come* returns True.
+        more_come: Returns whether more items are likely to arrive soon.
+        is_awaited: Returns whether an item is urgent, because something is waiting for it to take effect.
+        gather_awaited_s: The maximum wait if an item is urgent.
     """
 
     def __init__(
@@ -100,22 +100,22 @@ class ReportQueue(Generic[T]):
         self._any = asyncio.Event()
 
     def put(self, item: T) -> None:
-        """Have *item* proposed. It replaces an older item on the same token."""
+        """Queue *item*, replacing any older item with the same token."""
         if self._items.get(item.token) != item:
             self._items[item.token] = item
             self._any_awaited = self._any_awaited or self._is_awaited(item)
             self._any.set()
 
     def holds(self, token: int) -> bool:
-        """Whether an item on *token* waits or is being proposed."""
+        """Return whether an item for *token* is queued or in flight."""
         return token in self._items
 
     def clear(self) -> None:
-        """Drop all items: they belong to an incarnation that is over."""
+        """Drop all items, because their incarnation has ended."""
         self._items.clear()
 
     async def run(self) -> None:
-        """Propose items until cancelled, or until the node can propose nothing any more."""
+        """Propose items until cancelled or until the node stops."""
         while True:
             if not self._items:
                 self._any.clear()
@@ -131,9 +131,9 @@ class ReportQueue(Generic[T]):
                         del self._items[item.token]
                 self._on_done(self._batch)
             elif answer is not None:
-                # Most often the incarnation is over. Then `joined` is called soon, and clears this queue.
+                # Usually the incarnation has ended, in which case `joined` soon clears this queue.
                 logger.info(
-                    "%s was refused: %s",
+                    "%s was rejected: %s",
                     type(self._command(())).__name__,
                     answer.reason.value,
                     extra=event("request.refused"),
@@ -168,9 +168,7 @@ class ReportQueue(Generic[T]):
         return self._command(tuple(self._batch)) if self._batch else None
 
     def _due_items(self, over: list[int]) -> Iterator[T]:
-        """
-        Yield the items that are due, as they are asked for. Tokens of items that are not due any more go to *over*.
-        """
+        """Lazily yield the items that are due, and append the tokens of obsolete items to *over*."""
         for token, item in self._items.items():
             if self._is_due(item):
                 yield item
@@ -178,7 +176,7 @@ class ReportQueue(Generic[T]):
                 over.append(token)
 
     def _move_to_end(self, batch: Iterable[T]) -> None:
-        """Move *batch* to the end, so that items which are refused do not keep the rest waiting."""
+        """Move *batch* to the end of the queue, so that rejected items don't block the rest."""
         for item in batch:
             if self._items.get(item.token) is item:
                 self._items[item.token] = self._items.pop(item.token)

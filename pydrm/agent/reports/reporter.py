@@ -2,7 +2,7 @@
 `Reporter`: reports on this node's handles to the cluster.
 
 It reports releases, changes of condition, and resources that this node gives up. All are level-triggered: each is
-proposed for as long as the state does not show it, and repeating it does no harm.
+proposed until the state reflects it, and is idempotent.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from pydrm.core.state.records.assignments import AssignmentKey, Phase
 from pydrm.system.clock import Clock, Random
 
 GATHER_S = 0.003
-# Until a release is applied nobody holds the resource. A report only lets a former holder go on. If nothing moves,
-# nothing waits for reports. Then fewer and larger ones save much processor time while thousands of resources open.
+# A resource has no holder until its release is applied, whereas a report only unblocks a previous holder. If nothing is
+# moving, reports aren't urgent, and larger batches save a lot of CPU time while thousands of resources open.
 RELEASE_GATHER_MOST_S = 0.02
 AWAITED_GATHER_MOST_S = 0.04
 REPORT_GATHER_MOST_S = 0.25
@@ -31,8 +31,8 @@ class Reporter:
     Args:
         is_released: Whether a release still has to be proposed.
         on_released: Called with the assignments whose release took effect.
-        opens, closes: Whether any handle is opening now, or closing.
-        quarantine_s: How long the cluster is to leave a resource alone that no node could open.
+        opens, closes: Return whether any handle is currently opening or closing.
+        quarantine_s: How long to quarantine a resource that no node could open.
     """
 
     def __init__(
@@ -94,8 +94,8 @@ class Reporter:
     def joined(self, incarnation: int) -> None:
         """Report as *incarnation* from now on, and drop the reports of the older one."""
         self._incarnation = incarnation
-        for outbox in (self._releases, self._reports, self._failures):
-            outbox.clear()
+        for queue in (self._releases, self._reports, self._failures):
+            queue.clear()
 
     def release(self, handle: HandleRef) -> None:
         """Propose the release of *handle*, which is closed or was never opened, and never will be again."""
@@ -106,12 +106,12 @@ class Reporter:
         self._reports.put(report)
 
     def report_new(self, report: HandleReport) -> None:
-        """Report a new handle, unless the state already shows the same condition, as it does most often."""
+        """Report a new handle, unless the state already shows the same condition, which is the common case."""
         if self._reports.holds(report.token) or self._is_news(report):
             self._reports.put(report)
 
     def give_up(self, failure: Failure) -> None:
-        """Ask the cluster to have another node try."""
+        """Ask the cluster to try the resource on another node."""
         self._failures.put(failure)
 
     async def run(self) -> None:
@@ -122,7 +122,7 @@ class Reporter:
             tasks.create_task(self._failures.run(), name="pydrm failures")
 
     def _is_awaited(self, report: HandleReport) -> bool:
-        """Whether a former holder may wait for *report*, to let go of this resource or of the next ones."""
+        """Return whether a previous holder may be waiting for *report* before it releases this or other resources."""
         state = self._cluster.state
         if state.index.moving:
             return True
@@ -140,7 +140,7 @@ class Reporter:
         return said != (report.condition, report.detail, report.next_try_ms)
 
     def _is_kept(self, failure: Failure) -> bool:
-        """Whether the state still has this node as the holder."""
+        """Return whether this node is still the holder according to the state."""
         assignment = self._cluster.state.assignments.get((failure.resource, failure.slot))
         holder = assignment.holder if assignment is not None and assignment.phase is Phase.HELD else None
         return holder is not None and holder.token == failure.token

@@ -1,8 +1,8 @@
 """
-`SlowCalls`: shows resources whose callback has been at work for long, in the log and with the resource.
+Reports long-running callbacks, in the logs and in the resource's status.
 
-While a callback runs, its resource gets no other message, and nothing else tells a callback that hangs from a third
-party that is silent.
+A resource receives no other messages while its callback is running. Without this report, a hanging callback would look
+the same as a silent third party.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ logger = get_logger(__name__)
 SLOW_CALL_S = 10.0
 LOOK_S = 5.0
 
-# An app whose callbacks are always slow gets one warning for each resource in this time.
+# Warn at most once per resource in this interval, in case the application's callbacks are always slow.
 QUIET_S = 600.0
 
-SLOW = f"a callback has been at work for more than {SLOW_CALL_S:g} s"
-LOST = "connection lost; it is opened again when the callback has returned, which is still at work"
+SLOW = f"a callback has been running for more than {SLOW_CALL_S:g} s"
+LOST = "connection lost; it will be reopened when the running callback returns"
 
 
 class _Shown(msgspec.Struct, frozen=True):
@@ -42,7 +42,7 @@ class _Shown(msgspec.Struct, frozen=True):
 
 class SlowCalls:
     """
-    On the app's loop. It looks from time to time, because a timer for each call would cost more than most calls.
+    Polls on the application's event loop, because a timer per call would cost more than most calls do.
 
     Args:
         handle: Returns the valid handle of a resource under a token, or None.
@@ -58,7 +58,7 @@ class SlowCalls:
         self._warned: dict[str, float] = {}
 
     async def run(self) -> None:
-        """Look every `LOOK_S` until cancelled."""
+        """Check every `LOOK_S` seconds until cancelled."""
         while True:
             await self._clock.sleep(LOOK_S)
             self._look(self._clock.now())
@@ -92,4 +92,4 @@ class SlowCalls:
             self._warned = {id: at for id, at in self._warned.items() if now - at < QUIET_S} | {call[0]: now}
             fields = {"resource": call[0], "token": token, "node": handle.hold.node}
             remark = LOST if is_lost else SLOW
-            logger.warning("%s, and the resource gets no other message", remark, extra=event("callback.slow", fields))
+            logger.warning("%s; further messages are delayed", remark, extra=event("callback.slow", fields))

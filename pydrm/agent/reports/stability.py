@@ -1,14 +1,14 @@
 """
-`Stability`: decides when the cluster may forget which nodes gave a resource up.
+Decides when the cluster may forget which nodes gave a resource up.
 
-Balancing leaves a resource where it is for as long as a failure of another node is remembered. Once it is forgotten,
-the resource may be moved to that node again. A node that lacks a callback gives up everything that it is given, so each
-attempt closes a connection that works. Therefore
+Rebalancing doesn't move a resource while another node's failure is remembered. Once that is forgotten, the resource may
+move to that node again. A node that lacks a callback gives up every resource that it is assigned, so each such move
+closes a working connection. Therefore:
 
-- a failure of another living node is remembered for `REMEMBERED_S`;
-- the failure of a node that has left or joined anew is forgotten once the resource stays open here;
-- so is each failure if this node gave the resource up itself: then it was the third party that was away, and as long as
-  that is remembered, one more failure is enough for a quarantine.
+- The failure of another live node is remembered for `REMEMBERED_S`.
+- The failure of a node that is down or has rejoined is forgotten once the resource is stable on this node.
+- If this node itself gave the resource up earlier, all failures are forgotten once it is stable. The third party must
+  have been down, and while the failures are remembered, a single new one would trigger a quarantine.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from pydrm.agent.handles.handle import STABLE_S, Handle
 from pydrm.agent.handles.reconcile import HandleStage
 from pydrm.system.clock import Clock
 
-# Longer than most rolling deploys. A resource is closed for an attempt on another node at most once in this time, and a
-# node whose fault is over gets the resources that it gave up back at the latest then.
+# Longer than most rolling deploys. A resource is interrupted for an attempt on another node at most once in this
+# interval, and a node that has recovered gets its resources back after this long at the latest.
 REMEMBERED_S = 600.0
 
 
 class Stability:
-    """On the app's loop. It has the open handles of resources that some node gave up, which are few."""
+    """Watches the few open handles whose resource some node gave up. Runs on the application's event loop."""
 
     def __init__(self, cluster: Cluster, clock: Clock) -> None:
         self._cluster = cluster
@@ -35,14 +35,14 @@ class Stability:
         self._woken = asyncio.Event()
 
     def opened(self, handle: Handle) -> None:
-        """Watch *handle*, which is open, if a node gave its resource up: it may prove that it works. Idempotent."""
+        """Start watching the open *handle* if some node gave its resource up. Idempotent."""
         assignment = self._cluster.state.assignments.get(handle.key)
         if assignment is not None and assignment.failed and handle not in self._since:
             self._since[handle] = self._clock.now()
             self._woken.set()
 
     async def run(self) -> None:
-        """Look at the handles every `STABLE_S` until cancelled."""
+        """Check the handles every `STABLE_S` seconds until cancelled."""
         while True:
             if not self._since:
                 self._woken.clear()
@@ -53,7 +53,7 @@ class Stability:
                     del self._since[handle]
 
     def _is_over(self, handle: Handle, since: float) -> bool:
-        """Prove *handle* if it is time; return whether nothing is left to do for it."""
+        """Mark *handle* as proven if it qualifies, and return whether it no longer needs watching."""
         state = self._cluster.state
         assignment = state.assignments.get(handle.key)
         if assignment is None or not assignment.failed or assignment.holder_under(handle.token) is None:

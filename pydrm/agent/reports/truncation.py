@@ -10,26 +10,26 @@ from __future__ import annotations
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
 from pydrm.text.escaping import one_line
 
-# Of different errors, so many are told, the newest.
-_TOLD = 4
+# How many distinct errors are listed. The newest are kept.
+_LISTED_MAX = 4
 
 
 def shown(text: str) -> str:
-    """Return the beginning of *text* on one line, at most `REASON_CHARACTERS_MAX` characters, all of them harmless."""
+    """Return *text* as a single sanitized line of at most `REASON_CHARACTERS_MAX` characters."""
     return one_line(encodable(text[:REASON_CHARACTERS_MAX]))[:REASON_CHARACTERS_MAX]
 
 
 def encodable(text: str) -> str:
-    """Return *text* with a question mark for each character that UTF-8 does not have."""
+    """Return *text* with a question mark in place of each character that can't be encoded as UTF-8."""
     return text if text.isascii() else text.encode("utf-8", "replace").decode()
 
 
 def message_of(error: BaseException) -> str:
-    """Return the text of *error* on one line, uncut; "" if it has none. Never raises."""
+    """Return the full message of *error* on one line, or "" if it has none. Never raises."""
     try:
         return one_line(encodable(str(error)))
-    except Exception as failure:  # noqa: BLE001 (the border to code that is not ours: its `__str__` may do anything)
-        return f"(its text cannot be read: {type(failure).__name__})"
+    except Exception as failure:  # noqa: BLE001 (a foreign `__str__` may raise anything)
+        return f"(str() failed: {type(failure).__name__})"
 
 
 class Errors:
@@ -46,13 +46,13 @@ class Errors:
         self._texts: tuple[str, ...] = ()
 
     def note(self, text: str) -> None:
-        """Note one more failure. *text* is one line."""
+        """Record a failure. *text* must be a single line."""
         self._count += 1
         if text not in self._texts:
-            self._texts = (*self._texts, text)[-_TOLD:]
+            self._texts = (*self._texts, text)[-_LISTED_MAX:]
 
     def __str__(self) -> str:
         begin = f"{self._count} failure{'s' if self._count != 1 else ''}: "
-        # Each text has the same room, so that a long one does not hide the others.
+        # Every message gets the same space, so that a long one doesn't hide the others.
         room = (REASON_CHARACTERS_MAX - len(begin)) // max(len(self._texts), 1) - len(", ")
         return begin + ", ".join(text if len(text) <= room else f"{text[: room - 1]}…" for text in self._texts)

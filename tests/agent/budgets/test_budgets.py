@@ -236,7 +236,7 @@ def test_a_resource_that_waits_for_its_budget_shows_that() -> None:
         third.node("a")
         company.limit(API, connects_per_s=0.5)
         company.add("r", "s", group=API)
-        await until(lambda: company.claim("s").detail == f"waits for the budget of {API}")
+        await until(lambda: company.claim("s").detail == f"waiting for the budget of {API}")
         assert company.condition("s") is Condition.OPENING
 
         await until(lambda: company.is_open("r", "s"))
@@ -587,7 +587,7 @@ def test_a_resource_of_a_group_that_is_held_back_shows_that() -> None:
 
         company.add("s", group=API)
 
-        await until(lambda: company.claim("s").detail == f"waits because {API} is held back: refused with 429")
+        await until(lambda: company.claim("s").detail == f"waiting for the cooldown of {API}: refused with 429")
 
     play(scene)
 
@@ -595,8 +595,8 @@ def test_a_resource_of_a_group_that_is_held_back_shows_that() -> None:
 @pytest.mark.parametrize(
     ("reason", "shown"),
     [
-        ("", f"closed for lunch; waits because {API} is held back"),
-        ("closed for lunch", f"waits because {API} is held back: closed for lunch"),
+        ("", f"closed for lunch; waiting for the cooldown of {API}"),
+        ("closed for lunch", f"waiting for the cooldown of {API}: closed for lunch"),
     ],
 )
 def test_a_resource_that_has_failed_shows_why_also_while_it_is_held_back(reason: str, shown: str) -> None:

@@ -350,7 +350,7 @@ def test_a_time_in_the_future_is_refused_before_anything_is_proposed(ahead_s: fl
         company.add("r")
         await until(lambda: company.is_open("r"))
 
-        with pytest.raises(InvalidResource, match=r"until.*due now, in seconds since the epoch"):
+        with pytest.raises(InvalidResource, match=r"until.*Unix timestamp that is not in the future"):
             await handlers.holds["r"].raise_watermark(asyncio.get_running_loop().time() + ahead_s)
         assert raised(company) == []
 

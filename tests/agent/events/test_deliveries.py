@@ -181,7 +181,7 @@ def test_an_incarnation_that_was_ended_is_refused():
 
     async def scene() -> None:
         access = house.deliveries.access("hook", 1)
-        with pytest.raises(Fenced, match="was refused"):
+        with pytest.raises(Fenced, match="was rejected"):
             await access.settle(access.take()[0], 1, Verdict.DELIVERED)
 
     play(house, scene)

@@ -14,7 +14,7 @@ from pydrm import ConfigurationError, event_id
 @pytest.mark.parametrize("parts", [(), (None,), ("orders", None)])
 def test_parts_that_name_no_event_are_refused(parts: Any) -> None:
     """Otherwise all events of `event_id("orders", row.get("id"))` are one, if the rows have no id."""
-    with pytest.raises(ConfigurationError, match="publish makes a new id"):
+    with pytest.raises(ConfigurationError, match="let publish generate one"):
         event_id(*parts)
 
 

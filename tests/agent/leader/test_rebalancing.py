@@ -1,8 +1,8 @@
-"""`EvennessWatch`: when the leader has nodes get their share."""
+"""`RebalanceWatch`: when the leader has nodes get their share."""
 
 from __future__ import annotations
 
-from pydrm.agent.leader.rebalancing import EvennessWatch
+from pydrm.agent.leader.rebalancing import RebalanceWatch
 from pydrm.core.commands.nodes import Cordon, Even, Trust, Uncordon
 from pydrm.core.commands.request import Command
 from tests.core.house import House, house
@@ -16,7 +16,7 @@ class Leader:
     def __init__(self, built: House, even_after_s: float = AFTER_S) -> None:
         self.house = built
         self.now = 1000.0
-        self.watch = EvennessWatch(even_after_s)
+        self.watch = RebalanceWatch(even_after_s)
         self.watch.restored(built.state, self.now)
         apply = built.apply
 

@@ -104,7 +104,7 @@ def test_the_log_tells_what_is_waited_for_if_that_lasts(caplog: pytest.LogCaptur
 
     assert soon == []
     [message] = caplog.messages
-    assert message.startswith(f"protocol {PROTOCOL} waits: {NAMES[-1]} has a vote and never joined")
+    assert message.startswith(f"protocol {PROTOCOL} is pending: {NAMES[-1]} has a vote and never joined")
 
 
 def test_after_an_upgrade_the_protocol_waits_for_a_day():
@@ -116,8 +116,7 @@ def test_after_an_upgrade_the_protocol_waits_for_a_day():
 
     assert (before, upgrade.protocol) == (OLD, PROTOCOL)
     assert waits_for == (
-        "all nodes must have been able to apply it for a day, which is over in 70 min; "
-        "to have it now: pydrm upgrade finish"
+        "all nodes must have supported it for a day (70 min left); to activate it now: pydrm upgrade finish"
     )
 
 

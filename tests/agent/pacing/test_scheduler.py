@@ -150,10 +150,10 @@ def test_few_are_opened_and_handed_over_while_the_lease_runs_short() -> None:
         these.queue_to_close((f"s{token}", 0), 100 + token, moves=True)
 
     found = []
-    for spares in (True, False):
-        while (turn := these.next_to_open(spares=spares)) is not None:
+    for lease_is_low in (True, False):
+        while (turn := these.next_to_open(lease_is_low=lease_is_low)) is not None:
             these.opening(turn[1], now=100.0)
-        while (turn := these.next_to_close(100.0, spares=spares)) is not None:
+        while (turn := these.next_to_close(100.0, lease_is_low=lease_is_low)) is not None:
             these.closing(turn[1])
         found.append((len(these._opening), len(these._closing)))
 

@@ -54,8 +54,7 @@ def test_a_callback_that_is_at_work_for_long_is_shown_until_it_returns(caplog: p
     assert [(record.resource, record.getMessage()) for record in caplog.records] == [
         (
             "r",
-            "a callback has been at work for more than 10 s, and the resource gets no other message "
-            "resource=r token=3 node=a",
+            "a callback has been running for more than 10 s; further messages are delayed resource=r token=3 node=a",
         )
     ]
 
@@ -85,5 +84,5 @@ def test_a_resource_whose_connection_is_lost_is_not_shown_as_open_because_a_call
 
     play(scene)
     assert [record.getMessage() for record in caplog.records] == [
-        f"{LOST}, and the resource gets no other message resource=r token=3 node=a"
+        f"{LOST}; further messages are delayed resource=r token=3 node=a"
     ]

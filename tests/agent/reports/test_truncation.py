@@ -35,7 +35,7 @@ def test_what_is_shown_is_short_and_can_be_encoded(text: str, as_shown: str) -> 
 
 
 def test_an_error_that_fails_to_say_anything_is_told_of_all_the_same() -> None:
-    assert message_of(Mute()) == "(its text cannot be read: ValueError)"
+    assert message_of(Mute()) == "(str() failed: ValueError)"
     assert message_of(OSError("no file \udcff")) == "no file ?"
 
 
