@@ -231,7 +231,7 @@ class Limiter:
         )
 
     async def run(self) -> None:
-        """Propose permits and holdbacks until cancelled."""
+        """Propose permits and cooldowns until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             self._tasks = tasks
             tasks.create_task(self.permits.run(), name="pydrm permits")

@@ -196,7 +196,7 @@ class GroupQueue:
             else:
                 self._blocked_since = None
                 if state is None or not state.budget.connects_per_s:
-                    # Otherwise the end of a holdback would let a thousand handles connect at the same instant.
+                    # Otherwise the end of a cooldown would let a thousand handles connect at the same instant.
                     await self._clock.sleep(_POLL_S)
 
     async def _begin(self) -> None:

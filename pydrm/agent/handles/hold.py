@@ -1,5 +1,5 @@
 """
-`Hold`: a handler's view of one assignment.
+A handler's view of one assignment.
 
 Validity is computed from the lease deadline and the clock on every access. A flag wouldn't be safe, because the event
 loop might clear it too late after the lease expires.

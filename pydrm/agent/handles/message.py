@@ -1,5 +1,5 @@
 """
-`Message`: data that a handler delivers to the app, with the hold under which it arrived.
+Data that a handler delivers to the application, together with the hold under which it arrived.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 """
-`Staggering`: planned moves close the resources of one anti-affinity group (`apart`) one at a time. Sans I/O.
+Makes planned moves close the resources of one anti-affinity group (`apart`) one at a time. Sans I/O.
 
 The state machine may begin several moves of a group at once. Each holder keeps its resource open until its turn. All
 nodes apply the same log, so they agree on the order without a message or a replicated record.

@@ -1,5 +1,5 @@
 """
-`Reporter`: reports on this node's handles to the cluster.
+Reports on this node's handles to the cluster.
 
 It reports releases, changes of condition, and resources that this node gives up. All are level-triggered: each is
 proposed until the state reflects it, and is idempotent.
