@@ -27,7 +27,7 @@ from pydrm.agent.handles.secret_policy import Guarded, SecretPolicy
 from pydrm.agent.handles.services import LedgerAccess
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
-from pydrm.agent.move_log.move_log import MoveLog
+from pydrm.agent.move_log import MoveLog
 from pydrm.agent.pacing.scheduler import HandleScheduler, Reopening
 from pydrm.agent.pacing.staggering import Staggering
 from pydrm.agent.reports.backoff import Backoff

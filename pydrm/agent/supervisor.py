@@ -23,7 +23,7 @@ from pydrm.agent.leader.timers import TimerRecovery
 from pydrm.agent.leader.upgrade import UpgradeWait
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease, LeaseKeeper, Step
-from pydrm.agent.move_log.move_log import MoveLog, MoveTracker, warn_of_suspects
+from pydrm.agent.move_log import MoveLog, MoveTracker, warn_of_suspects
 from pydrm.agent.pacing.staggering import Staggering
 from pydrm.core.commands.handles import Report
 from pydrm.core.commands.nodes import Expire, Join, Renew

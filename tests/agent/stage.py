@@ -31,7 +31,7 @@ from pydrm.agent.leader.budgets import BudgetWatch
 from pydrm.agent.leader.quarantines import QuarantineWatch
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
-from pydrm.agent.move_log.move_log import MoveLog
+from pydrm.agent.move_log import MoveLog
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.codec import definition_of, encode_command
 from pydrm.core.commands.budgets import SetBudget

@@ -19,7 +19,7 @@ from pydrm.agent.events.due import DueDeliveries
 from pydrm.agent.handles.kind import Kind, Kinds
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
-from pydrm.agent.move_log.move_log import MoveLog
+from pydrm.agent.move_log import MoveLog
 from pydrm.agent.supervisor import Supervisor
 from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.commands.handles import HandleRef, HandleReport, Release, Report

@@ -31,7 +31,7 @@ from pydrm.agent.handles.services import LedgerAccess
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
 from pydrm.agent.lease.watchdog import Watchdog
-from pydrm.agent.move_log.move_log import MoveLog
+from pydrm.agent.move_log import MoveLog
 from pydrm.agent.relay.relay import Relay
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.node_traits import Abilities, NodeTraits

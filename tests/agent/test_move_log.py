@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pydrm.agent.move_log.move_log import MoveLog, MoveTracker
+from pydrm.agent.move_log import MoveLog, MoveTracker
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 

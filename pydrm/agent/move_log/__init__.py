@@ -1,1 +1,0 @@
-"""Log records about resources that changed their holder, and why."""
