@@ -32,5 +32,5 @@ def test_a_name_is_given_once() -> None:
     callbacks = Callbacks()
     callbacks.register("trades", on_trade)
 
-    with pytest.raises(ConfigurationError, match="registered already"):
+    with pytest.raises(ConfigurationError, match="already registered"):
         callbacks.register("trades", on_trade)
