@@ -20,6 +20,7 @@ from pydrm.errors import ConfigurationError, InvalidResource
 from pydrm.handlers.built_in import BUILT_IN
 from pydrm.handlers.fields.reader import COMMON_FIELDS
 from pydrm.handlers.fields.template import names_in
+from pydrm.kinds.described import DescribedResource
 from pydrm.system.log import event, get_logger
 from pydrm.text.confusables import remark_on_id
 from pydrm.text.doc_pages import see
@@ -184,7 +185,10 @@ def _validated(resource: Resource, kind: Kind) -> Resource:
             if converted is value:
                 raise
             before = error
-        resource = Resource.from_dict({**resource.to_dict(), before.field: converted})
+        plain = Resource.from_dict({**resource.to_dict(), before.field: converted})
+        # Keep a typed class, because new fields are strict only there.
+        cls = type(resource) if isinstance(resource, DescribedResource) else Resource
+        resource = cls.as_kept(plain.id, plain.kind, plain.weight, plain.overlap, dict(plain.fields))
 
 
 def _seconds(text: str) -> float | str:

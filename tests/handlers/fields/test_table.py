@@ -81,3 +81,13 @@ def test_only_released_fields_are_marked_strict_or_lenient(kind, strict, lenient
     """Declare a new field with `Field(...)` instead of changing this list."""
     assert len(kind.table.strict) == strict
     assert {name for name, field in kind.table.rows.items() if field.lenient == "always"} == lenient
+
+
+@pytest.mark.parametrize("fields", [{"max_age": "2h"}, {"max_age": -5, "idle_timeout": "10s"}])
+def test_a_new_field_stays_strict_after_add_converts_a_duration(fields, monkeypatch):
+    monkeypatch.setitem(WebsocketKind.table.rows, "max_age", NEW.rows["max_age"])
+    builder = ResourceManager(cluster="orders", node="a")._builder
+
+    builder.validate(plain(**fields))
+    with pytest.raises(InvalidResource, match="'max_age': must be a duration"):
+        builder.validate(typed(**fields))
