@@ -206,10 +206,13 @@ class Raft:
     def submit(self, entry: bytes) -> None:
         """Have the leader append *entry*. It may be lost on the way, and no error tells."""
         assert len(entry) <= ENTRY_BYTES_MAX
-        if self.is_leader and changes_voters(entry):
+        if not changes_voters(entry):
+            self._core.submit(entry)
+        elif self.is_leader:
             self._changes.submit(entry)
         else:
-            self._core.submit(entry)
+            # Not queued: after a stall this node may lead, and the core would append the change unchecked.
+            self._core.forward(entry)
 
     # --- who votes ---------------------------------------------------------------------------------------------------
 
@@ -368,11 +371,11 @@ class Raft:
     def _receive_append(self, peer: str, frame: Append) -> None:
         for command, _, _ in frame.entries:
             _check(command)
-        if frame.term < self.term and self.votes:
-            # This node stood for election, and the leader never heard of it. The core would not answer, and the leader
-            # would go on: this node could not follow it, and would be refused each pre-vote. The request for a vote has
-            # an empty log, so it cannot be granted; but its term makes the leader step down. etcd's Raft answers an
-            # Append of an old term under pre-vote for the same reason.
+        if frame.term < self.term:
+            # The leader missed an election that raised this node's term. The core would ignore the leader forever, and
+            # this node cannot start another election: its pre-votes are rejected, or it has lost its vote since. This
+            # RequestVote has an empty log and cannot be granted, but its term makes the leader step down. etcd's Raft
+            # responds to an Append of an old term under pre-vote for the same reason.
             self.outbox.append((peer, RequestVote(self.term, 0, 0)))
             return
         if frame.term >= self.term:

@@ -112,6 +112,12 @@ class Core:
         self._journal.add(REGULAR + entry, self._journal.last_index + 1, self.term)
         self._syncobj._SyncObj__sendAppendEntries()
 
+    def forward(self, entry: bytes) -> None:
+        """On a follower, send *entry* to the leader now, bypassing the queue. It is dropped if there is no leader."""
+        self._syncobj._checkCommandsToApply()
+        if (leader := self._syncobj._getLeader()) is not None:
+            self._transport.send(leader, {"type": "apply_command", "command": REGULAR + entry})
+
     # --- elections ---------------------------------------------------------------------------------------------------
 
     @property

@@ -16,6 +16,7 @@ import pytest
 from msgspec.structs import replace
 from pysyncobj import SyncObj
 
+from pydrm.core.codec import changes_voters
 from pydrm.engine.disk.journal import FIRST_INDEX, Journal
 from pydrm.engine.links.frames import (
     Append,
@@ -775,3 +776,60 @@ def test_a_node_that_starts_leaves_the_leader_alone():
 
     assert world.leaders == ["a"]
     assert world.members["a"].running.term == term
+
+
+# --- changes of the voters under stalls and lost messages -------------------------------------------------------------
+
+
+def test_a_change_that_a_stalled_follower_submitted_is_not_appended_when_it_leads(monkeypatch: pytest.MonkeyPatch):
+    """Two uncommitted changes in a log would make a restarted node apply the first one."""
+    world = led_by_a("abcde")
+    a, b = world.members["a"], world.members["b"]
+    first = world.change_voters("a", "e")
+    tick(world, "a")
+    deliver(world, "a", "b")
+    tick(world, "b")
+    deliver(world, "b", "a")
+    a.running.transfer_leadership("b")
+    tick(world, "a")
+    world.deliver("a", "b")
+    for name in "cde":
+        world.cut("a", name)
+    world.change_voters("b", "d")
+
+    with monkeypatch.context() as stalled:
+        # PySyncObj leaves its queue alone if 90 ms pass between two readings of the clock.
+        stalled.setattr(b.running._core._syncobj, "_checkCommandsToApply", lambda: None)
+        tick(world, "b")
+    for name in "cd":
+        deliver(world, "b", name)
+        world.deliver(name, "b")
+    tick(world, "b")
+
+    assert b.running.is_leader
+    assert [command[1:] for command, _, _ in b.journal[:] if changes_voters(command[1:])] == [first]
+
+
+def test_a_candidate_that_learns_of_its_removal_follows_the_leader_again():
+    """Its term is above the leader's, and without a vote it starts no election that would make the leader notice."""
+    world = led_by_a("abcd")
+    a, d = world.members["a"], world.members["d"]
+    world.change_voters("a", "d")
+    tick(world, "a")
+    deliver(world, "a", "d")
+    tick(world, "d")
+    d.running._elections.stand()
+    world.isolate("d")
+    world.calm(0.5)
+    world.link("b", "d")
+    world.calm(1.0)
+    assert not d.running.votes
+    assert d.running.term > a.running.term
+
+    for name in "ac":
+        world.link(name, "d")
+    world.calm(2.0)
+    command = world.submit(world.leaders[0])
+    world.calm(0.5)
+
+    assert d.applied[-1][1] == command
