@@ -16,7 +16,7 @@ from __future__ import annotations
 from pydrm.core.codec import definition_of, resource_of
 from pydrm.engine.config import EngineConfig, EngineStatus
 from pydrm.engine.engine import REQUEST_BYTES_MAX, Engine
-from pydrm.engine.links.rpc_messages import LETTER_BYTES_MAX
+from pydrm.engine.links.rpc import LETTER_BYTES_MAX
 from pydrm.engine.links.tls import Security, TlsFiles
 from pydrm.engine.participant import Membership, Participant, Port, RaftStatus
 from pydrm.engine.runtime.host import Host, SystemHost

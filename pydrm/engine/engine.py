@@ -19,15 +19,13 @@ from pydrm.core.commands.settings import AddVoter, RemoveVoter
 from pydrm.core.state.answers import Answer, Done, Refused
 from pydrm.core.state.state import State
 from pydrm.engine.config import EngineConfig, EngineStatus
-from pydrm.engine.links.rpc import RpcRequest
-from pydrm.engine.links.rpc_messages import LETTER_BYTES_MAX
+from pydrm.engine.links.rpc import LETTER_BYTES_MAX, RpcRequest
 from pydrm.engine.participant import Participant
 from pydrm.engine.raft.raft import ENTRY_BYTES_MAX
 from pydrm.engine.replica import Replica
 from pydrm.engine.requests.proposals import Resolve
-from pydrm.engine.runtime.futures import Answers
 from pydrm.engine.runtime.host import Host, LoopThread
-from pydrm.engine.runtime.mailbox import Mailbox
+from pydrm.engine.runtime.mailbox import Answers, Mailbox
 from pydrm.errors import ClusterRefused, DrmError, Unavailable
 from pydrm.monitoring.instruments import Histogram
 from pydrm.system.log import event, get_logger

@@ -26,15 +26,14 @@ from pydrm.core.state.records.nodes import Incarnation
 from pydrm.core.state.state import State
 from pydrm.engine.applier import Applier
 from pydrm.engine.config import EngineConfig, EngineStatus
+from pydrm.engine.disk.slow_disk import FollowerLatency
 from pydrm.engine.disk.snapshots import Heading
 from pydrm.engine.links.frames import Append, Forward, Frame, Hello, NextIndex, RpcChunk, StateDigest
 from pydrm.engine.links.rpc import Rpc, RpcRequest
 from pydrm.engine.links.transport import Transport
 from pydrm.engine.membership.divergence import DigestExchange
-from pydrm.engine.membership.follower_latency import FollowerLatency
-from pydrm.engine.membership.leader_tracker import LeaderTracker
 from pydrm.engine.membership.members import Members
-from pydrm.engine.membership.raft_member import RaftMember
+from pydrm.engine.membership.raft_member import LeaderTracker, RaftMember
 from pydrm.engine.membership.stale_disks import StaleDisks, diverged
 from pydrm.engine.participant import Participant
 from pydrm.engine.raft.guards import LogDiverged

@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from pydrm.engine.links.link import Link
 from pydrm.engine.links.link_problems import LinkProblems
 from pydrm.engine.links.pending import PendingConnections
-from pydrm.engine.links.tls_policy import TlsPolicy
+from pydrm.engine.links.tls import TlsPolicy
 from pydrm.system.address import split_address
 from pydrm.system.clock import Clock, Random
 from pydrm.system.dns import numeric_host, resolve

@@ -35,8 +35,7 @@ from pydrm.engine.links.link import Link
 from pydrm.engine.links.link_problems import LinkProblems, printable
 from pydrm.engine.links.other_clusters import OtherClusters
 from pydrm.engine.links.pending import PendingConnections
-from pydrm.engine.links.tls import Security, Tls
-from pydrm.engine.links.tls_policy import TlsPolicy
+from pydrm.engine.links.tls import Security, Tls, TlsPolicy
 from pydrm.errors import ConfigurationError
 from pydrm.system.address import split_address
 from pydrm.system.clock import Clock, Random

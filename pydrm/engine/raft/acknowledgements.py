@@ -9,8 +9,7 @@ core only up to the last entry that is on the leader's disk, or that a majority 
 from __future__ import annotations
 
 from pydrm.engine.disk.journal import Journal
-from pydrm.engine.raft.peers import Peers
-from pydrm.engine.raft.syncobj import Core
+from pydrm.engine.raft.syncobj import Core, Peers
 
 
 class Acknowledgements:

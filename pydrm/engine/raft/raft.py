@@ -37,9 +37,8 @@ from pydrm.engine.raft import guards
 from pydrm.engine.raft.acknowledgements import Acknowledgements
 from pydrm.engine.raft.elections import Elections, StaggeredTimeouts
 from pydrm.engine.raft.messages import Message, from_core, heartbeat, to_core, wants_snapshot
-from pydrm.engine.raft.peers import Peers
 from pydrm.engine.raft.private_copy import Timing
-from pydrm.engine.raft.syncobj import Core
+from pydrm.engine.raft.syncobj import Core, Peers
 from pydrm.engine.raft.voter_changes import VoterChanges
 from pydrm.system.clock import Clock, Random
 

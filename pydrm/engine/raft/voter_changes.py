@@ -21,8 +21,7 @@ from pydrm.core.codec import changes_voters, voter_to_change
 from pydrm.engine.disk.journal import Journal
 from pydrm.engine.raft.acknowledgements import Acknowledgements
 from pydrm.engine.raft.elections import Elections
-from pydrm.engine.raft.peers import Peers
-from pydrm.engine.raft.syncobj import Core
+from pydrm.engine.raft.syncobj import Core, Peers
 
 _LACKING_MAX = 100  # entries; a new voter must be nearly up to date (Ongaro, 2014, section 4.2.1)
 

@@ -8,23 +8,28 @@ beside the app's, and the end of the process.
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import os
 import random
+import resource
 import secrets
+import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from itertools import count
 from typing import Any, Protocol
 
 from pydrm.engine.disk.disk import Disk
 from pydrm.engine.disk.local_disk import LocalDisk
-from pydrm.engine.runtime.descriptors import reserve_descriptors
-from pydrm.engine.runtime.gc_tuning import restore_gc, tune_gc
-from pydrm.engine.runtime.gil_yield import GilYield
+from pydrm.engine.runtime.interpreter import GilYield, restore_gc, tune_gc
 from pydrm.system.clock import Clock, Random, SystemClock
 from pydrm.system.debuggers import hide_from_debugger
 from pydrm.system.log import begin_queueing, end_queueing, never_wait, write_last_words
+
+# The table takes 8 bytes for each.
+DESCRIPTORS = 16_384
 
 
 class LoopThread(Protocol):
@@ -160,3 +165,21 @@ class _Threads:
                 # Not logged: a handler may hang. A check that fails each time is what tests are for.
                 wait_s = _CHECK_FAILED_S
             time.sleep(wait_s)
+
+
+def reserve_descriptors() -> None:
+    """
+    `reserve_descriptors`: makes room in the kernel's table of open files before connections need it.
+
+    Linux doubles that table when it is full. In a process with threads, the call that opens a socket then waits for all
+    processors (`synchronize_rcu` in `expand_fdtable`, fs/file.c). That stops the app's loop for 10 ms and more, several
+    times while a node gets its share. The table never shrinks.
+
+    Grow the table to `DESCRIPTORS`, or to the limit of the process. No descriptor stays open.
+    """
+    if sys.platform != "linux":
+        return
+    highest = min(resource.getrlimit(resource.RLIMIT_NOFILE)[0], DESCRIPTORS) - 1
+    with suppress(OSError), open(os.devnull, "rb") as null:
+        # F_DUPFD takes a free number, so no file of the app is replaced.
+        os.close(fcntl.fcntl(null, fcntl.F_DUPFD_CLOEXEC, highest))

@@ -11,11 +11,17 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from threading import Lock
-from typing import Any
+from typing import Any, TypeVar
 
+from pydrm.errors import Unavailable
 from pydrm.system.log import event, get_logger
 
 _log = get_logger("pydrm.engine.mailbox")
+
+
+_LOOK_S = 1.0
+
+T = TypeVar("T")
 
 
 class Mailbox:
@@ -51,3 +57,63 @@ class Mailbox:
                 call(*arguments)
             except Exception:  # noqa: BLE001 (a border: one call that fails must not stop the others)
                 _log.exception("a call from another thread failed: %r", call, extra=event("bug"))
+
+
+class Answers:
+    """
+    `Answers`: futures on the app's loop that the engine's thread resolves.
+
+    All share one mailbox, so that the loop is woken once for many answers. They share one timer too, because a timer
+    for each of some thousand requests would cost more than the requests themselves.
+
+    Belongs to the app's loop, except for `give`.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, *, missing: Callable[[], BaseException]) -> None:
+        """*missing* makes the error for a caller that got no answer in time."""
+        self._loop = loop
+        self._missing = missing
+        self._mailbox = Mailbox(loop)
+        self._deadlines: dict[asyncio.Future[Any], float] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    def future(self) -> asyncio.Future[Any]:
+        """
+        Return a new future for `give` and `wait`.
+
+        Raises:
+            Unavailable: Called on another loop, where the answer would wake nobody.
+        """
+        if asyncio.get_running_loop() is not self._loop:
+            message = "this was called on another event loop than the node's, where no answer would wake it"
+            raise Unavailable(f"{message}; use asyncio.run_coroutine_threadsafe with the node's loop")
+        return self._loop.create_future()
+
+    def give(self, future: asyncio.Future[Any], result: object) -> None:
+        """Resolve *future* with *result*, which may be an exception. May be called from any thread."""
+        self._mailbox.post(_end, future, result)
+
+    async def wait(self, future: asyncio.Future[T], timeout: float) -> T:
+        """Return the result of *future*. Raises the error of `missing` up to `_LOOK_S` after *timeout* seconds."""
+        self._deadlines[future] = self._loop.time() + timeout
+        if self._timer is None:
+            self._timer = self._loop.call_later(_LOOK_S, self._look)
+        try:
+            return await future
+        finally:
+            del self._deadlines[future]
+
+    def _look(self) -> None:
+        now = self._loop.time()
+        for future in [future for future, deadline in self._deadlines.items() if deadline <= now]:
+            _end(future, self._missing())
+        self._timer = self._loop.call_later(_LOOK_S, self._look) if self._deadlines else None
+
+
+def _end(future: asyncio.Future[Any], result: object) -> None:
+    if future.done():
+        return  # the caller was cancelled, or has its answer already
+    if isinstance(result, BaseException):
+        future.set_exception(result)
+    else:
+        future.set_result(result)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pydrm.engine.links.frames import PreVote, PreVoteAnswer
-from pydrm.engine.raft.prevote import PreVotes
+from pydrm.engine.raft.elections import PreVotes
 
 LOYALTY_S = 0.24
 

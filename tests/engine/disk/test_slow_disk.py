@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pydrm.engine.membership.follower_latency import FollowerLatency
+from pydrm.engine.disk.slow_disk import FollowerLatency
 
 
 def answer(echoes: FollowerLatency, peer: str, took_s: float, times: int = 5) -> None:

@@ -1,0 +1,277 @@
+"""
+`interpreter`: what a node changes in the interpreter, and that it puts it back.
+
+`GilYield`: when the app's loop lets the engine's thread run, and for how long.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import sys
+import threading
+import weakref
+from collections.abc import Callable, Iterator
+
+import pytest
+
+from pydrm.engine.runtime import interpreter
+from pydrm.engine.runtime.host import SystemHost
+from pydrm.engine.runtime.interpreter import (
+    BUSY_FOR_S,
+    FROZEN_BY_PYTHON_MAX,
+    FULL_RUN_AFTER,
+    MIDDLE_RUN_AFTER,
+    RUN_AFTER,
+    SWITCH_INTERVAL_S,
+    GilYield,
+    restore_gc,
+    tune_gc,
+)
+from tests.engine.loops import on_a_loop
+from tests.waiting import PATIENCE_S, until
+
+
+class Ring:
+    """Garbage that only the collector finds."""
+
+    def __init__(self) -> None:
+        self.itself = self
+
+
+@pytest.fixture(autouse=True)
+def _as_before() -> Iterator[None]:
+    interval_s = sys.getswitchinterval()
+    sys.setswitchinterval(0.005)
+    yield
+    sys.setswitchinterval(interval_s)
+
+
+def test_threads_wait_less_for_the_interpreter_until_the_last_node_has_stopped():
+    tune_gc()
+    tune_gc()
+    during = sys.getswitchinterval()
+    restore_gc()
+    still = sys.getswitchinterval()
+    restore_gc()
+
+    assert during == still == pytest.approx(SWITCH_INTERVAL_S)
+    assert sys.getswitchinterval() == pytest.approx(0.005)
+
+
+def test_an_interval_that_is_shorter_already_stays():
+    sys.setswitchinterval(0.0001)
+    tune_gc()
+    during = sys.getswitchinterval()
+    restore_gc()
+
+    assert during == sys.getswitchinterval() == pytest.approx(0.0001, rel=0.02)
+
+
+def test_what_survives_a_full_run_of_the_collector_is_left_out_of_the_next_one():
+    """Until it is time to look at everything, or the last node has stopped."""
+    tune_gc()
+    ring = Ring()
+    seen = weakref.ref(ring)
+    gc.collect()
+    del ring
+    gc.collect()
+    left_out = seen() is not None
+    restore_gc()
+    gc.collect()
+
+    assert left_out
+    assert seen() is None
+    assert gc.get_freeze_count() <= FROZEN_BY_PYTHON_MAX
+
+
+def test_now_and_then_the_collector_looks_at_everything(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(interpreter, "LOOK_AT_ALL_S", 0.0)
+    tune_gc()
+    ring = Ring()
+    seen = weakref.ref(ring)
+    gc.collect()
+    del ring
+    gc.collect()
+    gone = seen() is None
+    restore_gc()
+
+    assert gone
+
+
+def test_an_app_that_freezes_objects_itself_is_left_alone():
+    gc.freeze()
+    callbacks = len(gc.callbacks)
+    tune_gc()
+    during = len(gc.callbacks)
+    restore_gc()
+    frozen = gc.get_freeze_count()
+    gc.unfreeze()
+
+    assert during == callbacks
+    assert frozen > 0
+
+
+def test_the_collector_runs_less_often_and_full_runs_come_sooner_so_that_each_is_short():
+    before = gc.get_threshold()
+    tune_gc()
+    during = gc.get_threshold()
+    restore_gc()
+
+    assert during == (RUN_AFTER, MIDDLE_RUN_AFTER, FULL_RUN_AFTER)
+    assert gc.get_threshold() == before
+
+
+@pytest.mark.parametrize(
+    ("the_apps", "during"),
+    [
+        ((50_000, 1, 1), (50_000, 1, 1)),  # rarer already
+        ((0, 10, 10), (0, MIDDLE_RUN_AFTER, FULL_RUN_AFTER)),  # switched off
+        ((2000, 10, 0), (RUN_AFTER, 10, 0)),  # as in Python 3.14
+    ],
+)
+def test_thresholds_of_the_app_that_mean_something_else_stay(
+    the_apps: tuple[int, int, int], during: tuple[int, int, int]
+):
+    before = gc.get_threshold()
+    gc.set_threshold(*the_apps)
+    tune_gc()
+    found = gc.get_threshold()
+    restore_gc()
+    after = gc.get_threshold()
+    gc.set_threshold(*before)
+
+    assert found == during
+    assert after == the_apps
+
+
+def test_a_threshold_that_the_app_changes_while_a_node_runs_stays():
+    before = gc.get_threshold()
+    tune_gc()
+    gc.set_threshold(9000, *gc.get_threshold()[1:])
+    restore_gc()
+    after = gc.get_threshold()
+    gc.set_threshold(*before)
+
+    assert after == (9000, *before[1:])
+
+
+class Process:
+    """The module `time` and the app's loop of a process whose clocks the test sets."""
+
+    def __init__(self) -> None:
+        self.calls: list[Callable[[], None]] = []
+        self.sleeps = 0
+        self._now_s = self._used_s = 0.0
+
+    def uses(self, part_of_a_core: float) -> None:
+        self._now_s += 2 * BUSY_FOR_S
+        self._used_s += 2 * BUSY_FOR_S * part_of_a_core
+
+    def turn(self) -> None:
+        self.calls.pop()()
+
+    def monotonic(self) -> float:
+        return self._now_s
+
+    def process_time(self) -> float:
+        return self._used_s
+
+    def sleep(self, seconds: float) -> None:
+        self.sleeps += 1
+
+    def call_soon_threadsafe(self, call: Callable[[], None]) -> None:
+        self.calls.append(call)
+
+    def call_later(self, seconds: float, call: Callable[[], None]) -> None:
+        self.calls.append(call)
+
+
+@pytest.fixture
+def process(monkeypatch: pytest.MonkeyPatch) -> Process:
+    process = Process()
+    monkeypatch.setattr(interpreter, "time", process)
+    return process
+
+
+@pytest.fixture
+def selector(process: Process) -> Iterator[GilYield]:
+    with GilYield(process) as selector:
+        yield selector
+
+
+def test_the_loop_of_an_idle_app_is_not_woken(process: Process, selector: GilYield):
+    process.uses(0.05)
+
+    selector.select(0)
+
+    assert process.calls == []
+
+
+def test_the_loop_gives_way_for_as_long_as_the_process_is_busy(process: Process, selector: GilYield):
+    """Also if the engine does not come to ask again, and although it stays at work."""
+    process.uses(1.0)
+    selector.select(0)
+    selector.select(0)
+
+    for part in (1.0, 0.5, 0.05):
+        assert len(process.calls) == 1
+        process.uses(part)
+        process.turn()
+
+    assert (process.sleeps, process.calls) == (2, [])
+
+
+def test_it_gives_way_again_when_the_process_is_busy_again(process: Process, selector: GilYield):
+    for _ in range(2):
+        process.uses(1.0)
+        selector.select(0)
+        process.turn()
+        process.uses(0.0)
+        process.turn()
+
+    assert process.sleeps == 2
+
+
+def test_it_gives_no_way_to_an_engine_that_has_ended(process: Process, selector: GilYield):
+    process.uses(1.0)
+    selector.select(0)
+
+    selector.close()
+    process.turn()
+
+    assert (process.sleeps, process.calls) == (0, [])
+
+
+def test_the_engine_goes_on_when_the_loop_of_the_app_is_closed(process: Process):
+    app = asyncio.new_event_loop()
+    app.close()
+    with GilYield(app) as selector:
+        process.uses(1.0)
+
+        assert selector.select(0) == []
+
+
+@on_a_loop
+async def test_the_loop_waits_until_the_engine_has_done_its_work(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(interpreter, "WAIT_MOST_S", PATIENCE_S)
+    monkeypatch.setattr(GilYield, "_is_busy", lambda self: True)
+    turns, seen, over = 0, [], threading.Event()
+
+    async def work() -> None:
+        # A loop that goes on has turns during each of these, because they release the interpreter's lock.
+        while len(seen) < 50 or len(set(seen[-50:])) > 1:
+            over.wait(0.002)
+            seen.append(turns)
+        over.set()
+
+    def count() -> bool:
+        nonlocal turns
+        turns += 1
+        return over.is_set()
+
+    engine = SystemHost().run_aside(work, "engine")
+    await until(count)
+    await engine.ended()
+
+    assert turns == seen[-1] + 1
