@@ -1,14 +1,15 @@
 """
 The replicated state machine on every node: consensus, journal and the links between nodes.
 
-The other folders use `Engine`; another implementation of Raft could stand behind it. Start reading at `engine` and
-`replica`.
+Other packages use only `Engine`, so the Raft implementation can be replaced. Start reading at `engine` and `replica`.
 
     raft/         PySyncObj behind guards; no other folder imports it
     disk/         the journal, snapshots, the data directory
     links/        connections between nodes: frames, handshake, TLS
-    membership/   whether this node belongs to the cluster, votes and leads
-    requests/     the requests of this node, until they are answered
+    membership/   cluster membership, the voter list, divergence checks
+    requests/     batching and retrying of requests
+    snapshots/    taking and transferring snapshots
+    runtime/      the engine's thread, timers and interpreter tuning
 """
 
 from __future__ import annotations
@@ -16,14 +17,14 @@ from __future__ import annotations
 from pydrm.core.codec import definition_of, resource_of
 from pydrm.engine.config import EngineConfig, EngineStatus
 from pydrm.engine.engine import REQUEST_BYTES_MAX, Engine
-from pydrm.engine.links.rpc import LETTER_BYTES_MAX
+from pydrm.engine.links.rpc import MESSAGE_BYTES_MAX
 from pydrm.engine.links.tls import Security, TlsFiles
 from pydrm.engine.participant import Membership, Participant, Port, RaftStatus
 from pydrm.engine.runtime.host import Host, SystemHost
 from pydrm.engine.runtime.mailbox import Mailbox
 
 __all__ = [
-    "LETTER_BYTES_MAX",
+    "MESSAGE_BYTES_MAX",
     "REQUEST_BYTES_MAX",
     "Engine",
     "EngineConfig",

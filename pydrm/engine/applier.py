@@ -1,8 +1,8 @@
 """
-`Applier`: applies committed entries to the state, and passes the outcomes on to the participant and to callers.
+Applies committed entries to the state and reports the outcomes to the participant and to callers.
 
-    Rule 1.  It never raises into the core, which would apply the entry again.
-    Rule 2.  An entry that this version cannot apply is neither skipped nor guessed at: the node stops.
+    Rule 1.  No exception propagates into the core, which would apply the entry again.
+    Rule 2.  If this version cannot apply an entry, the node stops instead of skipping it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _log = get_logger(__name__)
 
 
 class Applier:
-    """Belongs to the engine's loop."""
+    """Runs on the engine's loop."""
 
     def __init__(
         self,
@@ -33,7 +33,7 @@ class Applier:
         now: Callable[[], float],
         failed: Callable[[BaseException], None],
     ) -> None:
-        """*failed* is called at the first entry that cannot be applied. After that no entry is applied."""
+        """*failed* is called for the first entry that cannot be applied. Later entries are ignored."""
         self._state = state
         self._participant = participant
         self._proposals = proposals
@@ -42,7 +42,7 @@ class Applier:
         self._stopped = False
 
     def stop(self) -> None:
-        """Apply no more entries. Idempotent."""
+        """Stop applying entries. Idempotent."""
         self._stopped = True
 
     def apply(self, entry: bytes, index: int) -> None:
@@ -61,13 +61,13 @@ class Applier:
             outcome = apply(self._state, request)
             if outcome.bug is not None:
                 _log.error(
-                    "a bug in the state machine: %r is refused", request, exc_info=outcome.bug, extra=event("bug")
+                    "a bug in the state machine: %r was rejected", request, exc_info=outcome.bug, extra=event("bug")
                 )
             settings = self._state.settings
             if settings is not None and exceeds(settings):
                 # From the next request on, other nodes may propose commands of that protocol.
                 raise Outdated(
-                    f"protocol {settings.protocol} is in force, and this pydrm can apply no more than protocol "
+                    f"protocol {settings.protocol} is active, and this pydrm supports only up to protocol "
                     f"{PROTOCOL}; start a newer pydrm here"
                 )
             self._participant.applied(request, outcome, now)

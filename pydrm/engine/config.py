@@ -1,5 +1,5 @@
 """
-The configuration of the engine, and the status that it reports.
+Configuration and status of the engine.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from pydrm.engine.links.tls import Security
 class EngineConfig(msgspec.Struct, frozen=True):
     """
     Attributes:
-        bind, advertise: "host:port" to listen on, and under which peers reach it.
-        voters: The address of each voter by name, also of this node if it votes. With no voter, or only this node, it
-            is a cluster of one.
-        data_dir: None keeps everything in memory; only for a cluster of one, and for workers.
-        nonce: Random; tells this process from any other that runs under this name.
-        security: How peers prove who they are. By default they do not, and the node talks on loopback only.
-        role: "voter", or "worker" for a node that only follows.
+        bind, advertise: The "host:port" to listen on, and the one that peers connect to.
+        voters: The address of each voter by name, including this node if it votes. If there is no other voter, this is
+            a single-node cluster.
+        data_dir: None keeps everything in memory; only for single-node clusters and non-voting nodes.
+        nonce: A random value that distinguishes this process from others with the same node name.
+        security: How peers are authenticated. By default they are not, and the node only uses loopback.
+        role: "voter", or "worker" for a non-voting node.
     """
 
     cluster: str
@@ -38,13 +38,13 @@ class EngineConfig(msgspec.Struct, frozen=True):
 class EngineStatus(msgspec.Struct, frozen=True):
     """
     Attributes:
-        digest: That of the state as of entry `applied`.
-        has_majority: Whether a majority answered lately, as far as this node can tell.
+        digest: The digest of the state at entry `applied`.
+        has_majority: Whether the cluster had quorum recently, as far as this node knows.
         linked: The peers that are connected.
-        votes: Whether this node has a vote.
-        voters: All nodes with a vote.
+        votes: Whether this node is a voter.
+        voters: The names of all voters.
         elections_won: How often this node has become the leader.
-        problem: What keeps this node from taking part, in words; "" if nothing is known.
+        problem: Why this node cannot participate normally; "" if no problem is known.
     """
 
     leader: str | None = None

@@ -1,8 +1,8 @@
 """
-`Engine`: the replicated state machine, as the app's loop uses it. It runs on a thread and a loop of its own.
+The replicated state machine as seen from the app's loop. It runs on its own thread and event loop.
 
-A busy app must not cost the node its lease or its vote, so the two loops share nothing but mailboxes. The app reads
-`state`, whose records are frozen, and `status()` without waiting for the engine.
+A busy app must not cause the node to lose its lease or miss Raft messages, so the two loops communicate only through
+mailboxes. The app reads `state`, whose records are immutable, and `status()` without waiting for the engine.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ from pydrm.core.commands.settings import AddVoter, RemoveVoter
 from pydrm.core.state.answers import Answer, Done, Refused
 from pydrm.core.state.state import State
 from pydrm.engine.config import EngineConfig, EngineStatus
-from pydrm.engine.links.rpc import LETTER_BYTES_MAX, RpcRequest
+from pydrm.engine.links.rpc import MESSAGE_BYTES_MAX, RpcRequest
 from pydrm.engine.participant import Participant
 from pydrm.engine.raft.raft import ENTRY_BYTES_MAX
 from pydrm.engine.replica import Replica
 from pydrm.engine.requests.proposals import Resolve
 from pydrm.engine.runtime.host import Host, LoopThread
-from pydrm.engine.runtime.mailbox import Answers, Mailbox
+from pydrm.engine.runtime.mailbox import Futures, Mailbox
 from pydrm.errors import ClusterRefused, DrmError, Unavailable
 from pydrm.monitoring.instruments import Histogram
 from pydrm.system.log import event, get_logger
 
-# The asking node, its question, and a function to call once with the answer, on the app's loop.
+# Takes the sending node, the request payload, and a function to call once with the response. Runs on the app's loop.
 Asked = Callable[[str, bytes, Callable[[bytes], None]], None]
 
 _log = get_logger(__name__)
@@ -43,7 +43,7 @@ _PROVE_AGAIN_S = 0.2
 
 
 class Engine:
-    """All methods are for the app's loop, unless they say otherwise."""
+    """Call all methods on the app's loop, unless documented otherwise."""
 
     def __init__(
         self,
@@ -54,20 +54,20 @@ class Engine:
         on_failure: Callable[[DrmError], None],
     ) -> None:
         """
-        To be called on the app's loop.
+        Must be called on the app's loop.
 
         Args:
             on_failure: Called on the engine's thread, once, if the engine stops because of an error.
         """
         self.state = State()
-        self._answers = Answers(asyncio.get_running_loop(), missing=self._no_answer)
+        self._futures = Futures(asyncio.get_running_loop(), missing=self._no_answer)
         self._app = Mailbox(asyncio.get_running_loop())
-        self._on_question: Asked = _nobody
+        self._on_request: Asked = _respond_empty
         self._config = config
         self._participant = participant
         self._host = host
         self._on_failure = on_failure
-        self._life: LoopThread | None = None
+        self._thread: LoopThread | None = None
         self._inbox: Mailbox | None = None
         self._replica: Replica | None = None
         self._end: asyncio.Future[None] | None = None
@@ -76,7 +76,7 @@ class Engine:
 
     async def start(self) -> None:
         """
-        Return when the node listens and takes part. It may not have joined the cluster yet.
+        Start the engine and wait until it listens. The node may not have joined the cluster yet.
 
         Must be followed by `stop`, even if it raises.
 
@@ -85,33 +85,33 @@ class Engine:
             DiskFailed: The data directory cannot be read or written.
         """
         started: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        report = partial(self._answers.give, started)
-        self._life = self._host.run_aside(lambda: self._live(report), f"pydrm-{self._config.node}")
+        report = partial(self._futures.give, started)
+        self._thread = self._host.run_aside(lambda: self._main(report), f"pydrm-{self._config.node}")
         await started
 
     async def stop(self) -> None:
-        """Leave the group without a message. Hand over and drain before this. Idempotent."""
-        life, self._life = self._life, None
-        if life is None:
+        """Stop the engine without notifying peers. Transfer leadership and drain first. Idempotent."""
+        thread, self._thread = self._thread, None
+        if thread is None:
             return
-        # While it starts there is no inbox yet: then `_run` finds this.
+        # During startup there is no inbox yet, so `_run` checks this flag.
         self._stops = True
         if self._inbox is not None:
             self._inbox.post(self._finish)
-        await life.ended()
+        await thread.ended()
 
     async def propose(self, command: Command, *, timeout: float) -> Answer:
         """
-        Have *command* take effect once, and return the cluster's answer.
+        Apply *command* exactly once and return the result.
 
         Returns when the command is applied on this node, so `state` shows its effect. A command that is newer than the
-        protocol in force is refused here: in the log it would stop every node that does not know it.
+        active protocol is rejected locally, because in the log it would stop every node that does not support it.
 
         Args:
             timeout: In seconds.
 
         Raises:
-            Unavailable: There was no answer in time. The command may still take effect, even after later ones.
+            Unavailable: The request timed out. The command may still take effect, even after later ones.
             ClusterRefused: The command is larger than `REQUEST_BYTES_MAX` (reason "too-large"), or it
                 cannot be decoded again ("invalid").
         """
@@ -123,20 +123,20 @@ class Engine:
         except CodecError as error:
             raise ClusterRefused(str(error), reason="invalid") from error
         if len(encoded) > REQUEST_BYTES_MAX:
-            message = f"one request may have {REQUEST_BYTES_MAX} bytes, this one has {len(encoded)}; split it"
+            message = f"request of {len(encoded)} bytes exceeds the limit of {REQUEST_BYTES_MAX}; split it"
             raise ClusterRefused(message, reason="too-large")
-        answered: asyncio.Future[Answer] = self._answers.future()
+        answered: asyncio.Future[Answer] = self._futures.future()
         deadline = self._host.clock.now() + timeout
-        self._post(self._propose, encoded, deadline, partial(self._answers.give, answered))
-        # The engine answers in time, unless it fails at the very moment of the call. So this waits a little longer.
-        return await self._answers.wait(answered, timeout + _ANSWER_LATE_S)
+        self._post(self._propose, encoded, deadline, partial(self._futures.give, answered))
+        # The engine enforces the deadline, unless it fails during this call. The longer timeout covers that case.
+        return await self._futures.wait(answered, timeout + _ANSWER_LATE_S)
 
     async def add_voter(self, name: str, *, timeout: float) -> Answer:
         """
-        Give the node *name* a vote, if it has none. It must follow this cluster and be linked with this node.
+        Make the node *name* a voter, unless it is one. It must be following this cluster and connected to this node.
 
         Raises:
-            ClusterRefused: The node is not linked (reason "not-found"), or it cannot have a vote ("conflict").
+            ClusterRefused: The node is not connected (reason "not-found"), or cannot become a voter ("conflict").
             Unavailable: As with `propose`; also while the node is too far behind in the log.
         """
         command = await self._ask(lambda replica: replica.addition(name))
@@ -144,22 +144,22 @@ class Engine:
 
     async def remove_voter(self, name: str, *, timeout: float) -> Answer:
         """
-        Take the vote of the node *name* away. The node goes on without it, if it runs.
+        Remove the node *name* from the voters. If it is running, it continues as a non-voting node.
 
         Raises:
-            ClusterRefused: The node has no vote (reason "not-found").
+            ClusterRefused: The node is not a voter (reason "not-found").
             Unavailable: As with `propose`.
         """
         return await self._change_voters(await self._ask(lambda replica: replica.removal(name)), timeout)
 
     async def _change_voters(self, command: AddVoter | RemoveVoter, timeout: float) -> Answer:
         """
-        Propose *command*; return when a majority of the new voters has on disk that the change is committed.
+        Propose *command* and wait until a quorum of the new voters has durably recorded that it is committed.
 
-        Nodes keep that in memory at first. If all of them forgot it in a power cut, they would count the old voters
-        again, and might wait for one that was removed and thrown away. So *command* is proposed twice. The second time
-        it is refused, because the list of voters has changed. But a second change in the log proves that the first was
-        committed, on each disk that has it: see rule 3 in `voter_changes`.
+        The commit index is initially only in memory. After a power failure on all nodes, they would use the old voter
+        list again and might wait for a voter that was removed and destroyed. *command* is therefore proposed twice. The
+        second proposal is rejected because the voters have changed, but its presence in a log proves that the first was
+        committed; see rule 3 in `voter_changes`.
         """
         deadline = self._host.clock.now() + timeout
         answer = await self.propose(command, timeout=timeout)
@@ -167,7 +167,7 @@ class Engine:
             try:
                 await self._prove(command, deadline)
             except Unavailable as error:
-                change = "has a vote now" if isinstance(command, AddVoter) else "is removed from the voters"
+                change = "is a voter now" if isinstance(command, AddVoter) else "is removed from the voters"
                 late = Unavailable(
                     f"{command.name} {change}, but the new voters have not confirmed that in time. Keep the data "
                     "directories of all former voters until the cluster has quorum"
@@ -178,101 +178,101 @@ class Engine:
 
     async def _prove(self, command: Command, deadline: float) -> None:
         """
-        Propose *command* again and again, until one of these proposals is answered.
+        Propose *command* repeatedly until one of the proposals completes.
 
-        A leader drops a change while another one is under way. With a slow disk an answer takes seconds, so a new
-        proposal does not end those before it.
+        A leader drops a change while another is in progress. With a slow disk a proposal takes seconds, so a retry does
+        not cancel earlier attempts.
         """
-        patience_s = _PROVE_AGAIN_S
-        tries: set[asyncio.Task[Answer]] = set()
+        backoff_s = _PROVE_AGAIN_S
+        attempts: set[asyncio.Task[Answer]] = set()
         try:
             while True:
                 left_s = max(deadline - self._host.clock.now(), 0.0)
-                tries.add(asyncio.create_task(self.propose(command, timeout=left_s)))
-                ended, tries = await asyncio.wait(tries, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
+                attempts.add(asyncio.create_task(self.propose(command, timeout=left_s)))
+                ended, attempts = await asyncio.wait(attempts, timeout=backoff_s, return_when=asyncio.FIRST_COMPLETED)
                 if any(one.exception() is None for one in ended):
                     return
-                # A stopped engine refuses at once, and would hold up the loop until *deadline*.
-                if ended and (left_s <= patience_s or self._life is None):
+                # A stopped engine fails immediately, so retrying would block the loop until *deadline*.
+                if ended and (left_s <= backoff_s or self._thread is None):
                     ended.pop().result()
-                patience_s *= 2
+                backoff_s *= 2
         finally:
-            for one in tries:
+            for one in attempts:
                 one.cancel()
 
     async def read(self, look: Callable[[State], T]) -> T:
-        """Run *look* on the engine's thread, between the application of two entries, and return its result."""
+        """Run *look* on the engine's thread, between two log entries, and return its result."""
         return await self._ask(lambda replica: look(self.state))
 
     async def ask(self, node: str, payload: bytes, *, timeout: float) -> bytes:
         """
-        Send *payload* to another node, and return its answer. Neither goes through the log, is stored or is repeated.
+        Send *payload* to another node and return its response. The exchange bypasses the log and is not retried.
 
         Args:
             timeout: In seconds.
 
         Raises:
-            Unavailable: No answer came in time. *node* may have received the question, unless the error is `unsent`.
-            ClusterRefused: *payload* is larger than `LETTER_BYTES_MAX` (reason "too-large").
+            Unavailable: The request timed out. *node* may have received it, unless the error is `unsent`.
+            ClusterRefused: *payload* is larger than `MESSAGE_BYTES_MAX` (reason "too-large").
         """
-        if len(payload) > LETTER_BYTES_MAX:
-            message = f"a message between nodes may have {LETTER_BYTES_MAX} bytes, this one has {len(payload)}"
+        if len(payload) > MESSAGE_BYTES_MAX:
+            message = f"message of {len(payload)} bytes exceeds the limit of {MESSAGE_BYTES_MAX} between nodes"
             raise ClusterRefused(message, reason="too-large")
-        answered: asyncio.Future[bytes] = self._answers.future()
+        answered: asyncio.Future[bytes] = self._futures.future()
         deadline = self._host.clock.now() + timeout
-        self._post(self._ask_node, node, payload, deadline, partial(self._answers.give, answered))
-        return await self._answers.wait(answered, timeout + _ANSWER_LATE_S)
+        self._post(self._ask_node, node, payload, deadline, partial(self._futures.give, answered))
+        return await self._futures.wait(answered, timeout + _ANSWER_LATE_S)
 
     def serve(self, asked: Asked) -> None:
-        """Have *asked* called on the app's loop with each question of another node. It must answer each one soon."""
-        self._on_question = asked
+        """Register *asked* to handle RPC requests from other nodes on the app's loop. It must respond promptly."""
+        self._on_request = asked
 
     async def _ask(self, ask: Callable[[Replica], T]) -> T:
         seen: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        resolve = partial(self._answers.give, seen)
+        resolve = partial(self._futures.give, seen)
 
         def run() -> None:
             assert self._replica is not None
             try:
                 resolve(ask(self._replica))
-            except Exception as error:  # noqa: BLE001 (a border: the caller gets the error of its own function)
+            except Exception as error:  # noqa: BLE001 (passed on to the caller)
                 resolve(error)
 
         self._post(run)
         return await seen
 
     def status(self) -> EngineStatus:
-        """May be called from any thread."""
+        """Return the current status. Thread-safe."""
         return self._replica.status if self._replica is not None else EngineStatus()
 
     @property
     def syncs(self) -> Histogram:
-        """How many seconds it took until the log was on disk. From any thread."""
+        """The durations of log syncs, in seconds. Thread-safe."""
         return self._replica.syncs if self._replica is not None else Histogram()
 
     def _post(self, call: Callable[..., object], *arguments: object) -> None:
         if self._failure is not None:
             raise self._failure
-        if self._inbox is None or self._life is None:
-            raise _stopped("this node does not run")
+        if self._inbox is None or self._thread is None:
+            raise _stopped("this node is not running")
         self._inbox.post(call, *arguments)
 
     def _no_answer(self) -> BaseException:
-        return self._failure or Unavailable("the engine does not answer; the outcome is unknown")
+        return self._failure or Unavailable("the engine is not responding; the outcome is unknown")
 
-    def _asked(self, question: RpcRequest) -> None:
-        self._on_question(question.origin, question.payload, partial(self._answer, question))
+    def _asked(self, request: RpcRequest) -> None:
+        self._on_request(request.origin, request.payload, partial(self._answer, request))
 
-    def _answer(self, question: RpcRequest, payload: bytes) -> None:
+    def _answer(self, request: RpcRequest, payload: bytes) -> None:
         if self._inbox is not None and self._replica is not None:
-            self._inbox.post(self._replica.questions.answer, question, payload)
+            self._inbox.post(self._replica.questions.answer, request, payload)
 
     # --- on the engine's thread --------------------------------------------------------------------------------------
 
-    async def _live(self, report: Callable[[BaseException | None], None]) -> None:
+    async def _main(self, report: Callable[[BaseException | None], None]) -> None:
         try:
             await self._run(report)
-        except BaseException as error:  # noqa: BLE001 (the thread's border)
+        except BaseException as error:  # noqa: BLE001 (top level of the thread)
             if self._inbox is not None:
                 self._fail(error)
             report(error)
@@ -315,7 +315,7 @@ class Engine:
             self._end.set_result(None)
 
     def _fail(self, error: BaseException) -> None:
-        """Stop taking part after *error*: nothing that this node would send from now on can be trusted."""
+        """Stop the engine after *error*, because its later messages could not be trusted."""
         if self._failure is not None:
             return
         if isinstance(error, DrmError):
@@ -328,8 +328,8 @@ class Engine:
         self._finish()
 
 
-def _nobody(origin: str, payload: bytes, answer: Callable[[bytes], None]) -> None:
-    """Answers questions with nothing, until `Engine.serve` is called."""
+def _respond_empty(origin: str, payload: bytes, answer: Callable[[bytes], None]) -> None:
+    """Send an empty response. This is the handler until `Engine.serve` is called."""
     answer(b"")
 
 

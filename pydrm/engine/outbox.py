@@ -1,17 +1,17 @@
 """
-`Outbox`: sends a message only after everything that it depends on is on disk.
+Delays outgoing messages until the data they depend on is on disk.
 
-A message may mean "I have this entry" or "you have my vote". So it waits for one fdatasync that covers everything in
-the journal from before it was made. While one sync runs, the next batch gathers: this is known as group commit.
-Messages that wait leave in the order in which they were made.
+Acknowledgements and votes must be durable, so they wait for an fdatasync that covers all earlier journal changes. While
+one sync runs, the next batch accumulates (group commit). Delayed messages are sent in their original order.
 
-What depends on nothing that is not on disk leaves at once:
+Messages that do not depend on unsynced data are sent immediately:
 
-- Commands for the leader. So a node with a slow disk renews its lease in time, as long as other voters have quick ones.
-- A leader's order to another voter to stand for election.
-- A leader's entries. `acknowledgements` has them counted only once they are on enough disks.
+- Commands forwarded to the leader. A node with a slow disk can thus renew its lease, as long as other voters have fast
+  disks.
+- A leader's TimeoutNow.
+- A leader's entries. `acknowledgements` counts them only once they are on enough disks.
 
-While a sync takes long, a follower already acknowledges what was on its disk before. So its leader knows that it lives.
+During a long sync, a follower acknowledges the entries that are already on disk, so that the leader knows it is alive.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _LONG_S = 0.1
 
 
 def true_already(frame: Frame, journal: Journal) -> Frame | None:
-    """Return the part of *frame* that is true with what is on disk now: all of it, less, or None."""
+    """Return *frame*, or the part of it that is backed by the disk, or None if it has to wait."""
     match frame:
         case Forward() | TimeoutNow():
             return frame
@@ -44,11 +44,11 @@ def true_already(frame: Frame, journal: Journal) -> Frame | None:
 
 class Outbox:
     """
-    Belongs to the engine's loop. Only the writing runs on *disk*, one batch at a time.
+    Runs on the engine's loop. Writes run on *disk*, one batch at a time.
 
     Attributes:
         syncing: Whether a batch is being written.
-        began_at: When the last batch was begun.
+        began_at: When the last write started.
     """
 
     def __init__(
@@ -63,9 +63,9 @@ class Outbox:
     ) -> None:
         """
         Args:
-            synced: Called whenever a batch is on disk, with the seconds that it took.
-            failed: Called at the first error, whatever its type. After it nothing is written or sent any more, because
-                nobody knows how much a failed sync has left on the disk.
+            synced: Called after each sync, with its duration in seconds.
+            failed: Called on the first error of any type. Nothing is written or sent afterwards, because the state of
+                the disk is unknown after a failed sync.
         """
         self._journal = journal
         self._disk = disk
@@ -80,7 +80,7 @@ class Outbox:
         self.began_at = 0.0
 
     def put(self, messages: list[Message]) -> None:
-        """Send *messages* as soon as the journal, as it is now, is on disk; those that need not wait for it at once."""
+        """Send *messages* once all current journal changes are on disk, or immediately if they need not wait."""
         if self._closed:
             return
         takes_long = self.syncing and self._now() - self.began_at > _LONG_S
@@ -94,12 +94,12 @@ class Outbox:
             self._flush()
 
     def call_when_on_disk(self, call: Callable[[], None]) -> None:
-        """Call *call* as soon as the journal, as it is now, is on disk."""
+        """Call *call* once all current journal changes are on disk."""
         self._calls.append(call)
         self.put([])
 
     def close(self) -> None:
-        """Send nothing any more."""
+        """Stop sending messages."""
         self._closed = True
 
     def _flush(self) -> None:
@@ -121,7 +121,7 @@ class Outbox:
     def _written(self, written: asyncio.Future[None], held: list[Message], calls: list[Callable[[], None]]) -> None:
         self.syncing = False
         if self._closed:
-            # Nobody was told that it is on disk. Reading the error keeps asyncio from logging it.
+            # The batch was never acknowledged. Retrieve the exception so that asyncio does not log it.
             if not written.cancelled():
                 written.exception()
             return

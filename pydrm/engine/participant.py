@@ -1,7 +1,8 @@
 """
-`Participant`: takes part in the consensus on the engine's own thread, beside the requests of the app.
+The interface for code that runs on the engine's thread and submits commands of its own.
 
-A lease must be renewed and watched while the app's loop is busy, so the code that does this implements `Participant`.
+A lease must be renewed and monitored even while the app's loop is busy, so the code that does this implements
+`Participant`.
 """
 
 from __future__ import annotations
@@ -27,13 +28,13 @@ class Membership(msgspec.Struct, frozen=True):
 
 class RaftStatus(msgspec.Struct, frozen=True):
     """
-    How this node stands in the consensus group. Seconds are on the engine's clock.
+    This node's Raft status. Times are in seconds on the engine's clock.
 
     Attributes:
-        leads_since: When this node became the leader; None if it does not believe that it leads.
+        leads_since: When this node became the leader; None if it is not the leader.
         leader: The leader, as far as this node knows.
-        up_to_date_at: The newest time at which this node heard the leader and has since applied everything that was
-            committed then.
+        up_to_date_at: The last time this node heard from the leader, provided that it has applied all entries committed
+            at that time.
     """
 
     leads_since: float | None
@@ -44,35 +45,35 @@ class RaftStatus(msgspec.Struct, frozen=True):
 
 
 class Port(Protocol):
-    """The engine, as a participant may call it on the engine's thread."""
+    """The engine's interface for a participant. Only for use on the engine's thread."""
 
     state: State
 
     def submit(self, command: Command) -> None:
-        """Submit *command* to the log at the next tick, once. It may be lost, and no error tells."""
+        """Submit *command* to the log at the next tick. It is not retried and may be lost silently."""
 
     def propose_as(self, client: Incarnation) -> None:
-        """Propose the app's requests in the name of this incarnation from now on."""
+        """Propose the app's requests as this incarnation from now on."""
 
     def wake(self) -> None:
-        """Tick soon."""
+        """Schedule a tick."""
 
 
 class Participant(Protocol):
     def formed(self, port: Port, membership: Membership) -> None:
-        """The cluster is formed. Called once, before any entry is applied."""
+        """Called once when the cluster is formed, before any entry is applied."""
 
     def applied(self, request: Request, outcome: Outcome, now: float) -> None:
-        """A request was applied at *now*, with this *outcome*."""
+        """Called after *request* was applied."""
 
     def restored(self, now: float) -> None:
-        """The state was replaced at *now* by that of a snapshot. `applied` was not called for its entries."""
+        """Called after the state was restored from a snapshot. `applied` is not called for the entries it covers."""
 
     def tick(self, now: float, status: RaftStatus) -> None:
-        """Do what is due. Called after entries were applied, at the time of `next_at`, and at least each `IDLE_S`."""
+        """Run pending work. Called after entries were applied, at `next_at`, and at least every `IDLE_S`."""
 
     def next_at(self, now: float) -> float:
-        """When `tick` must be called next, to be on time. *now* or earlier: something is due soon, at no known time."""
+        """Return when `tick` must be called next. *now* or earlier means soon, at an unknown time."""
 
     async def stopped(self) -> None:
-        """The engine stops and cannot renew a lease any more. Called once, and awaited."""
+        """Called once when the engine stops and can no longer renew leases."""

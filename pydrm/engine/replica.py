@@ -1,14 +1,14 @@
 """
-`Replica`: one member of the group, from its data directory to the state machine. On the engine's thread.
+One member of the Raft group, from its data directory to the state machine. Runs on the engine's thread.
 
-    Rule 1.  No message leaves before the entries that it depends on are on disk: see `outbox`.
-    Rule 2.  A single node has no messages to hold back, so its next tick waits for the disk: the core commits in one
-             tick what it appended in the tick before. A change of the voters is appended between two ticks, so then
-             it waits as well.
-    Rule 3.  After a failed write nothing is repeated. The node stops and reports the failure.
+    Rule 1.  No message is sent before the entries that it depends on are on disk: see `outbox`.
+    Rule 2.  A single voter has no messages to delay, so its next tick waits for the disk instead: the core commits in
+             each tick the entries that it appended in the previous one. A voter change is appended between two ticks,
+             so the tick waits in that case too.
+    Rule 3.  A failed write is not retried. The node stops and reports the failure.
 
-A replica ticks when something has happened, when something is due, and at least each `IDLE_S`. Everything else is a
-callback, so it never waits for one event and misses another.
+A replica ticks after each event, at each deadline, and at least every `IDLE_S`. Everything else is a callback, so it
+never misses one event while waiting for another.
 
 Its parts are `storage` and `transport`; `raft_member`, which has the consensus core; `submitter`, which puts requests
 into the log; and `applier`, which applies committed entries to the state.
@@ -49,14 +49,14 @@ from pydrm.system.log import event, get_logger
 
 _log = get_logger(__name__)
 
-# Most ticks of an idle node do nothing, and each costs a lot of time, because the CPU's caches have gone cold.
+# Most ticks of an idle node do nothing, yet each is expensive because the CPU caches are cold.
 IDLE_S = 0.2
-TICK_S = HEARTBEAT_S / 2  # while something is due whose time is not known
+TICK_S = HEARTBEAT_S / 2  # while work is pending without a known deadline
 _JUST_AFTER_S = 0.001
 
 
 class Replica:
-    """Is the `Port` of its participant. To be made on the engine's loop."""
+    """Implements `Port` for its participant. Must be created on the engine's loop."""
 
     def __init__(
         self,
@@ -69,11 +69,11 @@ class Replica:
         failed: Callable[[BaseException], None],
     ) -> None:
         """
-        Locks the data directory.
+        Lock the data directory.
 
         Args:
-            asked: Called with each question of another node; see `questions`.
-            failed: Called once, if this node can no longer take part.
+            asked: Called with each RPC request from another node; see `rpc`.
+            failed: Called once, if this node has to stop.
 
         Raises:
             ConfigurationError: The data directory is in use, damaged, or belongs to another node.
@@ -91,7 +91,7 @@ class Replica:
         self._form: Form | None = None
         self._storage = Storage(config, host)
         self._members = Members(config, self._storage.directory, state)
-        self._old_copies = StaleDisks(self._members.hello(), state)
+        self._stale_disks = StaleDisks(self._members.hello(), state)
         self._transport = Transport(
             config.bind,
             {name: config.voters[name] for name in sorted(config.voters) if name != config.node},
@@ -99,7 +99,7 @@ class Replica:
             linked=self._linked,
             unlinked=self._unlinked,
             receive=self._receive,
-            rejection_reason=self._old_copies.rejection_reason,
+            rejection_reason=self._stale_disks.rejection_reason,
             knows_voters=lambda: self._member.knows_voters,
             clock=host.clock,
             random=host.random,
@@ -129,13 +129,13 @@ class Replica:
         self._submitter = Submitter(self.proposals, state)
         self._applier = Applier(state, participant, self.proposals, now=host.clock.now, failed=self._fail)
         self._leader_tracker = LeaderTracker()
-        self._echoes = FollowerLatency()
+        self._follower_latency = FollowerLatency()
         self._digests = DigestExchange(config.node, state, self._members, send=self._send_to_all, failed=self._fail)
         self._ticks = Ticks(self._tick, at_latest_s=self._until_next_tick)
 
     async def start(self) -> None:
         """
-        Read the data directory, listen, and begin to tick.
+        Read the data directory, start listening, and start ticking.
 
         Raises:
             ConfigurationError: The data directory is damaged, or the address cannot be bound.
@@ -148,14 +148,14 @@ class Replica:
             arrived=self._install,
             failed=self._fail,
         )
-        self._old_copies.read(self._storage.directory.journal)
+        self._stale_disks.read(self._storage.directory.journal)
         if self._config.voters:
             await self._transport.start()
         self._try_to_form()
         self.wake()
 
     async def stop(self) -> None:
-        """Take part no longer. Idempotent."""
+        """Stop the replica. Idempotent."""
         self._stopped = True
         self._applier.stop()
         self._ticks.stop()
@@ -189,7 +189,7 @@ class Replica:
         else:
             self._submitter.add(command)
         if isinstance(command, (Join, Renew)) and self._member.raft is not None:
-            confirmation = self._old_copies.confirmation(self._clock.now(), self._member.raft.applied)
+            confirmation = self._stale_disks.confirmation(self._clock.now(), self._member.raft.applied)
             if confirmation is not None:
                 self._storage.outbox.call_when_on_disk(partial(self._submitter.add, confirmation))
         self.wake()
@@ -201,7 +201,7 @@ class Replica:
     def wake(self) -> None:
         self._ticks.wake()
 
-    # --- forming and linking -----------------------------------------------------------------------------------------
+    # --- cluster formation and connections ----------------------------------------------------------------------------
 
     def _try_to_form(self) -> None:
         if not self._member.form():
@@ -228,7 +228,7 @@ class Replica:
 
     def _unlinked(self, peer: str) -> None:
         self.questions.unlinked(peer)
-        self._echoes.forget(peer)
+        self._follower_latency.forget(peer)
         if self._member.raft is not None:
             self._member.unlinked(peer)
             self._storage.snapshotter.unlinked(peer)
@@ -252,19 +252,19 @@ class Replica:
                     self._storage.snapshotter.receive(peer, frame, raft)
                 case _:
                     if isinstance(frame, NextIndex) and frame.success:
-                        self._echoes.acknowledged(peer, frame.next_index - 1, self._clock.now())
+                        self._follower_latency.acknowledged(peer, frame.next_index - 1, self._clock.now())
                     has_news = raft.receive(peer, frame)
         except ValueError:
             raise  # the peer's fault, not this node's: the transport closes the link
         except LogDiverged as error:
             self._fail(diverged(self._config.node, error))
             return
-        except Exception as error:  # noqa: BLE001 (a border: what the core has done is not known)
+        except Exception as error:  # noqa: BLE001 (the state of the core is unknown now)
             self._fail(error)
             return
         if isinstance(frame, Append) and frame.term >= raft.term:
             self._leader_tracker.note_append(self._clock.now(), frame.commit_index)
-            # Waking the thread costs more than a tick. So one that is due before the next heartbeat is made now.
+            # Waking the thread costs more than a tick, so run the tick now if it is due before the next heartbeat.
             has_news = has_news or self._ticks.is_due_within(HEARTBEAT_S)
         if has_news or self._leader_tracker.leader != raft.leader:
             self.wake()
@@ -283,7 +283,7 @@ class Replica:
         if self._member.raft is not None and not self._waits_for_disk():
             try:
                 self._tick_raft(self._member.raft, now)
-            except Exception as error:  # noqa: BLE001 (a border: what the core has done is not known)
+            except Exception as error:  # noqa: BLE001 (the state of the core is unknown now)
                 self._fail(error)
         self._publish(now)
         self._fail_if_replaced()
@@ -303,25 +303,25 @@ class Replica:
                 self._fail(replacement)
 
     def _until_next_tick(self) -> float:
-        """After how many seconds to tick if nothing happens before."""
+        """Return the delay until the next tick if no event occurs."""
         raft = self._member.raft
         if raft is None:
             return TICK_S
-        # Elections are staggered more finely than ticks: each voter is to be on time for its own. So is what ends a
-        # lease, on either side.
+        # Election timeouts are staggered more finely than the tick interval, so they must be met exactly. The same goes
+        # for lease expiry, on both the holder and the leader.
         now = self._clock.now()
         participant_at = self._participant.next_at(now)
-        if participant_at <= now:  # something soon, and nothing will announce it
+        if participant_at <= now:  # due soon, and no event will trigger a tick
             participant_at = now + TICK_S
         until_due = min(raft.next_at, self._submitter.next_at, participant_at) - now + _JUST_AFTER_S
         return min(until_due if until_due > 0 else TICK_S, TICK_S if self.proposals.under_way else IDLE_S)
 
     def _waits_for_disk(self) -> bool:
-        """Rule 2."""
+        """Return whether the tick must wait for a sync (rule 2)."""
         return self._storage.outbox.syncing and self._is_alone()
 
     def _is_alone(self) -> bool:
-        """Whether this node is the only voter. A worker that follows a single voter is not alone."""
+        """Return whether this node is the only voter. False for a non-voting node that follows a single voter."""
         return tuple(self._members.voters) in ((), (self._config.node,))
 
     def _tick_raft(self, raft: Raft, now: float) -> None:
@@ -332,10 +332,10 @@ class Replica:
             return
         raft.tick()
         self._member.follow_voters(raft)
-        for peer in self._old_copies.linked_too_early(self._transport.hellos()):
+        for peer in self._stale_disks.linked_too_early(self._transport.hellos()):
             self._transport.link_anew(peer)
         if self._stopped or raft is not self._member.raft:
-            self.wake()  # for the new one
+            self.wake()  # for the new `Raft`
             return
         if self._leader_tracker.update(raft, now) and raft.leader is not None:
             _log.info("%s leads in term %d", raft.leader, raft.term, extra=event("leader.elected"))
@@ -346,24 +346,24 @@ class Replica:
         self._member.hand_over_if_unfit(raft, now, quicker=self._quicker_disks(now))
         self._storage.snapshotter.tick(raft, self.state)
         self._send_messages(raft)
-        if self._goes_on(raft, now, has_applied=raft.applied > applied):
+        if self._needs_tick(raft, now, has_applied=raft.applied > applied):
             self.wake()
 
     def _quicker_disks(self, now: float) -> list[str]:
-        """Return the voters whose disks are quick, if this node's own is slow."""
-        return self._echoes.quicker_than(self._storage.quick_s / 2) if self._storage.problem(now) else []
+        """Return the voters with fast disks if this node's disk is slow."""
+        return self._follower_latency.quicker_than(self._storage.quick_s / 2) if self._storage.problem(now) else []
 
     def _send(self, peer: str, frame: Frame) -> None:
         if isinstance(frame, Append) and frame.entries:
-            self._echoes.sent(peer, frame.entries[-1][1], self._clock.now())
+            self._follower_latency.sent(peer, frame.entries[-1][1], self._clock.now())
         self._transport.send(peer, frame)
 
     def _send_messages(self, raft: Raft) -> None:
         messages, raft.outbox = raft.outbox, []
         self._storage.outbox.put(messages)
 
-    def _goes_on(self, raft: Raft, now: float, *, has_applied: bool) -> bool:
-        """Whether the next tick has more to do at once."""
+    def _needs_tick(self, raft: Raft, now: float, *, has_applied: bool) -> bool:
+        """Return whether another tick is needed immediately."""
         if has_applied and (raft.backlog or self._submitter.waits or min(self._submitter.next_at, raft.next_at) <= now):
             return True
         # In memory there is no disk to wait for; with one, rule 2.
@@ -378,7 +378,7 @@ class Replica:
             self._digests.applied(index)
 
     def _install(self, heading: Heading, state: State) -> None:
-        """Put *state*, which another node sent, in force. It replaces the log up to the entry of *heading*."""
+        """Install *state*, a snapshot from another node. It replaces the log up to the entry in *heading*."""
         raft = self._member.raft
         if self._stopped or raft is None or raft.holds(heading.index, heading.term):
             return

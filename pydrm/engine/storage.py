@@ -1,7 +1,7 @@
 """
-`Storage`: opens a node's data directory when it starts, and writes the log, snapshots and its identity from then on.
+Opens a node's data directory and writes its log, snapshots and identity.
 
-The log's files are read and written on one thread, those of snapshots on another. Everything else runs on the loop.
+Log I/O runs on one thread and snapshot I/O on another. Everything else runs on the engine's loop.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ _CHECK_ROOM_S = 1.0
 
 class Storage:
     """
-    Belongs to the engine's loop.
+    Runs on the engine's loop.
 
     Attributes:
-        outbox: Sends messages once the log is on disk. There from `open` on.
-        snapshotter: There from `open` on.
-        syncs: How many seconds it took until the log was on disk.
+        outbox: Sends messages once the log is on disk. Set by `open`.
+        snapshotter: Set by `open`.
+        syncs: The durations of log syncs, in seconds.
     """
 
     outbox: Outbox
@@ -43,7 +43,7 @@ class Storage:
 
     def __init__(self, config: EngineConfig, host: Host) -> None:
         """
-        Locks the data directory.
+        Lock the data directory.
 
         Raises:
             ConfigurationError: It is in use, damaged, or belongs to another node.
@@ -114,16 +114,16 @@ class Storage:
         self._is_open = True
 
     def problem(self, now: float) -> str:
-        """Why this node's disk is no good for the cluster, or ""."""
+        """Return the current slow-disk warning, or ""."""
         return self._slow_disk.problem(now)
 
     @property
     def quick_s(self) -> float:
-        """How long a sync may take."""
+        """The longest acceptable sync, in seconds."""
         return self._slow_disk.quick_s
 
     def look(self, now: float) -> None:
-        """Warn if a write does not end, and look for a full disk. To be called at each tick."""
+        """Check for a stuck write or a full disk. Call it on every tick."""
         if self.outbox.syncing:
             self._slow_disk.look(now - self.outbox.began_at, now)
         elif now >= self._check_room_at and self._path is not None:
@@ -138,7 +138,7 @@ class Storage:
             self._failed(self.failure(error))
 
     def failure(self, error: Exception) -> DiskFailed:
-        """Return the error with which the node stops after *error*."""
+        """Wrap *error* in the exception that stops the node."""
         if isinstance(error, OSError):
             failure = DiskFailed(f"writing to {self._path} failed: {error}. This node stops; check its disk")
         else:
@@ -147,18 +147,18 @@ class Storage:
         return failure
 
     def silence(self) -> None:
-        """Send nothing any more. Idempotent."""
+        """Stop sending messages. Idempotent."""
         if self._is_open:
             self.outbox.close()
 
     def stop(self) -> None:
-        """Send nothing, and take and fetch no snapshots any more. Idempotent."""
+        """Stop sending messages, and stop taking and receiving snapshots. Idempotent."""
         self.silence()
         if self._is_open:
             self.snapshotter.close()
 
     async def close(self) -> None:
-        """To be called after `stop`: wait for writes that are under way, and release the lock. Idempotent."""
+        """Wait for pending writes and release the lock. Call it after `stop`. Idempotent."""
         loop = asyncio.get_running_loop()
         await loop.run_in_executor(None, self._thread.shutdown)
         if self._is_open:

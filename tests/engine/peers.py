@@ -51,7 +51,7 @@ class Peer:
 
     @property
     def strangers(self) -> int:
-        return len(self.transport._strangers)
+        return len(self.transport._pending)
 
     def connection_with(self, peer: str) -> frozenset[object]:
         """Both ends of the TCP connection that the link is, so that two nodes can be asked whether it is the same."""

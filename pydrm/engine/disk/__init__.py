@@ -1,3 +1,3 @@
 """
-The files of a node: its identity, the journal and snapshots.
+A node's files: its identity, the journal (write-ahead log) and snapshots.
 """

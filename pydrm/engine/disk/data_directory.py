@@ -1,8 +1,8 @@
 """
-`DataDirectory`: the memory of a voter on disk, and the lock that keeps a second process out.
+A node's persistent state, and the lock that keeps other processes out of it.
 
     lock           locked (flock) for as long as the process lives
-    identity.json  who this replica is, and the cluster it was formed with
+    identity.json  the replica's identity and the cluster it was formed with
     journal-...    see `segment_format`
     snapshot-...   see `snapshots`
 
@@ -32,12 +32,12 @@ _IDENTITY = "identity.json"
 
 class Identity(msgspec.Struct, frozen=True):
     """
-    Who this replica is.
+    The identity of a replica.
 
     Attributes:
         cluster_id: "" until the cluster is formed.
         members: The replica id of each voter by name, as of when this replica joined the cluster; empty before. The
-            state has the present voters.
+            state has the current voters.
         boot: How many times a process has started on this directory.
     """
 
@@ -83,26 +83,26 @@ class DataDirectory:
             else:
                 self._lock = disk.lock(path)
                 self.identity = self._identify(path, cluster, node)
-                # The identity before the journal: then a first start that crashed can be repeated.
+                # Save the identity before the journal, so that a first start can be repeated after a crash.
                 self._save()
             self.snapshots = Snapshots(path, disk)
         except OSError as error:
             self.close()
             raise DiskFailed(f"data directory {path}: {error}") from error
         except BaseException:
-            # Whatever it is, the app may try again, and needs the lock then.
+            # Release the lock on any error, since the app may retry.
             self.close()
             raise
 
     def open_journal(self, base: tuple[int, int] | None) -> None:
         """
-        Read the journal into `journal`. To be called once, on any thread. Takes seconds if the log is long.
+        Read the journal into `journal`. Call it once, on any thread. Takes seconds if the log is long.
 
         Args:
             base: (index, term) of the newest good snapshot.
 
         Raises:
-            ConfigurationError: The journal is damaged, or does not fit the snapshot.
+            ConfigurationError: The journal is damaged, or does not match the snapshot.
             DiskFailed: It cannot be read or written.
         """
         if self._path is None:
@@ -122,7 +122,7 @@ class DataDirectory:
         """
         A name for this directory on this boot of the host; "" where a lock proves nothing.
 
-        A process that has locked a directory with this name knows that the process which had the lock before is gone.
+        A process that has locked a directory with this name knows that the previous holder has exited.
         """
         if self._lock is None or not self._lock.name:
             return ""
@@ -138,7 +138,7 @@ class DataDirectory:
         self._save()
 
     def check_room(self) -> None:
-        """Raise OSError if the disk is full. On the thread that writes the journal."""
+        """Raise OSError if the disk is full. Call it on the journal's writer thread."""
         if self._lock is not None:
             self._lock.check_room()
 
@@ -157,17 +157,17 @@ class DataDirectory:
         if found is None:
             if has_journal:
                 raise ConfigurationError(
-                    f"{path / _IDENTITY} is missing beside a journal: restore it", field="data_dir"
+                    f"{path / _IDENTITY} is missing, but a journal exists: restore it", field="data_dir"
                 )
             return self._fresh(cluster, node)
         if (found.cluster, found.node) != (cluster, node):
-            message = f"{path} is of node {found.node}, cluster {found.cluster}; not of {node}, {cluster}"
+            message = f"{path} belongs to node {found.node}, cluster {found.cluster}; not to {node}, {cluster}"
             raise ConfigurationError(message, field="data_dir")
         if found.cluster_id and not has_journal:
             message = (
                 f"the journal is missing from {path}: put back the files that were moved or deleted, but no old copy. "
             )
-            message += f"Or empty the directory, start the node, and ask another one: pydrm nodes replace {node}"
+            message += f"Or empty the directory, start the node, and run on another node: pydrm nodes replace {node}"
             raise ConfigurationError(message, field="data_dir")
         return replace(found, boot=found.boot + 1)
 
@@ -178,7 +178,7 @@ class DataDirectory:
 
 def read_identity(path: Path, disk: Disk) -> Identity | None:
     """
-    Return whose data directory *path* is; None if no node has used it yet. Only reads, and needs no lock.
+    Return the identity stored in *path*; None if no node has used it yet. Read-only, so it needs no lock.
 
     Raises:
         ConfigurationError: The identity is damaged, or a newer version of pydrm wrote it.

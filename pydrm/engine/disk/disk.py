@@ -1,5 +1,5 @@
 """
-`Disk`: the few operations that pydrm needs from a file system. Each is durable when it returns.
+The file system interface that pydrm needs. Each operation is durable when it returns.
 
 `local_disk` implements them for the host. A simulated disk can lose power between any two of them.
 """
@@ -15,8 +15,8 @@ SEGMENT_BYTES = 16 * 1024 * 1024
 class LockedDirectory(Protocol):
     """
     Attributes:
-        name: Names this directory on this boot of the host. A process that locks one of the same name
-            knows that the process which had the lock before is gone. "" where a lock does not prove that.
+        name: Identifies this directory during this boot of the host. A process that locks a directory with the same
+            name knows that the previous holder has exited. "" where a lock does not prove that.
     """
 
     name: str
@@ -25,44 +25,44 @@ class LockedDirectory(Protocol):
         """
         Raise OSError if there is no room for a small write. Cheap, and syncs nothing.
 
-        Only a write that fails counts. The free space that a file system reports is a hint: some always say 0.
+        Only a failed write counts. Reported free space is just a hint, since some file systems always report 0.
         """
 
     def release(self) -> None:
-        """Idempotent."""
+        """Release the lock. Idempotent."""
 
 
 class AppendFile(Protocol):
-    """A file that grows at its end."""
+    """An append-only file."""
 
     def read(self) -> bytes:
         """Return the whole content."""
 
     def cut(self, size: int) -> None:
-        """Keep the first *size* bytes. The result is on disk when this returns."""
+        """Truncate the file to *size* bytes, durably."""
 
     def write_again(self, start: int) -> None:
         """
-        Write the content from *start* on once more, in place. It is on disk when this returns.
+        Rewrite the content from *start* onwards in place, durably.
 
-        After a failed sync the kernel may treat pages as clean that never reached the disk, so a later sync passes them
-        over. Only writing them again makes them dirty (Rebello et al., USENIX ATC 2020).
+        After a failed sync the kernel may treat pages as clean that never reached the disk, so a later sync skips them.
+        Only writing them again makes them dirty (Rebello et al., USENIX ATC 2020).
         """
 
     def append(self, data: bytes) -> None:
-        """Write at the end. The data is on disk when this returns. From any thread, one at a time."""
+        """Append *data* durably. May be called from any thread, but not concurrently."""
 
     def close(self) -> None:
-        """Idempotent."""
+        """Close the file. Idempotent."""
 
 
 class NewFile(Protocol):
-    """A file that is written from its beginning to its end, and appears only when it is complete."""
+    """A file that is written sequentially and appears atomically when it is complete."""
 
     def write(self, data: bytes) -> None: ...
 
     def commit(self) -> None:
-        """Put the file in its place, instead of any former one. It is on disk when this returns."""
+        """Move the file into place durably, replacing any existing one."""
 
     def discard(self) -> None:
         """Remove an incomplete file. Idempotent; does nothing after `commit`."""
@@ -78,21 +78,21 @@ class Files(Protocol):
         """Return *size* bytes from *offset* on, fewer only at the end. Raises FileNotFoundError."""
 
     def names(self, directory: Path) -> list[str]:
-        """The names in *directory*, sorted. An interrupted `create` leaves a file called NAME.new."""
+        """Return the sorted names in *directory*. An interrupted `create` leaves a file called NAME.new."""
 
     def create(self, file: Path) -> NewFile:
-        """Begin a file of any length."""
+        """Start writing a new file."""
 
     def remove(self, file: Path) -> None:
-        """Idempotent. After a power cut the file may be there again."""
+        """Delete *file* if it exists. It may reappear after a power failure."""
 
 
 class Disk(Files, Protocol):
     """
-    Every method may raise OSError.
+    A file system with locks and append-only files. Every method may raise OSError.
 
     Attributes:
-        segment_bytes: From this size on a file that only grows is continued in a new one.
+        segment_bytes: The size at which the journal starts a new segment.
         log_bytes: A shorter log is replaced by a snapshot only if it has many entries.
         tail_bytes: How much of the log before a snapshot stays in memory, for peers that are a little behind.
     """
@@ -108,14 +108,14 @@ class Disk(Files, Protocol):
         """Return the whole content; None if there is no such file."""
 
     def replace(self, file: Path, data: bytes) -> None:
-        """Give *file* this content, completely or not at all. It is on disk when this returns."""
+        """Replace the content of *file* atomically and durably."""
 
     def open(self, file: Path) -> AppendFile:
         """Open *file*, and create it if it is missing."""
 
 
 class MemoryFiles:
-    """For a node without a data directory."""
+    """In-memory files for a node without a data directory."""
 
     def __init__(self) -> None:
         self._files: dict[Path, bytes] = {}

@@ -1,8 +1,8 @@
 """
-`LogEntries`: a log in memory, from its base on.
+The in-memory Raft log, starting at its base entry.
 
 The base is the entry that a snapshot was taken after; its command is not needed any more. In a log without a snapshot
-it is the first entry of all, which is the same on every node. PySyncObj reads the base's index and term, and sends only
+it is the very first entry, which is the same on every node. PySyncObj reads the base's index and term, and sends only
 entries after it.
 """
 
@@ -15,18 +15,18 @@ Entry = tuple[Command, int, int]  # (command, index, term), as PySyncObj has it
 
 FIRST_INDEX = 1
 
-# Each entry counts so much besides its command: about the memory that its objects take. Reading an entry back takes
-# some time whatever its length, so a log of very many tiny entries must not count as a short one.
+# The overhead added to each entry's size, about the memory of its objects. Replaying an entry has a fixed cost, so a
+# log of many tiny entries must not count as short.
 ENTRY_BYTES = 128
 
-# The first byte of a command (pysyncobj/syncobj.py, _COMMAND_TYPE): requests follow, or the entry does nothing.
+# The first byte of a command (pysyncobj/syncobj.py, _COMMAND_TYPE): a batch of requests, or a no-op.
 REGULAR = b"\x00"
 NO_OP = b"\x01"
 
 
 class LogEntries:
     """
-    Indexes are contiguous. Adding an entry is cheap. Cutting and forgetting take time in proportion to the entries
+    A list of entries with contiguous indexes. Appending is cheap; truncation and compaction are linear in the entries
     involved.
 
     Attributes:
@@ -36,7 +36,7 @@ class LogEntries:
     def __init__(self, base: tuple[int, int], following: list[Entry]) -> None:
         """
         Args:
-            base: (index, term), or (0, 0) if *following* begins with the first entry of all.
+            base: (index, term), or (0, 0) if *following* begins with the very first entry.
             following: The entries after the base. The list is used, not copied.
         """
         self.kept = following
@@ -63,12 +63,12 @@ class LogEntries:
         return self.bytes_after(self.base[0])
 
     def bytes_after(self, index: int) -> int:
-        """The size of all entries after *index*, or after the base if that is later."""
+        """Return the size of all entries after *index*, or after the base if that is later."""
         position = max(index - self.base[0], 0)
         return self._bytes_up_to[-1] - self._bytes_up_to[position] if position < len(self.kept) else 0
 
     def has(self, index: int, term: int) -> bool:
-        """Whether the log has the entry with this *index* and *term*."""
+        """Return whether the log has the entry with *index* and *term*."""
         position = index - self.base[0]
         return 0 <= position < len(self.kept) and self.kept[position][2] == term
 
@@ -79,7 +79,7 @@ class LogEntries:
 
     def cut(self, position: int) -> int:
         """
-        Remove the entry at *position* and all after it, and return its index. The base, being committed, is never cut.
+        Truncate the log at *position* and return the first removed index. The base is committed and never removed.
         """
         assert position > 0
         index = self.kept[position][1]
@@ -96,7 +96,7 @@ class LogEntries:
         self.kept[0] = (NO_OP, *self.base)
 
     def replace(self, index: int, term: int) -> None:
-        """Remove everything, and begin with a base that has *index* and *term*."""
+        """Replace the log with a single base entry at *index* and *term*."""
         self.kept[:] = [(NO_OP, index, term)]
         self._bytes_up_to = array("Q", [0])
 

@@ -1,9 +1,9 @@
 """
-`Journal`: the log, the term and the vote. They are on disk before any message that depends on them leaves the node.
+The write-ahead log: Raft entries, term and vote. They reach the disk before any message that depends on them is sent.
 
-PySyncObj adds and removes entries as if this were memory. Each change is noted here, and `write` puts all changes since
-the last batch on disk together, with one fdatasync, on a thread of its own. The files are in `segments`; their bytes
-are described in `segment_format` and `journal_records`.
+PySyncObj adds and removes entries as if the log were in memory. The changes are recorded, and `write` stores them in
+batches, with one fdatasync each, on a separate thread. `Segments` manages the files; `segment_format` and
+`journal_records` describe their format.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ _log = get_logger(__name__)
 
 class Batch(msgspec.Struct, frozen=True):
     """
-    The changes that are written at once.
+    A group of changes that is written with one sync.
 
     Attributes:
         begins: The header of a new segment that begins with this batch; None for the current segment.
-        index_max: The highest index that the log ever had, even if that entry was cut off again.
+        index_max: The highest index that the log ever had, even if that entry was truncated later.
     """
 
     data: bytes
@@ -48,12 +48,12 @@ class _File(msgspec.Struct):
 
 class Segments:
     """
-    `Segments`: the files of a journal, as the disk's thread uses them.
+    The segment files of a journal, as used by the disk thread.
 
-    `journal` makes each `Batch` that is written. All methods are for one thread at a time. Each is durable
-    when it returns, except for `free`: after a power cut a deleted segment may be there again.
+    Not thread-safe. Each method is durable when it returns, except for `free`: a deleted segment may reappear after a
+    power failure.
 
-    The last segment is open for writing. Reading it takes those before it too.
+    The last segment is open for writing. Replaying it requires the earlier ones too.
     """
 
     def __init__(self, directory: Path, disk: Disk, file: AppendFile, files: Iterable[_File]) -> None:
@@ -69,13 +69,13 @@ class Segments:
         return cls(directory, disk, _create(directory, disk, header), [_File(directory / header.file_name, 0)])
 
     @classmethod
-    def go_on(cls, directory: Path, disk: Disk, read: list[SegmentRead]) -> Segments:
+    def reopen(cls, directory: Path, disk: Disk, read: list[SegmentRead]) -> Segments:
         """
-        Continue the segments that were *read*: cut off an incomplete batch, and make sure that the rest is on disk.
+        Reopen the segments in *read*: truncate an incomplete batch, and make sure that the rest is on disk.
 
-        The end may be only in the page cache: the last process may have been killed between write and sync, or
-        its last sync may have failed. A vote or an acknowledgement must not depend on that. It can concern the last
-        batch only, because a batch or a segment is begun only when the one before is on disk.
+        The end may be only in the page cache: the last process may have been killed between write and sync, or its last
+        sync may have failed. A vote or an acknowledgement must not depend on that. Only the last batch can be affected,
+        because a batch or segment is started only after the previous one is on disk.
         """
         last = read[-1]
         file = disk.open(last.path)
@@ -83,7 +83,7 @@ class Segments:
             file.cut(last.size)
             file.write_again(last.last_batch_at)
         except BaseException:
-            # Nobody else has the file yet.
+            # The file has no other owner yet.
             file.close()
             raise
         return cls(directory, disk, file, [_File(segment.path, segment.index_max) for segment in read])
@@ -100,15 +100,15 @@ class Segments:
         """
         Delete the oldest segments without any entry after *index*. The current segment stays.
 
-        Entries that were cut off later count too. So the entry that the next segment continues from, and any that it
-        cuts off, are not after *index* either, and are covered by the snapshot of that entry.
+        Entries that were truncated later count too. The entry that the next segment continues from, and any that it
+        truncates, are therefore at or before *index* and covered by the snapshot.
         """
         while len(self._files) > 1 and self._files[0].index_max <= index:
             self._disk.remove(self._files[0].path)
             self._files.popleft()
 
     def close(self) -> None:
-        """Idempotent."""
+        """Close the current segment. Idempotent."""
         self._file.close()
 
 
@@ -140,7 +140,7 @@ class Journal:
         segment_bytes: int = 0,
     ) -> None:
         """
-        Begin with the log in *replay*. Write changes to *segments*; without them keep everything in memory.
+        Load the log from *replay*. Changes are written to *segments*, or kept only in memory if there are none.
 
         Args:
             current: The last segment, unless it is a new one.
@@ -151,7 +151,7 @@ class Journal:
         self._segment_bytes = segment_bytes
         self._size = current.size if current else len(Header(1).encode())
         self._first_batch = current.first_batch if current else 1
-        # What the header of a segment that is begun now must contain: last entry, term and vote as of the last batch.
+        # The last entry, term and vote as of the last batch, for the header of the next segment.
         self._batched = (*replay.last, replay.term, replay.voted_for)
         self._entries = LogEntries(replay.base, replay.entries)
         self._term = replay.term
@@ -170,12 +170,12 @@ class Journal:
 
     @property
     def on_disk(self) -> int:
-        """The last entry up to which the log is on disk as it is now."""
+        """The index up to which the log on disk matches the log in memory."""
         return self._on_disk[0] if self._segments is not None else self.last_index
 
     @property
     def term_is_on_disk(self) -> bool:
-        """Whether the term and the vote are on disk as they are now."""
+        """Whether the current term and vote are on disk."""
         return self._segments is None or self._on_disk[1:] == (self._term, self._voted_for)
 
     @property
@@ -194,21 +194,21 @@ class Journal:
         return self._entries.bytes
 
     def bytes_after(self, index: int) -> int:
-        """The size of all entries after *index*, or after the base if that is later."""
+        """Return the size of all entries after *index*, or after the base if that is later."""
         return self._entries.bytes_after(index)
 
     def compact(self, index: int) -> None:
         """
-        Forget everything before entry *index*, which becomes the base. It must be committed, and in a snapshot.
+        Discard the entries before entry *index*, which becomes the base. It must be committed, and in a snapshot.
 
-        Only in memory: `align` does the same again when the journal is opened.
+        This affects only memory; `align` repeats it when the journal is opened.
         """
         assert index <= self._commit_index
         self._entries.forget_before(index)
 
     def reset(self, index: int, term: int) -> None:
         """
-        Give up the whole log, and continue after the entry that had *index* and *term*.
+        Discard the whole log, and continue after the entry with *index* and *term*.
 
         The snapshot of that entry must be on disk. Without it, no later entry can be read.
         """
@@ -222,9 +222,9 @@ class Journal:
 
     def align(self, index: int, term: int) -> None:
         """
-        Make the entry of a snapshot the base if the log has it; else `reset` the log to it.
+        Make a snapshot's last entry the base if the log has it, and otherwise `reset` the log to it.
 
-        After a crash before the log was compacted, the snapshot may be of an entry in the middle of the log. The
+        After a crash before the log was compacted, the snapshot may end at an entry in the middle of the log. The
         entries after it were acknowledged, so they stay (the defects S3 and S6 that `guards` lists).
         """
         if not self._entries.has(index, term):
@@ -242,7 +242,7 @@ class Journal:
 
     def take_batch(self) -> Batch:
         """Return all changes since the last call, for `write`. On the engine's thread."""
-        # A commit index stays true for ever, so an old one does no harm. Writing it costs no extra sync.
+        # A committed entry stays committed, so a stale commit index is harmless. Writing it needs no extra sync.
         if self._commit_index != self._commit_noted:
             self._note(CommitNoted(self._commit_index))
             self._commit_noted = self._commit_index
@@ -260,19 +260,19 @@ class Journal:
         return batch
 
     def write(self, batch: Batch) -> None:
-        """Put *batch* on disk. From any thread, one at a time, in the order of `take_batch`. Raises OSError."""
+        """Write *batch* to disk. Call it from any thread, serially and in `take_batch` order. Raises OSError."""
         assert self._segments is not None
         self._segments.write(batch)
 
     def written(self) -> None:
-        """Note that the last batch is on disk. On the engine's thread, after `write`."""
+        """Record that the last batch is on disk. Call it on the engine's thread after `write`."""
         self._on_disk = self._being_written
 
     def free(self, index: int) -> None:
         """
         Delete the segments whose entries are all in the snapshot of entry *index*. Raises OSError.
 
-        On the thread that writes. That snapshot must be on disk, and no earlier one may be needed any more.
+        Call it on the writer thread. The snapshot must be on disk, and no earlier snapshot may still be needed.
         """
         if self._segments is not None:
             self._segments.free(index)
@@ -282,7 +282,7 @@ class Journal:
             self._segments.close()
 
     def _differs_from(self, index: int) -> None:
-        """Note that the log on disk is another one from *index* on, until the next batch is written."""
+        """Record that the log on disk differs after *index*, until the next batch is written."""
         self._on_disk = (min(self._on_disk[0], index), *self._on_disk[1:])
         self._being_written = (min(self._being_written[0], index), *self._being_written[1:])
 
@@ -340,15 +340,15 @@ class Journal:
 
 def open_journal(directory: Path, disk: Disk, *, begun: bool, base: tuple[int, int] | None) -> Journal:
     """
-    Open the journal in *directory*: cut off an incomplete last batch, and make sure that the rest is on disk.
+    Open the journal in *directory*: truncate an incomplete last batch, and make sure that the rest is on disk.
 
     Args:
         begun: Whether a journal must exist already.
-        base: (index, term) of the newest good snapshot. The log begins with that entry, and keeps the later ones.
-            A log without that entry is given up, which is written with the first batch.
+        base: (index, term) of the newest good snapshot. The log begins with that entry, and keeps the later ones. A log
+            without that entry is discarded, which the first batch records.
 
     Raises:
-        JournalDamaged: Any but the last batch is broken or missing, or the log contradicts the snapshot.
+        JournalDamaged: A batch other than the last is corrupt or missing, or the log contradicts the snapshot.
         ConfigurationError: A newer version of pydrm wrote it.
         OSError: It cannot be read or written.
     """
@@ -364,14 +364,14 @@ def open_journal(directory: Path, disk: Disk, *, begun: bool, base: tuple[int, i
         last = read[-1]
         if last.torn:
             _log.warning(
-                "%s is damaged at offset %d: its last %d bytes are no complete batch and are cut off. After a crash "
-                "that is normal, and nothing acknowledged is lost. Otherwise check this node's disk",
+                "%s is damaged at offset %d: its last %d bytes are an incomplete batch and were truncated. After a "
+                "crash that is normal, and nothing acknowledged is lost. Otherwise check this node's disk",
                 last.path,
                 last.size,
                 last.torn,
                 extra=event("journal.cut_off"),
             )
-        segments = Segments.go_on(directory, disk, read)
+        segments = Segments.reopen(directory, disk, read)
     elif begun:
         raise JournalDamaged(directory / Header(1).file_name, 0, "it is missing, and with it the votes of this node")
     else:

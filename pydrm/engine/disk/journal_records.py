@@ -1,12 +1,12 @@
 """
-The records in a journal, and their bytes. They are the body of a batch (see `segment_format`).
+The encoding of journal records, which form the body of a batch (see `segment_format`).
 
     body    records: length (u32), kind (u8), then
             1 ENTRY  index (u64), term (u64), command
             2 CUT    index (u64): this entry and all after it are removed
             3 TERM   term (u64), voted (u8), name of the node that got the vote
             4 COMMIT index (u64): known to be committed when the batch was begun; a hint that costs no sync
-            5 BASE   index (u64), term (u64): the whole log is given up, and goes on after the entry that had these
+            5 BASE   index (u64), term (u64): the whole log is discarded and continues after this entry
 
 All numbers are little-endian.
 """
@@ -68,7 +68,7 @@ def encode_record(record: Record) -> bytes:
 
 
 def decode_records(body: memoryview) -> Iterator[Record]:
-    """Yield the records in the *body* of a batch. Raises ValueError if it is broken."""
+    """Yield the records in the *body* of a batch. Raises ValueError if it is corrupt."""
     position = 0
     while position < len(body):
         try:
@@ -95,4 +95,4 @@ def _decode_record(kind: int, body: memoryview) -> Record:
         return CommitNoted(*_INDEX.unpack(body))
     if kind == _KIND_BASE:
         return BaseSet(*_INDEX_AND_TERM.unpack(body))
-    raise ValueError(f"a record of kind {kind}")
+    raise ValueError(f"unknown record type {kind}")

@@ -1,9 +1,9 @@
 """
-`LocalDisk`: the host's file system, used so that data is really on disk.
+Durable file operations on the host's file system.
 
-    a file that grows         fdatasync after each write; its directory is synced once, when the file is created
-    a file that is replaced   written under another name, synced, renamed, and then its directory synced
-    a directory               locked by one process; the kernel releases the lock when that process is gone
+    an append-only file       fdatasync after each write; its directory is synced once, when the file is created
+    a replaced file           written under another name, synced, renamed, and then its directory synced
+    a directory               locked by one process; the kernel releases the lock when that process exits
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ _NETWORK_FILE_SYSTEMS = (
 # for the file system itself.
 _LITTLE_ROOM_BYTES = SEGMENT_BYTES
 
-# What fills a disk often writes in large pieces, and leaves some room when one of them fails.
+# A process that fills a disk often writes large chunks, and leaves some space free when one of them fails.
 _PROBE = b"x" * 128 * 1024
 
-# Farther from the content of the lock than any block is long, so that a byte written here takes another one.
+# More than any block size beyond the lock file's content, so that writing here allocates a new block.
 _PROBE_AT = 1024 * 1024
 
 
@@ -90,7 +90,7 @@ class _FlockedDirectory:
             os.pwrite(self._descriptor, f"{os.getpid()}\n".encode(), 0)
             self.name = self._name(directory)
         except BaseException:
-            # Such as a full disk. This process may try again when there is room.
+            # For example, the disk is full. This process may retry once there is space.
             self.release()
             raise
 
@@ -99,13 +99,14 @@ class _FlockedDirectory:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             holder = os.pread(self._descriptor, 32, 0).decode(errors="replace").strip()
-            message = f"{directory} is in use by process {holder or 'unknown'}; give each node a directory of its own"
+            message = f"{directory} is in use by process {holder or 'unknown'}; give each node its own directory"
             raise ConfigurationError(message, field="data_dir") from None
 
     def check_room(self) -> None:
         if self._has_much_room():
             return
-        # In the lock, because a file of its own would take an inode as well, and could be left behind by a crash.
+        # Probe inside the lock file, because a separate file would need an inode too and could be left behind by a
+        # crash.
         size = os.fstat(self._descriptor).st_size
         try:
             written = 0
@@ -203,7 +204,7 @@ def _write_all(descriptor: int, data: bytes) -> None:
 
 
 def _sync_directory(path: Path) -> None:
-    """Make created and renamed files in *path* survive a power cut."""
+    """Make created and renamed files in *path* survive a power failure."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
@@ -212,7 +213,7 @@ def _sync_directory(path: Path) -> None:
 
 
 def _file_system(path: Path) -> str:
-    """The type of the file system that *path* is on, as /proc/self/mountinfo names it; "" if it is unknown."""
+    """Return the file system type of *path* from /proc/self/mountinfo; "" if unknown."""
     device = os.stat(path).st_dev
     wanted = f"{os.major(device)}:{os.minor(device)}"
     try:

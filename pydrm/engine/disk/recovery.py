@@ -1,7 +1,7 @@
 """
-Recovery: makes a new cluster of one voter from the data of one replica, after a majority was lost for good.
+Creates a new single-voter cluster from one replica's data after quorum was lost permanently.
 
-`core.recovery` changes the state. On disk there are three steps, each durable before the next:
+`core.decide.recovery` changes the state. On disk there are three steps, each durable before the next:
 
     1.  a snapshot of the new state, as of an entry after the last, with the new cluster id
     2.  the journal continues after that entry, in a new term
@@ -41,15 +41,15 @@ class Recovered:
     The result of a recovery.
 
     Attributes:
-        former_id: The cluster id before.
-        lost_voters: The voters that have lost their vote.
+        former_id: The previous cluster id.
+        lost_voters: The voters that were removed.
         other_nodes: All nodes that were known besides this one, voters and workers.
         snapshot: The entry of the snapshot that was read; 0 if there was none.
         entries, uncommitted: How many entries after that were applied, and how many of these were not known to be
             committed.
         index: The entry of the new snapshot.
-        longest_lease_s: How long the new cluster assigns no resources, because an old lease may run.
-        passed_over: The damaged snapshots, with the damage of each.
+        longest_lease_s: How long the new cluster assigns no resources, because an old lease may still be valid.
+        passed_over: The error for each damaged snapshot that was skipped.
     """
 
     node: str
@@ -70,24 +70,25 @@ class Recovered:
 
 def recover(path: Path, disk: Disk, new_id: Callable[[], str], *, longest_lease_s: float = 0.0) -> Recovered:
     """
-    Make a new cluster from the data directory *path*. It is locked meanwhile, so no process may use it.
+    Create a new cluster from the data directory *path*. No other process may be using it.
 
-    Safe to repeat after a crash. Blocks for as long as reading and writing the state takes.
+    Can be run again after a crash. Blocks while the state is read and written.
 
     Args:
-        longest_lease_s: How long a lease of the old cluster may run; 0: as long as the directory shows.
+        longest_lease_s: The longest lease of the old cluster; 0 to use the value in the directory.
 
     Raises:
-        ConfigurationError: The directory is in use, of no voter, damaged, or of a newer version. Nothing was changed.
+        ConfigurationError: The directory is in use, not a voter's, damaged, or from a newer version. Nothing was
+            changed.
         DiskFailed: It cannot be read or written: repeat the recovery.
     """
     try:
         identity = read_identity(path, disk)
         if identity is None:
-            raise _refused(f"there is no node's data in {path}")
+            raise _refused(f"there is no node data in {path}")
         if not identity.cluster_id:
             raise _refused(
-                f"{path} is of node {identity.node}, which was never part of a cluster: there is nothing in it"
+                f"{path} belongs to node {identity.node}, which was never part of a cluster: nothing to recover"
             )
         directory = DataDirectory(path, identity.cluster, identity.node, disk=disk, new_id=new_id)
     except OSError as error:
@@ -106,7 +107,7 @@ def _recover(path: Path, directory: DataDirectory, cluster_id: str, longest_leas
     try:
         directory.open_journal((heading.index, heading.term) if heading is not None else None)
     except JournalDamaged as error:
-        # The journal may only seem damaged, because a snapshot that it continues from is.
+        # The real cause may be a damaged snapshot that the journal continues from.
         raise _refused("; ".join([*passed_over, _text_of(error)])) from error
     journal = directory.journal
     last, known = journal[-1][1] if len(journal) else 0, journal.getRaftCommitIndex()
@@ -151,7 +152,7 @@ def _recover(path: Path, directory: DataDirectory, cluster_id: str, longest_leas
 
 
 def _newest_good(snapshots: Snapshots) -> tuple[Heading | None, State, list[str]]:
-    """Read the newest good snapshot, as a node does at its start. Also returns the damage of newer ones."""
+    """Read the newest intact snapshot, as a node does at startup. Also returns the errors of newer ones."""
     passed_over: list[str] = []
     for snapshot in reversed(snapshots.kept):
         readout = Readout(snapshots.files, snapshot)
@@ -181,23 +182,23 @@ def _apply_all(state: State, journal: Journal, path: Path) -> int:
 
 
 def _check(state: State, heading: Heading | None, cluster_id: str, path: Path) -> None:
-    """Check that the state is of the directory's cluster, or of an earlier recovery of it that was interrupted."""
+    """Check that the state belongs to the directory's cluster, or to an interrupted recovery of it."""
     settings = state.settings
     if exceeds(settings):
         raise _refused(
             f"{path} needs a protocol above {PROTOCOL}, the newest of this pydrm. Use the version that wrote it"
         )
     if heading is not None and heading.cluster_id != cluster_id and not (settings is not None and settings.recovering):
-        raise _refused(f"a snapshot in {path} is of cluster {heading.cluster_id}, its identity of {cluster_id}")
+        raise _refused(f"a snapshot in {path} belongs to cluster {heading.cluster_id}, its identity to {cluster_id}")
 
 
 def _write(snapshots: Snapshots, state: State, index: int, term: int) -> None:
     assert state.settings is not None
-    picture = take(state)
-    heading = Heading(state.settings.cluster_id, index, term, f"{state.digest:032x}", picture.head)
+    captured = take(state)
+    heading = Heading(state.settings.cluster_id, index, term, f"{state.digest:032x}", captured.head)
     file = snapshots.create(index, term)
     try:
-        for piece in encoded(heading, picture):
+        for piece in encoded(heading, captured):
             file.write(piece)
         file.commit()
     finally:

@@ -1,7 +1,7 @@
 """
-`Replay`: builds the log from the records of a journal. `read_journal` reads all segments of a directory into one.
+Rebuilds the log from the segments of a journal.
 
-This only reads. `journal` cuts off an incomplete batch and brings the log into line with the snapshot.
+This module is read-only. `journal` truncates an incomplete batch and aligns the log with the snapshot.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class Replay(msgspec.Struct):
             raise ValueError("it does not continue the segment before it")
 
     def apply(self, body: memoryview) -> None:
-        """Apply the records of the next batch. Raises ValueError if they make no sense there."""
+        """Apply the records of the next batch. Raises ValueError if they are inconsistent with the log."""
         for record in decode_records(body):
             match record:
                 case Added(command, index, term):
@@ -91,14 +91,14 @@ class Replay(msgspec.Struct):
 
     def _cut(self, index: int) -> None:
         if index <= self.commit_index:
-            raise ValueError(f"entry {index} is cut off, but {self.commit_index} are committed")
+            raise ValueError(f"entry {index} is truncated, but {self.commit_index} are committed")
         if index > self.last[0]:
-            raise ValueError(f"entry {index} is cut off, but the last is {self.last[0]}")
+            raise ValueError(f"entry {index} is truncated, but the last is {self.last[0]}")
         kept = index - 1 - self.base[0]
         if kept >= 0:
             del self.entries[kept:]
         else:
-            # The entries that are cut were in a deleted segment, so the term of the one before them is unknown.
+            # The truncated entries were in a deleted segment, so the term of the one before them is unknown.
             self.entries.clear()
             self.base = (index - 1, 0)
 
@@ -112,10 +112,7 @@ class Replay(msgspec.Struct):
         self.index_max = max(self.index_max, index)
 
     def check_snapshot(self, newest: tuple[int, int] | None) -> None:
-        """
-        Check the log against the newest snapshot, of the entry with that (index, term). Raises ValueError if they
-        differ.
-        """
+        """Check the log against the (index, term) of the newest snapshot. Raises ValueError if they conflict."""
         index, term = newest or (0, 0)
         if self.snapshot > index:
             there_is = f"the newest good one is of entry {index}" if newest else "there is none"
@@ -133,9 +130,9 @@ class SegmentRead(msgspec.Struct, frozen=True):
     A segment that was read.
 
     Attributes:
-        size: Where its last complete batch ends.
-        torn: The number of bytes after that, of a batch that was being written.
-        last_batch_at: Where its last complete batch begins; `size` if it has none.
+        size: The offset at which its last complete batch ends.
+        torn: The number of bytes after that, left by an interrupted write.
+        last_batch_at: The offset of its last complete batch; `size` if it has none.
         index_max: The highest index that the log ever had, up to the end of this segment.
     """
 
@@ -151,10 +148,10 @@ def read_journal(directory: Path, disk: Disk) -> tuple[Replay, list[SegmentRead]
     """
     Return the log of the journal in *directory*, and its segments, oldest first.
 
-    Beside the entries, one segment at a time is in memory.
+    Apart from the entries, only one segment is in memory at a time.
 
     Raises:
-        JournalDamaged: Any but the last batch is broken, or a segment is missing between two others.
+        JournalDamaged: A batch other than the last is corrupt, or a segment is missing between two others.
         ConfigurationError: A newer version of pydrm wrote it.
         FileNotFoundError: The process that uses the directory has removed a segment in the meantime.
         OSError: It cannot be read.

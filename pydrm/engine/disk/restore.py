@@ -1,7 +1,7 @@
 """
-Turns a snapshot's file back into a state.
+Restores a state from a snapshot file.
 
-`Readout` does it step by step, `restored` while the loop goes on, and `restore_newest` for a node that starts.
+`Readout` reads incrementally, `restored` does so without blocking the loop, and `restore_newest` is used at startup.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _log = get_logger("pydrm.engine.restore")
 
 
 class Readout:
-    """`heading` is there after the first of the `steps`, `state` after the last."""
+    """An incremental snapshot reader. `heading` is set after the first of the `steps`, and `state` after the last."""
 
     heading: Heading
     state: State
@@ -33,10 +33,10 @@ class Readout:
 
     def steps(self) -> Iterator[None]:
         """
-        Read the snapshot, in steps of milliseconds.
+        Read the snapshot in steps of a few milliseconds each.
 
         Raises:
-            SnapshotDamaged: The file is not as it was written.
+            SnapshotDamaged: The file is corrupt.
             ConfigurationError: A newer version of pydrm wrote it.
             Outdated: The state needs a newer version of pydrm.
             OSError: It cannot be read.
@@ -47,13 +47,13 @@ class Readout:
         assert isinstance(heading, Heading)
         self.heading = heading
         if (heading.index, heading.term) != (snapshot.index, snapshot.term):
-            what = f"it is of entry {heading.index}, not of the one that it is named after"
+            what = f"it ends at entry {heading.index}, which does not match its file name"
             raise SnapshotDamaged(snapshot.path, 0, what)
         settings = heading.head.settings
         if settings is not None and exceeds(settings):
             raise Outdated(
-                f"the snapshot of entry {heading.index} is of protocol {settings.protocol}, and this pydrm can apply "
-                f"no more than protocol {PROTOCOL}; start a newer pydrm here"
+                f"the snapshot of entry {heading.index} uses protocol {settings.protocol}, and this pydrm supports "
+                f"only up to protocol {PROTOCOL}; start a newer pydrm here"
             )
         restoring = Restoring(heading.head)
         try:
@@ -69,10 +69,10 @@ class Readout:
 
 async def restored(snapshots: Snapshots, snapshot: Snapshot) -> tuple[Heading, State]:
     """
-    Return the content of *snapshot*. The loop goes on meanwhile.
+    Return the content of *snapshot*, yielding to the loop between steps.
 
     Raises:
-        SnapshotDamaged: The file is not as it was written.
+        SnapshotDamaged: The file is corrupt.
         Outdated: The state needs a newer version of pydrm.
         OSError: It cannot be read.
     """
@@ -84,10 +84,10 @@ async def restored(snapshots: Snapshots, snapshot: Snapshot) -> tuple[Heading, S
 
 async def restore_newest(directory: DataDirectory, state: State) -> tuple[int, int] | None:
     """
-    Put the newest good snapshot into *state*. Returns (index, term) of its entry; None if there is no good snapshot.
+    Load the newest intact snapshot into *state*, and return its (index, term); None if there is none.
 
     Raises:
-        ConfigurationError: It is of another cluster.
+        ConfigurationError: It belongs to another cluster.
         Outdated: The state needs a newer version of pydrm.
         OSError: It cannot be read.
     """
@@ -102,8 +102,8 @@ async def restore_newest(directory: DataDirectory, state: State) -> tuple[int, i
         mine = directory.identity.cluster_id
         if heading.cluster_id != mine:
             message = (
-                f"{snapshot.path} is of cluster {heading.cluster_id}, this node of {mine or 'none'}: a recovery was "
-                f"interrupted. Run it again: pydrm recover --force-new-cluster {snapshot.path.parent}"
+                f"{snapshot.path} belongs to cluster {heading.cluster_id}, this node to {mine or 'none'}: a recovery "
+                f"was interrupted. Run it again: pydrm recover --force-new-cluster {snapshot.path.parent}"
             )
             raise ConfigurationError(message, field="data_dir")
         state.become(found)

@@ -1,5 +1,5 @@
 """
-The bytes of a segment, one of the files of a journal. Pure functions: no disk, no state.
+The file format of journal segments. All functions are pure.
 
     file    journal-NUMBER: a segment; NUMBER is that of its first batch, in 20 digits
     header  "pydrmjnl", version (u32), number of the first batch (u64), index (u64) and term (u64) of the log's last
@@ -8,10 +8,10 @@ The bytes of a segment, one of the files of a journal. Pure functions: no disk, 
     batch   "BTCH", length of the body (u32), number of the batch (u64), CRC-32 of number and body (u32), body
     body    see `journal_records`
 
-A segment appears complete with its header, or not at all. The header has the last entry, the term and the vote of the
-earlier segments, so this one can be read without them. Batches are numbered through all segments, and one is begun only
-when the one before is on disk. So a bad batch at the end of the last segment was being written when the power failed,
-and no message depended on it. Any other bad batch is damage. All numbers are little-endian.
+A segment is created atomically with its header. The header holds the last entry, term and vote from earlier segments,
+so the segment can be read without them. Batches are numbered across segments, and each is started only after the
+previous one is on disk. A bad batch at the end of the last segment is therefore a torn write that no message depended
+on. Any other bad batch is corruption. All numbers are little-endian.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class JournalDamaged(ConfigurationError):
         super().__init__(
             f"{path} is damaged at offset {offset}: {what}. Do not delete it, and do not restore an old copy: the "
             "node would forget how it voted. If the other voters have a majority, empty the whole data directory, "
-            "start the node, and have another one run: pydrm nodes replace NAME",
+            "start the node, and run on another node: pydrm nodes replace NAME",
             field="data_dir",
         )
 
@@ -53,7 +53,7 @@ def is_segment(name: str) -> bool:
 
 
 def is_unfinished_segment(name: str) -> bool:
-    """Whether the file is a segment that was being created when the process died."""
+    """Return whether *name* is a segment that was still being created when the process died."""
     return _NAME.fullmatch(name) is not None and name.endswith(".new")
 
 
@@ -92,23 +92,23 @@ def decode_header(path: Path, data: bytes) -> tuple[Header, int]:
     Return the header of the segment *path*, and the position of its first batch.
 
     Raises:
-        JournalDamaged: The header is broken, or is that of another segment.
+        JournalDamaged: The header is corrupt or belongs to another segment.
         ConfigurationError: A newer version of pydrm wrote it.
     """
     if len(data) < _HEADER_BEGIN.size:
         raise JournalDamaged(path, 0, "its beginning is missing, and with it the votes of this node")
     magic, version = _HEADER_BEGIN.unpack_from(data)
     if magic != _MAGIC:
-        raise JournalDamaged(path, 0, "it does not begin like a journal")
+        raise JournalDamaged(path, 0, "it is not a journal segment")
     if version != _VERSION:
         message = f"{path} has format {version}; this pydrm reads {_VERSION}. Start the version that wrote it"
         raise ConfigurationError(message, field="data_dir")
     if len(data) < _HEADER.size:
-        raise JournalDamaged(path, 0, "its header is broken")
+        raise JournalDamaged(path, 0, "its header is corrupt")
     _, _, first_batch, index, index_term, term, voted, length = _HEADER.unpack_from(data)
     end = _HEADER.size + length
     if data[end : end + _CRC.size] != _CRC.pack(zlib.crc32(data[:end])):
-        raise JournalDamaged(path, 0, "its header is broken")
+        raise JournalDamaged(path, 0, "its header is corrupt")
     voted_for = data[_HEADER.size : end].decode() if voted else None
     header = Header(first_batch, index, index_term, term, voted_for)
     if header.file_name != path.name:
@@ -138,15 +138,15 @@ def find_batches(path: Path, data: bytes, position: int, number: int, *, last: b
     In the *last* segment an incomplete batch at the end is left out.
 
     Raises:
-        JournalDamaged: A batch is broken or missing.
+        JournalDamaged: A batch is corrupt or missing.
     """
     while position < len(data):
         found = _batch_at(data, position, number, number)
         if found is None:
             if not last:
-                raise JournalDamaged(path, position, "a batch is broken or missing, and another segment follows")
+                raise JournalDamaged(path, position, "a batch is corrupt or missing, and another segment follows")
             if _any_batch_from(data, position, number):
-                raise JournalDamaged(path, position, "a batch is broken or missing, and valid ones follow")
+                raise JournalDamaged(path, position, "a batch is corrupt or missing, and valid ones follow")
             return
         yield found
         number += 1

@@ -1,8 +1,8 @@
 """
-`SlowDisk`: logs how long syncs take, before slow disks cost nodes their leases.
+Measures the disk latency of this node and its followers, and warns before slow disks cause lost leases.
 
-Votes, acknowledgements and new entries wait for syncs. A single slow one does no harm. So those that follow each other
-closely are added up.
+Votes, acknowledgements and new entries wait for syncs. A single slow sync is harmless, so the durations of slow syncs
+in close succession are added up.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from pydrm.text.doc_pages import see
 
 _log = get_logger(__name__)
 
-# A sync should take less than this part of the lease, and less than this time, because election timeouts do not grow
-# with the lease.
+# A sync should take less than this fraction of the lease, and less than this time, because election timeouts do not
+# grow with the lease.
 _PART_OF_LEASE = 1 / 20
 _QUICK_S = 0.1
 
@@ -28,7 +28,7 @@ _KEPT = 5
 
 
 class SlowDisk:
-    """Sans I/O; times in seconds of one clock."""
+    """Warns about slow syncs on this node. Sans I/O; all times are in seconds on the same clock."""
 
     def __init__(self, path: Path | None, state: State) -> None:
         self._path = path
@@ -39,11 +39,11 @@ class SlowDisk:
         self._problem = ""
 
     def problem(self, now: float) -> str:
-        """The last warning while it is true, or ""."""
+        """Return the last warning while it still applies, or ""."""
         return self._problem if now - self._warned_at <= _WARN_AGAIN_S else ""
 
     def note(self, took_s: float, now: float) -> None:
-        """Note a sync that has ended *now*, and warn if necessary."""
+        """Record a sync that finished at *now*, and warn if necessary."""
         if took_s < self.quick_s:
             return
         if now - took_s - self._slow_until > self._lease_ttl_s:
@@ -54,9 +54,9 @@ class SlowDisk:
             self._warn(f"a sync took {took_s:.2f} s", now)
 
     def look(self, under_way_s: float, now: float) -> None:
-        """Warn if a sync has been under way for too long."""
+        """Warn if a sync has been running for too long."""
         if under_way_s >= self._lease_ttl_s / 2:
-            self._warn(f"a sync has not ended for {under_way_s:.1f} s", now)
+            self._warn(f"a sync has been running for {under_way_s:.1f} s", now)
 
     @property
     def _lease_ttl_s(self) -> float:
@@ -65,7 +65,7 @@ class SlowDisk:
 
     @property
     def quick_s(self) -> float:
-        """How long a sync may take."""
+        """The longest acceptable sync, in seconds."""
         return min(self._lease_ttl_s * _PART_OF_LEASE, _QUICK_S)
 
     def _warn(self, what: str, now: float) -> None:
@@ -81,11 +81,11 @@ class SlowDisk:
 
 class FollowerLatency:
     """
-    `FollowerLatency`: how long the other voters take to put entries on disk, as their leader sees it. Sans I/O.
+    Measures on the leader how long each follower takes to write entries. Sans I/O.
 
-    An acknowledgement comes when the entry is on the follower's disk, so it tells how quick that disk is.
+    A follower acknowledges an entry once it is on disk, so the delay reflects the speed of that disk.
 
-    Times are in seconds of one clock.
+    All times are in seconds on the same clock.
     """
 
     def __init__(self) -> None:
@@ -93,21 +93,21 @@ class FollowerLatency:
         self._took_s: dict[str, deque[float]] = {}
 
     def sent(self, peer: str, index: int, now: float) -> None:
-        """Note that entries up to *index* have left for *peer*."""
+        """Record that entries up to *index* were sent to *peer*."""
         self._under_way.setdefault(peer, (index, now))
 
     def acknowledged(self, peer: str, index: int, now: float) -> None:
-        """Note that *peer* has entries up to *index* on disk."""
+        """Record that *peer* has the entries up to *index* on disk."""
         expected, sent_at = self._under_way.get(peer, (index + 1, now))
         if index >= expected:
             del self._under_way[peer]
             self._took_s.setdefault(peer, deque(maxlen=_KEPT)).append(now - sent_at)
 
     def forget(self, peer: str) -> None:
-        """Forget *peer*, whose link is lost: it may be down, and then it cannot lead."""
+        """Forget *peer* after a disconnect, since it may be down and unable to lead."""
         self._under_way.pop(peer, None)
         self._took_s.pop(peer, None)
 
     def quicker_than(self, limit_s: float) -> list[str]:
-        """Return the peers whose last answers all took less than *limit_s*."""
+        """Return the peers whose recent acknowledgements all took less than *limit_s*."""
         return [peer for peer, took_s in self._took_s.items() if len(took_s) == _KEPT and max(took_s) < limit_s]

@@ -1,5 +1,5 @@
 """
-`Snapshots`: files with the state as of one entry of the log. The log up to that entry can then be deleted.
+Snapshot files, which hold the state at one log entry so that the log up to it can be deleted.
 
     file    header, then blocks
     header  "pydrmsnp", version (u32)
@@ -7,8 +7,9 @@
             the first body is a `Heading`, each further one (section, records): see `core.snapshot`
             (msgpack; all other numbers are little-endian)
 
-A file is written from a picture that was taken between two entries, while the log goes on. It appears when it is
-complete. The newest two are kept, and the log from the older one on: if the newer is damaged, nothing is lost.
+A file is written from a state captured between two entries, while the log keeps growing. It appears atomically when it
+is complete. The newest two are kept, along with the log since the older one, so nothing is lost if the newer one is
+damaged.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ class Snapshots:
     The snapshots in a data directory; without a directory, in memory.
 
     Attributes:
-        files: The file system on which they are.
+        files: The file system that stores them.
         kept: The snapshots that may be used, oldest first.
     """
 
@@ -94,11 +95,11 @@ class Snapshots:
         return self.kept[-1] if self.kept else None
 
     def create(self, index: int, term: int) -> NewFile:
-        """Begin the snapshot of entry *index*. From any thread. Raises OSError."""
+        """Start writing the snapshot at entry *index*. Thread-safe. Raises OSError."""
         return self.files.create(self._path(index, term))
 
     def add(self, index: int, term: int) -> Snapshot:
-        """Take up the snapshot of entry *index*, whose file is complete. Raises OSError."""
+        """Register the completed snapshot at entry *index*. Raises OSError."""
         path = self._path(index, term)
         snapshot = Snapshot(path, index, term, self.files.size(path))
         self.kept = sorted([*(other for other in self.kept if other.index != index), snapshot], key=_by_index)
@@ -111,16 +112,16 @@ class Snapshots:
         return surplus
 
     def forget(self, index: int) -> None:
-        """Never use the snapshot of entry *index* again: it is damaged. Its file stays, for people to examine."""
+        """Exclude the damaged snapshot at entry *index* from use. Its file is kept for inspection."""
         self.kept = [other for other in self.kept if other.index != index]
 
     def remove(self, snapshots: list[Snapshot]) -> None:
-        """Delete these files. From any thread. Raises OSError."""
+        """Delete these files. Thread-safe. Raises OSError."""
         for snapshot in snapshots:
             self.files.remove(snapshot.path)
 
     def read(self, snapshot: Snapshot, offset: int, size: int) -> bytes:
-        """Return a part of the file. From any thread. Raises OSError."""
+        """Return a part of the file. Thread-safe. Raises OSError."""
         return self.files.read_at(snapshot.path, offset, size)
 
     def _path(self, index: int, term: int) -> Path:
@@ -141,12 +142,12 @@ def _by_index(snapshot: Snapshot) -> int:
     return snapshot.index
 
 
-def encoded(heading: Heading, picture: StateSnapshot) -> Iterator[bytes]:
-    """Yield the content of a snapshot's file, in pieces that each take a few milliseconds."""
+def encoded(heading: Heading, captured: StateSnapshot) -> Iterator[bytes]:
+    """Yield the content of a snapshot's file, in chunks that each take a few milliseconds to encode."""
     yield _HEADER.pack(_MAGIC, _VERSION) + _block(0, _encoder.encode(heading))
     number = 0
     for section in Section:
-        for items in picture.chunks(section):
+        for items in captured.chunks(section):
             number += 1
             yield _block(number, _encoder.encode((section.value, items)))
 
@@ -166,14 +167,14 @@ def blocks(files: Files, path: Path) -> Iterator[Heading | tuple[Section, list[m
     Whether records are missing at the end is checked by the code that restores them.
 
     Raises:
-        SnapshotDamaged: The file is not as it was written.
+        SnapshotDamaged: The file is corrupt.
         ConfigurationError: A newer version of pydrm wrote it.
         OSError: It cannot be read.
     """
     stream = _Stream(files, path)
     header = stream.take(_HEADER.size)
     if len(header) < _HEADER.size or not header.startswith(_MAGIC):
-        raise SnapshotDamaged(path, 0, "it does not begin like a snapshot")
+        raise SnapshotDamaged(path, 0, "it is not a snapshot")
     _, version = _HEADER.unpack(header)
     if version != _VERSION:
         message = f"{path} has format {version}; this pydrm reads {_VERSION}. Start the version that wrote it"
@@ -191,7 +192,7 @@ def blocks(files: Files, path: Path) -> Iterator[Heading | tuple[Section, list[m
         length, found, crc = _BLOCK.unpack(prefix)
         body = stream.take(length) if length <= _BLOCK_BYTES_MAX else b""
         if len(body) < length or found != number or crc != _crc(number, body):
-            raise SnapshotDamaged(path, offset, f"block {number} is broken")
+            raise SnapshotDamaged(path, offset, f"block {number} is corrupt")
         try:
             yield msgspec.msgpack.decode(body, type=Heading) if number == 0 else _records(body)
         except UNREADABLE as error:
@@ -211,7 +212,7 @@ _decoders = {
 
 
 class _Stream:
-    """Reads a file from its beginning to its end."""
+    """Reads a file sequentially."""
 
     def __init__(self, files: Files, path: Path) -> None:
         self.offset = 0

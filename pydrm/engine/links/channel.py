@@ -1,10 +1,9 @@
 """
-`Channel`: one end of a TLS connection without I/O. Takes and returns bytes, and knows the certificate of the other end.
+A sans-I/O TLS endpoint that takes and returns bytes and exposes the peer's certificate.
 
-It uses `ssl.MemoryBIO` and not asyncio's TLS, which lacks three things that a node needs. asyncio drops the alert of a
-failed handshake, so the other end would never learn the reason. It shows a connection only after its handshake, so
-connections that never get there could be neither counted nor closed. And unsent data is in three buffers, of which it
-counts two.
+It uses `ssl.MemoryBIO` instead of asyncio's TLS, which has three shortcomings. asyncio drops the alert of a failed
+handshake, so the peer never learns the reason. It exposes a connection only after the handshake, so stalled handshakes
+can be neither counted nor closed. And it keeps unsent data in three buffers but reports only two.
 
 A certificate belongs to a node if it has exactly one URI `pydrm://CLUSTER/NODE` among its subjectAltNames (RFC 5280,
 section 4.2.1.6; SPIFFE names workloads in the same way). A DNS name would not do: a node's name may have characters
@@ -26,19 +25,18 @@ from pydrm.system.tls_context import node_named_in
 _RECORD_BYTES_MAX = 16 * 1024
 _HANDSHAKE_ROUNDS = 3
 _PREFIX_BYTES = 3
-# A fatal alert, protocol_version (RFC 8446, section 6). OpenSSL sends nothing to a peer that does not speak TLS. This
-# tells a node without TLS why it is refused.
-_NOT_IN_PLAIN = bytes((21, 3, 3, 0, 2, 2, 70))
+# A fatal protocol_version alert (RFC 8446, section 6). OpenSSL sends nothing to a peer that does not use TLS; this
+# tells such a node why it is rejected.
+_PLAINTEXT_ALERT = bytes((21, 3, 3, 0, 2, 2, 70))
 
 
 class TlsFailed(DrmError):
     """
-    One of the two ends does not trust the other, or does not speak TLS.
+    The TLS connection failed, because one side does not trust the other or does not use TLS.
 
     Attributes:
-        fault: The fault of a certificate, to follow the word "certificate"; "" if the failure is about something
-            else.
-        by_peer: Whether the other end has refused this one.
+        fault: The certificate's defect, phrased to follow the word "certificate"; "" for other failures.
+        by_peer: Whether the peer rejected this node.
     """
 
     def __init__(self, message: str, *, fault: str = "", by_peer: bool = False) -> None:
@@ -54,7 +52,7 @@ class Certificate(msgspec.Struct, frozen=True):
     Attributes:
         cluster, node: "" unless the certificate names exactly one node.
         serial: Hexadecimal.
-        begins, expires: Seconds since 1970.
+        begins, expires: Unix timestamps.
     """
 
     cluster: str
@@ -65,7 +63,7 @@ class Certificate(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, fields: Mapping[str, Any]) -> Certificate:
-        """Make one from what `getpeercert` returns."""
+        """Build a certificate from the result of `getpeercert`."""
         cluster, node = node_named_in(fields)
         return cls(
             cluster=cluster,
@@ -78,13 +76,11 @@ class Certificate(msgspec.Struct, frozen=True):
 
 class Channel:
     """
-    After each call, also one that raised, send what `take` returns: the other end learns the reason of a failure from
-    it.
+    Send the result of `take` after each call, even one that raised, so that the peer learns the reason for a failure.
 
     Attributes:
-        certificate: The certificate of the other end, once both ends have shown theirs and proved that they have its
-            key.
-        ended: Whether the other end has announced that it sends nothing more.
+        certificate: The peer's certificate, once mutual authentication has completed.
+        ended: Whether the peer has sent close_notify.
     """
 
     def __init__(self, context: ssl.SSLContext, *, dials: bool) -> None:
@@ -95,29 +91,29 @@ class Channel:
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=not dials)
         if dials:
-            self._shake_hands()
+            self._handshake()
 
     def receive(self, data: bytes) -> bytes:
         """
-        Decrypt *data*. Returns b"" while the handshake goes on.
+        Decrypt *data*. Returns b"" during the handshake.
 
         Raises:
-            TlsFailed: Nothing more may be read or sent.
+            TlsFailed: The channel is unusable from then on.
         """
         if not self._heard and len(data) >= _PREFIX_BYTES and not speaks_tls(data):
-            self._outgoing.write(_NOT_IN_PLAIN)
+            self._outgoing.write(_PLAINTEXT_ALERT)
             raise TlsFailed(_NO_TLS)
         self._heard = True
         self._incoming.write(data)
         try:
             if self.certificate is None:
-                self._shake_hands()
+                self._handshake()
             return self._read() if self.certificate is not None else b""
         except ssl.SSLError as error:
             raise _failure(error) from error
 
     def send(self, data: bytes) -> None:
-        """Encrypt *data*. Only once `certificate` is there. Raises TlsFailed."""
+        """Encrypt *data*. Requires a completed handshake. Raises TlsFailed."""
         rest = memoryview(data)
         try:
             while rest:
@@ -129,7 +125,7 @@ class Channel:
         """Return the bytes that must be sent now; b"" if there are none."""
         return self._outgoing.read()
 
-    def _shake_hands(self) -> None:
+    def _handshake(self) -> None:
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -140,7 +136,8 @@ class Channel:
 
     def _read(self) -> bytes:
         parts = []
-        # An incomplete record moves from the first buffer to the second, and then `read` wants more. So this ends.
+        # An incomplete record moves from the first buffer to the second, and then `read` wants more. So this loop
+        # terminates.
         while self._incoming.pending or self._tls.pending():
             try:
                 part = self._tls.read(_RECORD_BYTES_MAX)
@@ -155,55 +152,55 @@ class Channel:
 
 def proven(dialling: Channel, answering: Channel) -> Certificate:
     """
-    Return the certificate that *dialling* shows, after a handshake between the two ends in memory.
+    Run an in-memory handshake between two channels, and return the certificate that *dialling* presents.
 
     Raises:
-        TlsFailed: One of the two refuses the other.
+        TlsFailed: One side rejected the other.
     """
     for _ in range(_HANDSHAKE_ROUNDS):
         answering.receive(dialling.take())
         dialling.receive(answering.take())
     if answering.certificate is None:
-        raise TlsFailed("the handshake does not end")
+        raise TlsFailed("the handshake did not complete")
     return answering.certificate
 
 
 def speaks_tls(data: bytes) -> bool:
-    """Whether a stream that begins with *data* is TLS: a record's type and version (RFC 8446, section 5.1)."""
+    """Return whether *data* starts with a TLS record type and version (RFC 8446, section 5.1)."""
     return len(data) >= _PREFIX_BYTES and 20 <= data[0] <= 23 and data[1] == 3 and data[2] <= 4
 
 
 def moment(seconds: float) -> str:
-    """Return *seconds* since 1970 as text."""
+    """Format a Unix timestamp in UTC."""
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%d %H:%M UTC")
 
 
-# --- failures in words -----------------------------------------------------------------------------------------------
+# --- error messages ---------------------------------------------------------------------------------------------------
 
 _NO_TLS = "it does not speak TLS; set tls_cert, tls_key and tls_ca there"
 _EXPIRED = "has expired; renew it with `pydrm certs node`"
-_NO_CA_KNOWS_IT = "is not signed by the CA in tls_ca; make one with the cluster's CA, `pydrm certs node`"
+_UNKNOWN_CA = "is not signed by the CA in tls_ca; make one with the cluster's CA, `pydrm certs node`"
 _PURPOSE = "is not for TLS clients and servers; make one with `pydrm certs node`"
 
-# By X509_V_ERR_* of OpenSSL's x509_vfy.h: the fault that this end finds in the other's certificate.
+# Defects that this node finds in the peer's certificate, by X509_V_ERR_* code (OpenSSL's x509_vfy.h).
 _FAULTS = {
-    2: _NO_CA_KNOWS_IT,
-    7: _NO_CA_KNOWS_IT,
+    2: _UNKNOWN_CA,
+    7: _UNKNOWN_CA,
     9: "is not valid yet; compare the clocks of both hosts",
     10: _EXPIRED,
-    18: _NO_CA_KNOWS_IT,
-    19: _NO_CA_KNOWS_IT,
-    20: _NO_CA_KNOWS_IT,
-    21: _NO_CA_KNOWS_IT,
+    18: _UNKNOWN_CA,
+    19: _UNKNOWN_CA,
+    20: _UNKNOWN_CA,
+    21: _UNKNOWN_CA,
     26: _PURPOSE,
 }
 
-# By the alert's name (RFC 8446, section 6.2): the fault that the other end finds in this one's certificate.
-_FAULTS_TOLD = {
+# Defects that the peer reports in this node's certificate, by alert name (RFC 8446, section 6.2).
+_FAULTS_BY_ALERT = {
     "CERTIFICATE_EXPIRED": _EXPIRED,
     "UNKNOWN_CA": "is not signed by a CA that it knows; both must have the cluster's CA in tls_ca",
     "DECRYPT_ERROR": "is not signed by a CA that it knows; both must have the cluster's CA in tls_ca",
-    "BAD_CERTIFICATE": "is not valid there; it may be for later: compare the clocks of both hosts",
+    "BAD_CERTIFICATE": "was rejected and may not be valid yet; compare the clocks of both hosts",
     "UNSUPPORTED_CERTIFICATE": _PURPOSE,
 }
 
@@ -215,12 +212,12 @@ def _failure(error: ssl.SSLError) -> TlsFailed:
     reason = error.reason or ""
     _, is_alert, alert = reason.partition("_ALERT_")
     if is_alert:
-        if fault := _FAULTS_TOLD.get(alert, ""):
+        if fault := _FAULTS_BY_ALERT.get(alert, ""):
             return TlsFailed(f"this node's certificate {fault}", fault=fault, by_peer=True)
         return TlsFailed(f"TLS alert {alert.lower().replace('_', ' ')}", by_peer=True)
     match reason:
         case "PEER_DID_NOT_RETURN_A_CERTIFICATE":
-            return TlsFailed("it shows no certificate; set tls_cert and tls_key there")
+            return TlsFailed("it presented no certificate; set tls_cert and tls_key there")
         case "UNSUPPORTED_PROTOCOL" | "NO_PROTOCOLS_AVAILABLE":
             return TlsFailed("it does not speak TLS 1.3")
         case "WRONG_VERSION_NUMBER" | "HTTP_REQUEST" | "HTTPS_PROXY_REQUEST":

@@ -1,9 +1,8 @@
 """
-`Dialler`: connects to each expected node that is not linked, again and again, at all of its known addresses.
+Keeps dialling each expected node that is not connected, at all of its known addresses.
 
-Both nodes of a pair dial. The node with the larger name waits a moment first, so that two connections seldom meet. The
-pause grows, up to a bound, while a node does not answer; it is long for a node that was refused.
-While links are urgent, it stays short.
+Both nodes of a pair dial. The node with the larger name waits briefly first, so that duplicate connections are rare.
+Retries use capped exponential backoff, a long delay after a rejection, and a short one while links are urgent.
 """
 
 from __future__ import annotations
@@ -28,14 +27,14 @@ _YIELD_S = 0.15  # how long the larger name waits for the smaller one's connecti
 
 
 class Dialler:
-    """Belongs to the engine's loop."""
+    """Runs on the engine's loop."""
 
     def __init__(
         self,
         node: str,
         addresses: Mapping[str, str],
         links: Mapping[str, Link],
-        lobby: PendingConnections,
+        pending: PendingConnections,
         problems: LinkProblems,
         *,
         link: Callable[[str], Link],
@@ -48,9 +47,9 @@ class Dialler:
         Args:
             node: This node's own name.
             addresses: The configured addresses of the others, by name.
-            links: The links that exist; only read.
-            lobby: The connections whose Hello is not accepted yet.
-            link: Makes the `Link` for a connection to the node of that name.
+            links: The established links; read-only here.
+            pending: The connections whose Hello is not accepted yet.
+            link: Creates the `Link` for a connection to the named node.
             is_urgent: Returns whether to redial without backoff.
         """
         self._node = node
@@ -58,7 +57,7 @@ class Dialler:
         self._stored: dict[str, str] = {}
         self._noted: dict[str, str] = {}
         self._links = links
-        self._lobby = lobby
+        self._pending = pending
         self._problems = problems
         self._link = link
         self._is_urgent = is_urgent
@@ -68,7 +67,7 @@ class Dialler:
         self._tasks: list[asyncio.Task[None]] = []
 
     def __contains__(self, name: str) -> bool:
-        """Whether the node *name* is expected."""
+        """Return whether the node *name* is expected."""
         return name in self._configured or name in self._stored
 
     def start(self) -> None:
@@ -76,9 +75,9 @@ class Dialler:
 
     def expect(self, addresses: Mapping[str, str]) -> None:
         """
-        Link these nodes too from now on. *addresses* are those that the cluster has stored.
+        Also dial these nodes, at the *addresses* stored in the cluster.
 
-        The configured ones are still tried: after all nodes have moved, no other address is right.
+        The configured addresses are still tried, since they are the only valid ones after all nodes have moved.
         """
         new = [name for name in addresses if name not in self]
         self._stored.update(addresses)
@@ -100,31 +99,31 @@ class Dialler:
 
     async def _keep_linked(self, name: str) -> None:
         yields = self._node > name
-        pause = 0.0
+        backoff_s = 0.0
         while True:
             if name in self._links:
                 await asyncio.wait([self._links[name].closed])
-                pause = 0.0
+                backoff_s = 0.0
             if self._is_urgent() and name not in self._problems:
                 await self._clock.sleep(_URGENT_S)
             else:
-                await self._clock.sleep(pause * (0.5 + self._random.random()) + (_YIELD_S if yields else 0.0))
+                await self._clock.sleep(backoff_s * (0.5 + self._random.random()) + (_YIELD_S if yields else 0.0))
             if name in self._links:
                 continue
             for address in self._candidates(name):
                 await self._dial(name, address)
                 if name in self._links:
                     break
-            pause = min(max(2 * pause, _BACKOFF_LEAST_S), _BACKOFF_MOST_S)
+            backoff_s = min(max(2 * backoff_s, _BACKOFF_LEAST_S), _BACKOFF_MOST_S)
             if name in self._problems:
-                pause = _REFUSED_BACKOFF_S
+                backoff_s = _REFUSED_BACKOFF_S
 
     def _candidates(self, name: str) -> list[str]:
         known = (addresses.get(name) for addresses in (self._noted, self._stored, self._configured))
         return list(dict.fromkeys(address for address in known if address))
 
     async def _dial(self, name: str, address: str) -> None:
-        """Return when the link is accepted, or will not be."""
+        """Connect to *address*, and wait until the link is accepted or has failed."""
         try:
             host, port = split_address(address)
             async with asyncio.timeout(_CONNECT_TIMEOUT_S):
@@ -135,8 +134,8 @@ class Dialler:
                     return
                 link = await self._connect(name, host, port)
         except (OSError, TimeoutError, ValueError, OverflowError):
-            return  # no node answers there, or the address in a Hello is not one
-        while name not in self._links and not link.closed.done() and link in self._lobby:
+            return  # nothing listens there, or the address from a Hello is invalid
+        while name not in self._links and not link.closed.done() and link in self._pending:
             await asyncio.wait([link.closed], timeout=0.01)
 
     async def _connect(self, name: str, host: str, port: int) -> Link:

@@ -1,5 +1,5 @@
 """
-`Frame`: the messages between nodes. Each kind has a number, which is never used for another kind.
+The messages between nodes. Each type has a tag, which is never reused.
 
 On the wire they are arrays, so a field with a default can be added at the end. Decoding checks all types.
 """
@@ -21,16 +21,16 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
     the end.
 
     Attributes:
-        version: The newest wire format that the node speaks; see `handshake`.
+        version: The newest wire format that the node supports; see `handshake`.
         cluster_id: "" until the cluster is formed.
         role: "voter" or "worker", as configured.
         boot: How many times a process has started on the node's data directory.
-        nonce: Names the process.
+        nonce: Identifies the process.
         voters: The voters that the node's configuration lists.
         members, members_revision: (name, replica id) of each voter, once the cluster is formed, as of that revision.
-        oldest_version: The oldest wire format that the node speaks; 0 if that is the newest.
-        log_end: The last entry of the node's log; -1 if it does not say.
-        lease_ttl_ms: The longest lease in the node's cluster; 0 if it does not know, or does not say.
+        oldest_version: The oldest wire format that the node supports; 0 if that is the newest.
+        log_end: The last entry of the node's log; -1 if not provided.
+        lease_ttl_ms: The longest lease in the node's cluster; 0 if unknown or not provided.
         former_lease_ms: See `OtherClusters`.
     """
 
@@ -53,13 +53,13 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class Refusal(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """The last frame on a connection: why the other node is refused."""
+    """The last frame on a connection, with the reason for rejecting the peer."""
 
     reason: str
 
 
 class Ping(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """Shows that the connection lives. Not answered."""
+    """A keepalive. There is no response."""
 
 
 class RequestVote(msgspec.Struct, frozen=True, array_like=True, tag=10):
@@ -81,7 +81,7 @@ class Append(msgspec.Struct, frozen=True, array_like=True, tag=12):
 
 
 class NextIndex(msgspec.Struct, frozen=True, array_like=True, tag=13):
-    """The answer to Append. *term* is pydrm's: PySyncObj sends none, and believes stale answers (defect S5)."""
+    """The response to Append. pydrm adds *term*: PySyncObj sends none and accepts stale responses (defect S5)."""
 
     term: int
     next_index: int
@@ -97,10 +97,10 @@ class Forward(msgspec.Struct, frozen=True, array_like=True, tag=14):
 
 class PreVote(msgspec.Struct, frozen=True, array_like=True, tag=15):
     """
-    Asks whether the receiver would vote for the sender in *term*. See `prevote`.
+    Asks whether the receiver would vote for the sender in *term*. See `PreVotes`.
 
     Attributes:
-        committed: Index and term of an entry that the sender knows to be committed; (0, 0) if it does not say.
+        committed: Index and term of an entry that the sender knows to be committed; (0, 0) if not provided.
     """
 
     term: int
@@ -112,8 +112,8 @@ class PreVote(msgspec.Struct, frozen=True, array_like=True, tag=15):
 class PreVoteAnswer(msgspec.Struct, frozen=True, array_like=True, tag=16):
     """
     Attributes:
-        term: That of the PreVote.
-        own_term: The sender's own term; 0 if it does not say.
+        term: The term of the PreVote.
+        own_term: The sender's own term; 0 if not provided.
         committed: As in the PreVote.
     """
 
@@ -124,9 +124,7 @@ class PreVoteAnswer(msgspec.Struct, frozen=True, array_like=True, tag=16):
 
 
 class SnapshotOffer(msgspec.Struct, frozen=True, array_like=True, tag=17):
-    """
-    The receiver needs entries that are no longer in the log. Offers the state as of entry *index*. See `transfer`.
-    """
+    """Offers a snapshot at entry *index* to a peer that needs compacted entries. See `transfer`."""
 
     term: int
     index: int
@@ -135,7 +133,7 @@ class SnapshotOffer(msgspec.Struct, frozen=True, array_like=True, tag=17):
 
 
 class SnapshotWant(msgspec.Struct, frozen=True, array_like=True, tag=18):
-    """Asks for the part from *offset* on."""
+    """Requests the snapshot chunk at *offset*."""
 
     term: int
     index: int
@@ -150,7 +148,7 @@ class SnapshotPiece(msgspec.Struct, frozen=True, array_like=True, tag=19):
 
 
 class SnapshotDone(msgspec.Struct, frozen=True, array_like=True, tag=20):
-    """The receiver has everything up to entry *index*; or, with a *problem*, it cannot use that snapshot."""
+    """Confirms that the follower has all entries up to *index*, or reports a *problem* with the snapshot."""
 
     term: int
     index: int
@@ -158,13 +156,13 @@ class SnapshotDone(msgspec.Struct, frozen=True, array_like=True, tag=20):
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, tag=21):
-    """The leader's order to stand for election at once (Ongaro, 2014, section 3.10)."""
+    """Tells a follower to start an election immediately (Ongaro, 2014, section 3.10)."""
 
     term: int
 
 
 class StateDigest(msgspec.Struct, frozen=True, array_like=True, tag=22):
-    """The digest of the sender's state as of entry *index*. See `agreement`."""
+    """The digest of the sender's state as of entry *index*. See `divergence`."""
 
     index: int
     digest: str
@@ -172,13 +170,13 @@ class StateDigest(msgspec.Struct, frozen=True, array_like=True, tag=22):
 
 class RpcChunk(msgspec.Struct, frozen=True, array_like=True, tag=30):
     """
-    A piece of a letter from node *origin* to node *to*. A third node may pass it on. See `questions`.
+    A chunk of an RPC message from *origin* to *to*. A third node may relay it. See `rpc`.
 
     Attributes:
-        number: Names the question. The asking node has chosen it.
-        answers: Whether the letter is an answer.
-        size, offset: The length of the letter, and where *data* begins in it.
-        problem: Why the question is not answered; "" in any other letter.
+        number: The request id, chosen by the requesting node.
+        answers: Whether the message is a response.
+        size, offset: The length of the message, and the position of *data* in it.
+        problem: Why the request was not delivered; "" in all other messages.
     """
 
     origin: str

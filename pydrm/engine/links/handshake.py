@@ -1,16 +1,16 @@
 """
-Which nodes may be linked, and when a cluster is formed: pure decisions about `Hello` frames.
+Pure functions that decide from `Hello` frames which nodes may connect and when a cluster is formed.
 
     Rule 1.  Both nodes send a Hello first, and each decides for itself whether it accepts the other.
-    Rule 2.  A node speaks the wire formats from `WIRE_FORMAT_OLDEST` to `WIRE_FORMAT`. Two nodes use the highest that
-             both speak. The content of the state has a version of its own, see `core.protocol`.
-    Rule 3.  Cluster and replica ids must fit. A voter that has lost its data is refused. Of two Hellos, the one with
-             the newer list of voters counts.
+    Rule 2.  A node supports the wire formats from `WIRE_FORMAT_OLDEST` to `WIRE_FORMAT`. Two nodes use the highest that
+             both support. The content of the state has a version of its own, see `core.decide.protocol`.
+    Rule 3.  Cluster and replica ids must match. A voter that has lost its data is rejected. Of two Hellos, the one with
+             the newer voter list takes precedence.
     Rule 4.  A cluster is formed when all listed voters are linked, unformed, and have equal lists. Each of them derives
              the same cluster id from the same replica ids, so no node has to decide for the others.
-    Rule 5.  An unformed node that meets a formed cluster joins it. It is a voter if the cluster lists it with its own
-             replica id: then it was only slower, has never voted, and so has forgotten nothing. Else it follows, until
-                 a command makes it a voter.
+    Rule 5.  An unformed node that connects to a formed cluster joins it. It is a voter if the cluster lists its replica
+             id: in that case it was merely slow to form and has never voted, so it has forgotten nothing. Otherwise it
+             is a non-voting node until a command promotes it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ WIRE_FORMAT_OLDEST = 1
 
 
 class Formation(msgspec.Struct, frozen=True):
-    """The id and the members of a cluster that is formed."""
+    """The id and the members of a formed cluster."""
 
     cluster_id: str
     members: dict[str, str]
@@ -35,7 +35,7 @@ class Formation(msgspec.Struct, frozen=True):
 
 def rejection_reason(mine: Hello, theirs: Hello, newest_boot: tuple[int, str] | None) -> str:
     """
-    Return why the node that sent *theirs* is refused, in words for people; "" if it is accepted.
+    Return the reason for rejecting the sender of *theirs*, or "" to accept it.
 
     *newest_boot* is the newest (boot, nonce) that was seen of that replica, if any. An emptied directory is another
     replica, and begins at boot 1.
@@ -45,7 +45,7 @@ def rejection_reason(mine: Hello, theirs: Hello, newest_boot: tuple[int, str] | 
     if theirs.cluster != mine.cluster:
         return f"it belongs to cluster {theirs.cluster!r}, this node to {mine.cluster!r}"
     if theirs.node == mine.node:
-        return f"it calls itself {theirs.node!r}, like this node; every node needs a name of its own"
+        return f"it has the same name as this node, {theirs.node!r}; node names must be unique"
     if theirs.cluster_id and mine.cluster_id and theirs.cluster_id != mine.cluster_id:
         return (
             f"it was formed as {theirs.cluster_id}, this node as {mine.cluster_id}: another cluster of the same name. "
@@ -53,14 +53,14 @@ def rejection_reason(mine: Hello, theirs: Hello, newest_boot: tuple[int, str] | 
             "and start them with the peers of the cluster that you keep"
         )
     return (
-        _unformed_objection(mine, theirs)
+        _unformed_mismatch(mine, theirs)
         or _amnesia(mine, theirs)
         or (_old_incarnation(theirs, newest_boot) if newest_boot is not None else "")
     )
 
 
 def common_format(one: Hello, other: Hello) -> int | None:
-    """The wire format that the two nodes use with each other; None if they have none in common."""
+    """Return the highest wire format that both nodes support, or None."""
     highest = min(one.version, other.version)
     return highest if highest >= max(_oldest(one), _oldest(other)) else None
 
@@ -83,7 +83,7 @@ def _formats(hello: Hello) -> str:
     return f"wire format {oldest}" if oldest == hello.version else f"wire formats {oldest} to {hello.version}"
 
 
-def _unformed_objection(mine: Hello, theirs: Hello) -> str:
+def _unformed_mismatch(mine: Hello, theirs: Hello) -> str:
     if mine.cluster_id or theirs.cluster_id or "worker" in (mine.role, theirs.role):
         return ""
     if theirs.node not in mine.voters:
@@ -108,14 +108,12 @@ def _amnesia(mine: Hello, theirs: Hello) -> str:
 
 def _old_incarnation(theirs: Hello, newest_boot: tuple[int, str]) -> str:
     if (theirs.boot, theirs.nonce) != newest_boot and theirs.boot <= newest_boot[0]:
-        return f"it is an old incarnation of {theirs.node} (boot {theirs.boot}; boot {newest_boot[0]} was here)"
+        return f"it is an old incarnation of {theirs.node} (boot {theirs.boot}; already saw boot {newest_boot[0]})"
     return ""
 
 
 def formation(mine: Hello, hellos: Mapping[str, Hello]) -> Formation | None:
-    """
-    The cluster to which this unformed node belongs, by the Hellos of the linked peers; None if that is not known yet.
-    """
+    """Return the cluster that this unformed node belongs to, based on its peers' Hellos; None if not known yet."""
     formed = [hello for hello in hellos.values() if hello.cluster_id]
     if formed:
         newest = max(formed, key=lambda hello: (hello.members_revision, hello.node))

@@ -1,9 +1,9 @@
 """
-`Link`: one connection between two nodes, from bytes to frames.
+Framing for one connection between two nodes.
 
     frame   length (u32, little-endian), msgpack (see `frames`)
 
-Under TLS all of that is inside a `Channel`. A link decides nothing: its owner does.
+With TLS, the frames pass through a `Channel`. All policy decisions are left to the link's owner.
 """
 
 from __future__ import annotations
@@ -34,33 +34,34 @@ _READ_BYTES = 64 * 1024
 
 
 class LinkOwner(Protocol):
-    """Is called for each event of a link, and may close it."""
+    """Receives the events of a link. Any callback may close the link."""
 
     def link_opened(self, link: Link) -> None:
-        """The link is connected. The owner calls `secure`, or begins to send."""
+        """Called when the connection is established. The owner calls `secure` or starts sending."""
 
     def link_ready(self, link: Link) -> None:
-        """The TLS handshake is done; frames can be sent."""
+        """Called when the TLS handshake is complete and frames can be sent."""
 
     def link_received(self, link: Link, frame: Frame) -> None:
-        """Raises ValueError or CodecError if the link must be closed because of this frame."""
+        """Handle *frame*. Raise ValueError or CodecError to close the link."""
 
     def link_failed(self, link: Link, error: Exception) -> None:
-        """The link cannot go on. The owner must close it."""
+        """Called after a fatal error. The owner must close the link."""
 
     def link_closed(self, link: Link) -> None: ...
 
 
 class Link(asyncio.BufferedProtocol):
     """
-    Reads into one buffer. For each piece of a plain `Protocol` asyncio has the kernel map and unmap 256 KiB, and that
-    costs more than to read a heartbeat.
+    A connection that reads into a reusable buffer.
+
+    With a plain `Protocol`, asyncio maps and unmaps 256 KiB for each read, which costs more than reading a heartbeat.
 
     Attributes:
         dialled: The name of the node that was dialled; "" if the other end dialled.
-        hello: The Hello of the other end, once it is accepted.
+        hello: The peer's Hello, once it is accepted.
         channel: None without TLS.
-        lasts_until: When the owner must end the link, in seconds since 1970.
+        lasts_until: When the owner must close the link, as a Unix timestamp.
     """
 
     def __init__(self, owner: LinkOwner, dialled: str = "") -> None:
@@ -84,7 +85,7 @@ class Link(asyncio.BufferedProtocol):
 
     @property
     def backlog(self) -> int:
-        """How many bytes the operating system has not taken yet."""
+        """The number of bytes in the write buffer."""
         return self._stream.get_write_buffer_size() if self._stream is not None else 0
 
     def secure(self, channel: Channel) -> None:
@@ -93,7 +94,7 @@ class Link(asyncio.BufferedProtocol):
         self._flush(channel)
 
     def send(self, frame: Frame) -> None:
-        """Send *frame*. Under TLS, frames are dropped until the handshake is done; `link_ready` tells when."""
+        """Send *frame*. Under TLS, frames are dropped until the handshake is done; see `link_ready`."""
         if self._stream is None or not self.open:
             return
         data = encode_frame(frame)
@@ -107,9 +108,11 @@ class Link(asyncio.BufferedProtocol):
                 self._owner.link_failed(self, error)
                 return
             self._flush(self.channel)
-        # With or without TLS all unsent data is in the stream's queue: a channel keeps nothing back.
+        # With or without TLS all unsent data is in the stream's queue: a channel buffers nothing.
         if self._stream is not None and self._stream.get_write_buffer_size() > _QUEUE_BYTES_MAX:
-            _log.warning("closed the connection with %s: it does not keep up", self.address, extra=event("link.closed"))
+            _log.warning(
+                "closed the connection with %s: its write buffer is full", self.address, extra=event("link.closed")
+            )
             self.abort()
 
     def refuse(self, reason: str) -> None:
@@ -118,18 +121,17 @@ class Link(asyncio.BufferedProtocol):
         self.hang_up()
 
     def hang_up(self) -> None:
-        """Close the link after everything that was sent has gone out."""
-        # Without TLS's close_notify, which protects against truncation: a frame has its length, and requests without an
-        # answer are repeated anyway.
+        """Close the link after flushing the write buffer."""
+        # No TLS close_notify is needed against truncation: frames are length-prefixed, and lost requests are retried
+        # anyway.
         if self._stream is not None:
             self._stream.close()
 
     def part(self) -> None:
         """
-        Send and read nothing more. The other end is to close the link; the owner may abort it later.
+        Half-close the link and ignore further input. The peer should close it; the owner may abort it later.
 
-        If this end closed it with unread data, the connection would be reset, and the other end might never read the
-        reason.
+        Closing with unread data would reset the connection, and the peer might never read the reason.
         """
         self._parted = True
         self._buffer.clear()
@@ -140,7 +142,7 @@ class Link(asyncio.BufferedProtocol):
         if self._stream is not None:
             self._stream.abort()
 
-    # --- asyncio's side ----------------------------------------------------------------------------------------------
+    # --- asyncio callbacks --------------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._stream = cast(asyncio.Transport, transport)
@@ -158,7 +160,7 @@ class Link(asyncio.BufferedProtocol):
         self.data_received(bytes(self._read[:nbytes]))
 
     def data_received(self, data: bytes) -> None:
-        """Take the next piece of the stream."""
+        """Process the next chunk of the stream."""
         if self._parted:
             return
         try:
@@ -206,7 +208,7 @@ class Link(asyncio.BufferedProtocol):
 
 
 def _too_long(length: int, beginning: bytes) -> str:
-    # Read as a length, the first bytes of TLS are more than any Hello has.
+    # Interpreted as a length, the first bytes of a TLS record exceed the size of any Hello.
     if speaks_tls(beginning):
         return "it speaks TLS and this node does not; set tls_cert, tls_key and tls_ca here"
-    return f"a frame of {length} bytes"
+    return f"a frame of {length} bytes is too large"

@@ -1,8 +1,9 @@
 """
-`LinkProblems`: why nodes cannot be linked, for the log and the status.
+Records why connections to peers fail, for the logs and the status.
 
-The same nodes meet again and again, with the same result. The log has it once a minute, and the status as long as it
-lasts. The names in it come from unknown peers, so their number and length are limited, and control characters removed.
+Peers keep reconnecting with the same result, so a problem is logged once a minute and shown in the status while it
+lasts. The text comes from untrusted peers, so the number and length of messages are limited and control characters are
+removed.
 """
 
 from __future__ import annotations
@@ -24,16 +25,16 @@ class LinkProblems:
         self._problems: dict[str, str] = {}
 
     def __contains__(self, name: str) -> bool:
-        """Whether a problem keeps the peer *name* from being linked."""
+        """Return whether a problem is recorded for the peer *name*."""
         return name in self._problems
 
     @property
     def newest(self) -> str:
-        """The newest problem that keeps a peer from being linked; "" if none is known."""
+        """The most recent problem, or ""."""
         return next(reversed(self._problems.values()), "")
 
     def note(self, name: str, problem: str) -> None:
-        """Record that *problem* keeps the peer *name* from being linked, until it is `settled`."""
+        """Record *problem* for the peer *name* until `settled` is called."""
         self._problems.pop(name, None)
         self._problems[name] = printable(problem)
 

@@ -1,5 +1,5 @@
 """
-`OtherClusters`: rejected peers that belong to another cluster of the same name. Sans I/O.
+Tracks rejected peers that belong to another cluster of the same name. Sans I/O.
 
 When all voters restart with empty disks, they form a new cluster. Non-voting nodes of the former one may still hold
 resources under their leases, and only they know the addresses of both sides.
@@ -8,8 +8,8 @@ resources under their leases, and only they know the addresses of both sides.
              leader of a new cluster starts it only after it has listened for several such intervals.
     Rule 2.  A new voter that rejects such a node tells the other voters. Their leader then waits for one lease of the
              former cluster before it starts the new one. It waits once, so a stray node cannot block it.
-    Rule 3.  A non-voting node without quorum exits when a majority of its voters answer as members of another cluster.
-             Its own cluster cannot have a quorum then. A minority proves nothing.
+    Rule 3.  A non-voting node without quorum exits when a majority of its voters identify as members of another
+             cluster. Its own cluster cannot have a quorum then. A minority proves nothing.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class OtherClusters:
 
     @property
     def problem(self) -> str:
-        """A description of the latest meeting with another cluster; "" if there was none recently."""
+        """A description of the latest contact with another cluster; "" if there was none recently."""
         return self._problem if self._clock.now() < self._problem_until else ""
 
     def listening(self) -> None:
@@ -72,11 +72,11 @@ class OtherClusters:
 
     def delays_start(self, hellos: Mapping[str, Hello], lease_ttl_ms: int) -> bool:
         """
-        Rules 1 and 2: return whether the leader of a new cluster has to wait before it proposes the first command.
+        Return whether the leader of a new cluster must wait before proposing its first command (rules 1 and 2).
 
         Args:
-            hellos: Those of the linked peers.
-            lease_ttl_ms: That of the new cluster.
+            hellos: The Hellos of the connected peers.
+            lease_ttl_ms: The lease TTL of the new cluster.
         """
         former_ms = max([self.former_lease_ms, *(hello.former_lease_ms for hello in hellos.values())])
         now = self._clock.now()
@@ -90,7 +90,7 @@ class OtherClusters:
         return now < self._start_at
 
     def replacement(self, voters: Collection[str]) -> DrmError | None:
-        """Rule 3: return the error to exit with if a majority of *voters* belongs to another cluster now."""
+        """Return the error to exit with if a majority of *voters* now belongs to another cluster (rule 3)."""
         since = self._clock.now() - _FORGET_S
         gone = sorted(name for name, at in self._dialled_at.items() if name in voters and at > since)
         if len(gone) <= len(voters) // 2:

@@ -1,17 +1,17 @@
 """
-`Rpc`: asks other nodes questions and receives their answers, beside the log, on the links that exist anyway.
+Request-response messaging between nodes over the existing links, bypassing the Raft log.
 
-A question goes to a linked node directly, and to another through the leader or any other peer, which passes question
-and answer on. Two workers are never linked, and two voters may be cut off from each other for a moment.
+A request is sent directly to a connected node, and otherwise relayed by the leader or any other peer. Non-voting nodes
+are never connected to each other, and two voters may be briefly partitioned.
 
-Nothing is stored or repeated. Without an answer it is unknown whether the question arrived, unless the error is
-`unsent`. Raft has priority: a piece is given to a link only while little waits there.
+Nothing is stored or retried. Without a response it is unknown whether the request arrived, unless the error is
+`unsent`. Raft has priority: a chunk is written only while the link's buffer is nearly empty.
 
-`RpcMessage`: a question or an answer from one node to another. It is cut into pieces, and put together again.
+Messages are split into chunks and reassembled by the receiver.
 
-    Rule 1.  A piece is small, so that Raft's messages never wait long behind one.
-    Rule 2.  The pieces of a letter come in order over one link, or the letter is dropped.
-    Rule 3.  The size of incomplete letters is limited for each link. They are dropped when the link ends.
+    Rule 1.  Chunks are small, so that Raft messages never wait long behind one.
+    Rule 2.  The chunks of a message must arrive in order over one link; otherwise the message is dropped.
+    Rule 3.  The total size of incomplete messages is limited per link. They are dropped when the link closes.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ from pydrm.engine.links.frames import Frame, RpcChunk
 from pydrm.errors import Unavailable
 from pydrm.system.clock import Clock
 
-LETTER_BYTES_MAX = 1024 * 1024 + 4096  # a payload of 1 MiB, and fields about it
-PIECE_BYTES_MAX = 64 * 1024
+MESSAGE_BYTES_MAX = 1024 * 1024 + 4096  # a payload of 1 MiB, plus metadata
+CHUNK_BYTES_MAX = 64 * 1024
 _NAME_BYTES_MAX = 64
-_PARTIAL_BYTES_MAX = 8 * LETTER_BYTES_MAX
+_PARTIAL_BYTES_MAX = 8 * MESSAGE_BYTES_MAX
 
 
 _ROOM_BYTES = 128 * 1024
 _PAUSE_S = 0.002
-_QUEUE_BYTES_MAX = 8 * LETTER_BYTES_MAX
+_QUEUE_BYTES_MAX = 8 * MESSAGE_BYTES_MAX
 _UNANSWERED_MAX = 256
-_UNANSWERED_BYTES_MAX = 16 * LETTER_BYTES_MAX
-_LOOK_S = 0.5
+_UNANSWERED_BYTES_MAX = 16 * MESSAGE_BYTES_MAX
+_CHECK_S = 0.5
 
 Resolve = Callable[[bytes | BaseException], None]
 
@@ -48,8 +48,8 @@ class RpcMessage(msgspec.Struct, frozen=True):
     """
     Attributes:
         origin, to: The names of the sending and the receiving node.
-        number: Names the question. The asking node has chosen it.
-        problem: Why there is no answer, in words: the question was not delivered.
+        number: The request id, chosen by the requesting node.
+        problem: Why the request was not delivered, or "".
     """
 
     origin: str
@@ -60,26 +60,26 @@ class RpcMessage(msgspec.Struct, frozen=True):
     problem: str = ""
 
 
-def pieces(letter: RpcMessage) -> Iterator[RpcChunk]:
-    """Cut *letter* into frames."""
-    size = len(letter.payload)
-    for offset in range(0, size or 1, PIECE_BYTES_MAX):
-        data = letter.payload[offset : offset + PIECE_BYTES_MAX]
-        yield RpcChunk(letter.origin, letter.to, letter.number, letter.answers, size, offset, data, letter.problem)
+def pieces(message: RpcMessage) -> Iterator[RpcChunk]:
+    """Split *message* into frames."""
+    size = len(message.payload)
+    for offset in range(0, size or 1, CHUNK_BYTES_MAX):
+        data = message.payload[offset : offset + CHUNK_BYTES_MAX]
+        yield RpcChunk(message.origin, message.to, message.number, message.answers, size, offset, data, message.problem)
 
 
-def check_piece(piece: RpcChunk) -> None:
-    """Raises ValueError for a piece that no node sends."""
-    if not 0 <= piece.size <= LETTER_BYTES_MAX:
-        raise ValueError(f"a letter of {piece.size} bytes")
-    if len(piece.data) > PIECE_BYTES_MAX or piece.offset < 0 or piece.offset + len(piece.data) > piece.size:
-        raise ValueError(f"{len(piece.data)} bytes at {piece.offset} of a letter of {piece.size}")
-    if not piece.data and piece.size:
-        raise ValueError("a piece of a letter with nothing in it")
-    if not all(0 < len(name.encode()) <= _NAME_BYTES_MAX for name in (piece.origin, piece.to)):
-        raise ValueError("a letter without a sender or a receiver")
-    if len(piece.problem) > 200:
-        raise ValueError("a long problem")
+def check_chunk(chunk: RpcChunk) -> None:
+    """Raise ValueError if *chunk* is malformed."""
+    if not 0 <= chunk.size <= MESSAGE_BYTES_MAX:
+        raise ValueError(f"invalid message size {chunk.size}")
+    if len(chunk.data) > CHUNK_BYTES_MAX or chunk.offset < 0 or chunk.offset + len(chunk.data) > chunk.size:
+        raise ValueError(f"invalid chunk: {len(chunk.data)} bytes at offset {chunk.offset} of {chunk.size}")
+    if not chunk.data and chunk.size:
+        raise ValueError("empty chunk in a non-empty message")
+    if not all(0 < len(name.encode()) <= _NAME_BYTES_MAX for name in (chunk.origin, chunk.to)):
+        raise ValueError("invalid sender or receiver name")
+    if len(chunk.problem) > 200:
+        raise ValueError("error text is too long")
 
 
 class _Partial(msgspec.Struct):
@@ -89,65 +89,65 @@ class _Partial(msgspec.Struct):
 
 
 class Assembly:
-    """Incomplete letters."""
+    """Reassembles messages from their chunks."""
 
     def __init__(self) -> None:
         self._partial: dict[tuple[str, bool, int], _Partial] = {}
 
-    def add(self, link: str, piece: RpcChunk) -> RpcMessage | None:
+    def add(self, link: str, chunk: RpcChunk) -> RpcMessage | None:
         """
-        Return the letter that *piece* completes; None if it completes none. The piece came from the peer *link*.
+        Add *chunk*, received from the peer *link*, and return the message if it is now complete.
 
         Raises:
-            OverflowError: There is no room for the letter that begins with this piece. Its other pieces will be
+            OverflowError: There is no room for the message that starts with this chunk. Its other chunks will be
                 dropped.
         """
-        if piece.offset == 0 and len(piece.data) == piece.size:
-            return _letter(piece, piece.data)
-        key = (piece.origin, piece.answers, piece.number)
-        if piece.offset == 0:
+        if chunk.offset == 0 and len(chunk.data) == chunk.size:
+            return _message(chunk, chunk.data)
+        key = (chunk.origin, chunk.answers, chunk.number)
+        if chunk.offset == 0:
             taken = sum(partial.size for partial in self._partial.values() if partial.link == link)
-            if taken + piece.size > _PARTIAL_BYTES_MAX:
+            if taken + chunk.size > _PARTIAL_BYTES_MAX:
                 raise OverflowError
-            self._partial[key] = _Partial(link, piece.size, bytearray(piece.data))
+            self._partial[key] = _Partial(link, chunk.size, bytearray(chunk.data))
             return None
         partial = self._partial.get(key)
         if partial is None:
             return None
-        if (partial.link, partial.size, len(partial.data)) != (link, piece.size, piece.offset):
+        if (partial.link, partial.size, len(partial.data)) != (link, chunk.size, chunk.offset):
             del self._partial[key]
             return None
-        partial.data += piece.data
+        partial.data += chunk.data
         if len(partial.data) < partial.size:
             return None
         del self._partial[key]
-        return _letter(piece, bytes(partial.data))
+        return _message(chunk, bytes(partial.data))
 
     def unlinked(self, link: str) -> None:
-        """Drop the incomplete letters from the peer *link*."""
+        """Drop the incomplete messages from the peer *link*."""
         for key in [key for key, partial in self._partial.items() if partial.link == link]:
             del self._partial[key]
 
 
-def _letter(piece: RpcChunk, payload: bytes) -> RpcMessage:
-    return RpcMessage(piece.origin, piece.to, piece.number, piece.answers, payload, piece.problem)
+def _message(chunk: RpcChunk, payload: bytes) -> RpcMessage:
+    return RpcMessage(chunk.origin, chunk.to, chunk.number, chunk.answers, payload, chunk.problem)
 
 
 class Network(Protocol):
-    """Sends frames; `Transport` is one."""
+    """The part of `Transport` that `Rpc` uses."""
 
     def send(self, peer: str, frame: Frame) -> None: ...
 
     def backlog(self, peer: str) -> int:
-        """How many bytes wait to be written to *peer*."""
+        """Return the number of bytes buffered for *peer*."""
 
 
 class RpcRequest(msgspec.Struct, frozen=True):
     """
-    A question of another node, to be answered once with `Rpc.answer`.
+    A request from another node. Respond to it once with `Rpc.answer`.
 
     Attributes:
-        via: The peer that it came from. The answer goes there.
+        via: The peer that delivered it, which also gets the response.
     """
 
     origin: str
@@ -164,7 +164,7 @@ class _Asked(msgspec.Struct):
 
 
 class _Outgoing(msgspec.Struct):
-    """The pieces that wait to be sent over one link."""
+    """The chunks queued for one link."""
 
     waiting: deque[Iterator[RpcChunk]] = msgspec.field(default_factory=deque)
     sizes: deque[int] = msgspec.field(default_factory=deque)
@@ -173,7 +173,7 @@ class _Outgoing(msgspec.Struct):
 
 
 class Rpc:
-    """Belongs to the engine's loop."""
+    """Sends, receives and relays requests. Runs on the engine's loop."""
 
     def __init__(
         self,
@@ -190,10 +190,9 @@ class Rpc:
         """
         Args:
             linked: Returns the peers of this cluster that can be reached now.
-            is_linked: Whether this peer is among them. Called for each piece.
-            nonce: Names this process. An answer to a question of an earlier process must not be taken for one to this
-                process.
-            deliver: Gets each question. Must not raise.
+            is_linked: Returns whether a given peer is among them. Called for each chunk.
+            nonce: Identifies this process, so that responses meant for an earlier process are not accepted.
+            deliver: Called with each incoming request. Must not raise.
         """
         self._node = node
         self._network = network
@@ -202,73 +201,73 @@ class Rpc:
         self._leader = leader
         self._clock = clock
         self._deliver = deliver
-        # 40 bits name the process and 22 count: a number fits into 63 bits.
+        # 40 bits identify the process and 22 are a counter, so an id fits into 63 bits.
         self._number = int.from_bytes(blake2b(nonce.encode(), digest_size=5).digest()) << 22
         self._asked: dict[int, _Asked] = {}
-        self._unanswered: dict[tuple[str, int], int] = {}  # (asking node, its number) -> size
+        self._unanswered: dict[tuple[str, int], int] = {}  # (origin, request id) -> size
         self._assembly = Assembly()
         self._outgoing: dict[str, _Outgoing] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._stopped = False
 
-    # --- asking and answering ----------------------------------------------------------------------------------------
+    # --- requests and responses ---------------------------------------------------------------------------------------
 
     def ask(self, to: str, payload: bytes, deadline: float, resolve: Resolve) -> None:
         """
-        Ask the node *to*.
+        Send a request to the node *to*.
 
-        *resolve* is called once: with the answer, or with Unavailable when none will come, or none has come by
-        *deadline* on the engine's clock. Deadlines are checked each `_LOOK_S`, so the error may come that much later.
-        Its `unsent` tells whether it is certain that *to* never gets the question.
+        *resolve* is called once, with the response, or with Unavailable on failure or after *deadline* on the engine's
+        clock. Deadlines are checked every `_CHECK_S`, so the error may be that late. Its `unsent` attribute is true if
+        *to* certainly never receives the request.
         """
         via = self._route(to)
         if via is None or self._stopped:
             resolve(_unsent(f"{to} cannot be reached"))
             return
         self._number += 1
-        letter = RpcMessage(self._node, to, self._number, False, payload)
-        if not self._enqueue(via, len(payload), pieces(letter)):
-            resolve(_unsent(f"too much waits to be sent to {via}"))
+        message = RpcMessage(self._node, to, self._number, False, payload)
+        if not self._enqueue(via, len(payload), pieces(message)):
+            resolve(_unsent(f"the send queue for {via} is full"))
             return
         self._asked[self._number] = _Asked(to, via, deadline, resolve)
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(_LOOK_S, self._look)
+            self._timer = asyncio.get_running_loop().call_later(_CHECK_S, self._expire)
 
-    def answer(self, question: RpcRequest, payload: bytes) -> None:
-        """Answer *question*, once. The answer may be lost if the link is gone."""
-        if self._unanswered.pop((question.origin, question.number), None) is not None:
-            self._reply(question.via, question.origin, question.number, payload)
+    def answer(self, request: RpcRequest, payload: bytes) -> None:
+        """Respond to *request*, at most once. The response is lost if the link has closed."""
+        if self._unanswered.pop((request.origin, request.number), None) is not None:
+            self._reply(request.via, request.origin, request.number, payload)
 
-    # --- the network's side ------------------------------------------------------------------------------------------
+    # --- network events -----------------------------------------------------------------------------------------------
 
-    def receive(self, peer: str, piece: RpcChunk) -> None:
-        """Raises ValueError if *peer* sends something that no node sends."""
-        check_piece(piece)
-        if piece.to != self._node:
-            self._pass_on(peer, piece)
+    def receive(self, peer: str, chunk: RpcChunk) -> None:
+        """Process a chunk from *peer*. Raises ValueError if it is malformed."""
+        check_chunk(chunk)
+        if chunk.to != self._node:
+            self._relay(peer, chunk)
             return
         try:
-            letter = self._assembly.add(peer, piece)
+            message = self._assembly.add(peer, chunk)
         except OverflowError:
-            self._refuse(peer, piece, f"{self._node} has too much to read")
+            self._refuse(peer, chunk, f"{self._node} has a full receive buffer")
             return
-        if letter is None:
+        if message is None:
             return
-        if letter.answers:
-            self._answered(peer, letter)
+        if message.answers:
+            self._answered(peer, message)
         else:
-            self._take(peer, letter)
+            self._take(peer, message)
 
     def unlinked(self, peer: str) -> None:
-        """Fail the questions that were asked over this link: they, or their answers, may be lost."""
+        """Fail the requests sent over the link to *peer*, since they or their responses may be lost."""
         self._assembly.unlinked(peer)
         self._outgoing.pop(peer, None)
         for number in [number for number, asked in self._asked.items() if asked.via == peer]:
             asked = self._asked.pop(number)
-            asked.resolve(_unknown(f"the connection with {peer} was lost before {asked.to} answered"))
+            asked.resolve(_unknown(f"the connection with {peer} was lost before {asked.to} responded"))
 
     def stop(self, error: BaseException) -> None:
-        """Every caller that waits gets *error*."""
+        """Fail all pending requests with *error*."""
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
@@ -280,7 +279,7 @@ class Rpc:
     # --- routes ------------------------------------------------------------------------------------------------------
 
     def _route(self, to: str) -> str | None:
-        """The peer that leads to the node *to*; None if there is none."""
+        """Return the next hop towards the node *to*, or None."""
         if self._is_linked(to):
             return to
         leader = self._leader()
@@ -288,19 +287,19 @@ class Rpc:
             return leader
         return min(self._linked(), default=None)
 
-    def _pass_on(self, peer: str, piece: RpcChunk) -> None:
-        # Only from the sending node itself, so a piece is passed on once and cannot go in circles.
-        if piece.origin != peer:
+    def _relay(self, peer: str, chunk: RpcChunk) -> None:
+        # Relay only chunks that come directly from their origin, so that they cannot loop.
+        if chunk.origin != peer:
             return
-        if not self._is_linked(piece.to):
-            self._refuse(peer, piece, f"neither {peer} nor {self._node} is linked with {piece.to}")
-        elif not self._enqueue(piece.to, len(piece.data), iter((piece,))):
-            self._refuse(peer, piece, f"too much waits at {self._node} to be sent to {piece.to}")
+        if not self._is_linked(chunk.to):
+            self._refuse(peer, chunk, f"neither {peer} nor {self._node} is connected to {chunk.to}")
+        elif not self._enqueue(chunk.to, len(chunk.data), iter((chunk,))):
+            self._refuse(peer, chunk, f"the send queue from {self._node} to {chunk.to} is full")
 
-    def _refuse(self, peer: str, piece: RpcChunk, problem: str) -> None:
-        """Refuse a question at its first piece. Later it is too late to say that it was not delivered."""
-        if piece.offset == 0 and not piece.answers:
-            self._reply(peer, piece.origin, piece.number, b"", problem)
+    def _refuse(self, peer: str, chunk: RpcChunk, problem: str) -> None:
+        """Reject a request at its first chunk. After that it can no longer be reported as undelivered."""
+        if chunk.offset == 0 and not chunk.answers:
+            self._reply(peer, chunk.origin, chunk.number, b"", problem)
 
     def _reply(self, peer: str, to: str, number: int, payload: bytes, problem: str = "") -> None:
         if not self._is_linked(peer):
@@ -310,30 +309,30 @@ class Rpc:
             peer = found
         self._enqueue(peer, len(payload), pieces(RpcMessage(self._node, to, number, True, payload, problem[:200])))
 
-    def _take(self, peer: str, letter: RpcMessage) -> None:
+    def _take(self, peer: str, message: RpcMessage) -> None:
         taken = sum(self._unanswered.values())
-        too_many = len(self._unanswered) >= _UNANSWERED_MAX or taken + len(letter.payload) > _UNANSWERED_BYTES_MAX
-        key = (letter.origin, letter.number)
+        too_many = len(self._unanswered) >= _UNANSWERED_MAX or taken + len(message.payload) > _UNANSWERED_BYTES_MAX
+        key = (message.origin, message.number)
         if too_many or self._stopped:
-            self._reply(peer, letter.origin, letter.number, b"", f"{self._node} has too many questions to answer")
+            self._reply(peer, message.origin, message.number, b"", f"{self._node} has too many pending requests")
         elif key not in self._unanswered:
-            self._unanswered[key] = len(letter.payload)
-            self._deliver(RpcRequest(letter.origin, letter.number, peer, letter.payload))
+            self._unanswered[key] = len(message.payload)
+            self._deliver(RpcRequest(message.origin, message.number, peer, message.payload))
 
-    def _answered(self, peer: str, letter: RpcMessage) -> None:
-        asked = self._asked.get(letter.number)
-        # An answer comes from the node that was asked. A problem may also come from the node that was to pass it on.
-        if asked is None or letter.origin not in ((asked.to, asked.via) if letter.problem else (asked.to,)):
+    def _answered(self, peer: str, message: RpcMessage) -> None:
+        asked = self._asked.get(message.number)
+        # A response must come from the target node. An error may also come from the relay.
+        if asked is None or message.origin not in ((asked.to, asked.via) if message.problem else (asked.to,)):
             return
-        del self._asked[letter.number]
-        asked.resolve(_unsent(letter.problem) if letter.problem else letter.payload)
+        del self._asked[message.number]
+        asked.resolve(_unsent(message.problem) if message.problem else message.payload)
 
-    def _look(self) -> None:
+    def _expire(self) -> None:
         now = self._clock.now()
         for number in [number for number, asked in self._asked.items() if asked.deadline <= now]:
             asked = self._asked.pop(number)
-            asked.resolve(_unknown(f"{asked.to} did not answer in time"))
-        self._timer = asyncio.get_running_loop().call_later(_LOOK_S, self._look) if self._asked else None
+            asked.resolve(_unknown(f"{asked.to} did not respond in time"))
+        self._timer = asyncio.get_running_loop().call_later(_CHECK_S, self._expire) if self._asked else None
 
     # --- sending -----------------------------------------------------------------------------------------------------
 
@@ -350,7 +349,7 @@ class Rpc:
         return True
 
     def _pump(self, peer: str, outgoing: _Outgoing) -> None:
-        """Send one piece, and schedule the next, so that the loop can do other work in between."""
+        """Send one chunk and schedule the next, so that the loop can do other work in between."""
         if self._outgoing.get(peer) is not outgoing:
             return
         if self._network.backlog(peer) <= _ROOM_BYTES:
@@ -363,10 +362,10 @@ class Rpc:
             asyncio.get_running_loop().call_later(_PAUSE_S, self._pump, peer, outgoing)
 
     def _send_one(self, peer: str, outgoing: _Outgoing) -> None:
-        piece = next(outgoing.waiting[0], None)
-        if piece is not None:
-            self._network.send(peer, piece)
-        if piece is None or piece.offset + len(piece.data) >= piece.size:
+        chunk = next(outgoing.waiting[0], None)
+        if chunk is not None:
+            self._network.send(peer, chunk)
+        if chunk is None or chunk.offset + len(chunk.data) >= chunk.size:
             outgoing.waiting.popleft()
             outgoing.size -= outgoing.sizes.popleft()
 

@@ -1,13 +1,13 @@
 """
-`Tls`: this node's certificate and key, and the CAs that it trusts, from files that may change while it runs.
+Loads and reloads this node's certificate, key and trusted CAs, and decides which addresses require TLS.
 
-    Rule 1.  Both ends show a certificate that a CA in `ca` has signed, under TLS 1.3. Older versions are never needed,
+    Rule 1.  Both ends present a certificate signed by a CA in `ca`, over TLS 1.3. Older versions are never needed,
              because both ends are pydrm. Sessions are not resumed: that would skip the certificate.
     Rule 2.  The certificate names the node; see `channel`.
-    Rule 3.  The files are checked before each new link, and at least each second. New files are tested first, by a
-             handshake with themselves in memory. If they do not fit together, are another node's, or would be refused
-             by the others, a warning is logged and the former files stay in use.
-    Rule 4.  A link survives a change of the files, but ends when one of its certificates expires.
+    Rule 3.  The files are checked before each new link and at least every second. New files are first tested with an
+             in-memory handshake. If they do not match, belong to another node, or would be rejected by peers, a warning
+             is logged and the previous files stay in use.
+    Rule 4.  A link survives a change of the files, but is closed when one of its certificates expires.
 
 All dates are compared with the host's wall clock, as OpenSSL does it.
 """
@@ -41,10 +41,7 @@ _policy_log = get_logger("pydrm.engine.reach")
 
 
 class TlsFiles(msgspec.Struct, frozen=True):
-    """
-    Paths to PEM files: this node's certificate (with intermediate ones up to the CA), its key, and the CAs of the
-    others.
-    """
+    """Paths to PEM files: this node's certificate chain, its key, and the CAs that sign the peers' certificates."""
 
     cert: Path
     key: Path
@@ -55,7 +52,7 @@ class Security(msgspec.Struct, frozen=True):
     """
     Attributes:
         tls: None for a node that stays on loopback.
-        insecure: Whether the node may leave loopback without TLS.
+        insecure: Whether the node may use addresses other than loopback without TLS.
     """
 
     tls: TlsFiles | None = None
@@ -65,8 +62,8 @@ class Security(msgspec.Struct, frozen=True):
 class _Credentials(msgspec.Struct, frozen=True):
     """
     Attributes:
-        certificate: This node's certificate; None if the others would refuse it.
-        fault: Why they would refuse it.
+        certificate: This node's certificate; None if peers would reject it.
+        fault: The reason for that rejection.
     """
 
     dialling: ssl.SSLContext
@@ -76,10 +73,10 @@ class _Credentials(msgspec.Struct, frozen=True):
 
 
 class Tls:
-    """Reads no file before `load`."""
+    """This node's TLS credentials. No file is read until `load` is called."""
 
     def __init__(self, files: TlsFiles, cluster: str, node: str, *, wall: Callable[[], float] = time.time) -> None:
-        """*wall* is the wall clock: seconds since 1970."""
+        """*wall* returns the current Unix time."""
         self._files = files
         self._cluster = cluster
         self._node = node
@@ -90,19 +87,18 @@ class Tls:
 
     def load(self) -> None:
         """
-        Read the files. A certificate that the others will refuse does not keep the node from starting: it may be
-        renewed later.
+        Read the files. A certificate that peers will reject does not prevent startup, since it may be renewed later.
 
         Raises:
-            ConfigurationError: The files cannot be read, do not fit together, or are another node's.
+            ConfigurationError: The files cannot be read, do not match, or belong to another node.
         """
-        self._stamps = self._look_at_files()
+        self._stamps = self._file_stamps()
         self._adopt(self._read())
 
     def look(self) -> None:
         """Read the files again if they have changed, and warn if the certificate expires soon."""
         assert self._credentials is not None
-        stamps = self._look_at_files()
+        stamps = self._file_stamps()
         # A certificate that was not valid yet may be valid now.
         again = self._credentials.fault and not 0 <= self._wall() - self._proved_at < _PROVE_AGAIN_S
         if stamps != self._stamps or again:
@@ -111,28 +107,28 @@ class Tls:
         self._warn_of_expiry()
 
     def channel(self, *, dials: bool) -> Channel:
-        """Make one end of a new connection, with the newest credentials."""
+        """Create a channel for a new connection, with the current credentials."""
         self.look()
         assert self._credentials is not None
         return Channel(self._credentials.dialling if dials else self._credentials.answering, dials=dials)
 
     def rejection_reason(self, theirs: Certificate, expected: str) -> str:
         """
-        Return why the certificate *theirs* is refused, in words for people; "" if it is accepted.
+        Return the reason for rejecting the certificate *theirs*, or "" to accept it.
 
         *expected* is a node's name, or "" for any.
         """
-        named = f"its certificate is of node {theirs.node!r}, cluster {theirs.cluster!r}"
+        named = f"its certificate is for node {theirs.node!r}, cluster {theirs.cluster!r}"
         if not theirs.node:
             return f"its certificate does not name one node: pydrm://{self._cluster}/NODE must be a subjectAltName"
         if theirs.cluster != self._cluster:
-            return f"{named}; this node is of cluster {self._cluster!r}"
+            return f"{named}; this node belongs to cluster {self._cluster!r}"
         if expected and theirs.node != expected:
             return f"{named}; {expected!r} was expected there"
         return ""
 
     def lasts_until(self, theirs: Certificate) -> float:
-        """When a link that is made now must end, by the wall clock: one of the two certificates expires then."""
+        """Return the Unix time at which the first of the two certificates expires."""
         mine = self._credentials.certificate if self._credentials is not None else None
         return min(theirs.expires, mine.expires) if mine is not None else theirs.expires
 
@@ -141,7 +137,7 @@ class Tls:
 
     @property
     def problem(self) -> str:
-        """Why the others refuse this node's certificate; "" if they do not."""
+        """Why peers reject this node's certificate, or ""."""
         if self._credentials is None:
             return ""
         if self._credentials.fault:
@@ -153,11 +149,11 @@ class Tls:
 
     # --- files -------------------------------------------------------------------------------------------------------
 
-    def _look_at_files(self) -> object:
+    def _file_stamps(self) -> object:
         return [stamp(path) for path in (self._files.cert, self._files.key, self._files.ca)]
 
     def _read(self) -> _Credentials:
-        """Raises ConfigurationError."""
+        """Read and test the files. Raises ConfigurationError."""
         files = self._files
         dialling = context_of(ssl.PROTOCOL_TLS_CLIENT, cert=files.cert, key=files.key, ca=files.ca)
         answering = context_of(ssl.PROTOCOL_TLS_SERVER, cert=files.cert, key=files.key, ca=files.ca)
@@ -177,18 +173,18 @@ class Tls:
         try:
             read = self._read()
         except ConfigurationError as error:
-            self._pass_over(str(error))
+            self._keep_previous(str(error))
             return
         if read.fault and not self._credentials.fault:
-            self._pass_over(f"tls_cert: {self._files.cert} {read.fault}")
+            self._keep_previous(f"tls_cert: {self._files.cert} {read.fault}")
         elif read.fault and read.fault == self._credentials.fault:
             self._credentials = read  # logged already
         else:
             self._adopt(read)
 
-    def _pass_over(self, reason: str) -> None:
+    def _keep_previous(self, reason: str) -> None:
         _log.warning(
-            "new TLS files are not used, the former ones stay: %s",
+            "ignoring the new TLS files and keeping the previous ones: %s",
             reason,
             extra=event("tls.files_unusable", node=self._node),
         )
@@ -197,13 +193,11 @@ class Tls:
         self._credentials = credentials
         self._warned_at = float("-inf")
         if credentials.certificate is None:
-            _log.error(
-                "the other nodes will refuse this one: %s", self.problem, extra=event("tls.refused", node=self._node)
-            )
+            _log.error("peers will reject this node: %s", self.problem, extra=event("tls.refused", node=self._node))
         else:
             serial, until = credentials.certificate.serial, moment(credentials.certificate.expires)
             _log.info(
-                "this node shows certificate %s, valid until %s",
+                "this node uses certificate %s, valid until %s",
                 serial,
                 until,
                 extra=event("tls.certificate", node=self._node),
@@ -215,13 +209,13 @@ class Tls:
         now = self._wall()
         if certificate is None or now - self._warned_at < _DAY_S:
             return
-        # If certificates are renewed each day, there must not be a warning each day.
+        # Short-lived certificates that are renewed daily must not cause a daily warning.
         notice_s = min(_RENEW_BEFORE_S, (certificate.expires - certificate.begins) / 3)
         left_s = certificate.expires - now
         if left_s < 0:
             self._warned_at = now
             _log.error(
-                "the other nodes refuse this one: %s",
+                "peers reject this node: %s",
                 self._expired(certificate),
                 extra=event("tls.refused", node=self._node),
             )
@@ -244,10 +238,10 @@ class Tls:
 
 class TlsPolicy(msgspec.Struct, frozen=True):
     """
-    `TlsPolicy`: which addresses a node may use without TLS: only loopback, unless `insecure` is set.
+    Restricts a node without TLS to loopback addresses, unless `insecure` is set.
 
     Attributes:
-        tls: Whether all links are under TLS.
+        tls: Whether all links use TLS.
         insecure: Whether the configuration allows links without TLS beyond loopback.
     """
 
@@ -255,7 +249,7 @@ class TlsPolicy(msgspec.Struct, frozen=True):
     insecure: bool
 
     async def check_bind(self, bind: str) -> None:
-        """Raises ConfigurationError if listening there needs TLS, or OSError if there is no such host."""
+        """Raise ConfigurationError if listening on *bind* requires TLS, or OSError if the host is unknown."""
         if self.tls or await _is_local(bind):
             return
         if not self.insecure:
@@ -271,12 +265,12 @@ class TlsPolicy(msgspec.Struct, frozen=True):
         )
 
     async def covers(self, address: str) -> bool:
-        """Whether *address* may be dialled. Raises OSError if there is no such host."""
+        """Return whether *address* may be dialled. Raises OSError if the host is unknown."""
         return self.tls or self.insecure or await _is_local(address)
 
 
 async def _is_local(address: str) -> bool:
-    """Whether *address* is on loopback. For a host name, whether all of its addresses are."""
+    """Return whether *address* resolves to loopback addresses only."""
     host, port = split_address(address)
     try:
         ipaddress.ip_address(host)

@@ -1,17 +1,17 @@
 """
-`Transport`: authenticated, ordered, bounded links between the nodes of one cluster.
+Authenticated, ordered links with bounded buffers between the nodes of a cluster.
 
-One TCP connection joins each pair of nodes. Both nodes dial, so it is enough if one can reach the other. If two
-connections meet, both nodes keep the one that the node with the smaller name dialled, unless the other node has been
+One TCP connection joins each pair of nodes. Both nodes dial, so it is enough if one can reach the other. If there are
+two connections, both nodes keep the one that the node with the smaller name dialled, unless the other node has been
 restarted since.
 
-PySyncObj assumes that between "connected" and "disconnected" no message is lost or overtaken. TCP provides that as long
+PySyncObj assumes that between "connected" and "disconnected" no message is lost or reordered. TCP provides that as long
 as nothing is dropped here: if a message cannot be sent, the connection is closed.
 
-A peer whose Hello is not accepted yet can cost little: it may send small frames only, both handshakes together have one
-short deadline, and the number of such connections and of their log lines is limited, in total and for each host.
+Until its Hello is accepted, a peer can use few resources: its frames must be small, the TLS and Hello handshakes share
+one short deadline, and such connections and their log lines are limited in total and per host.
 
-`dialler` decides when and where a node is dialled; `tls_policy`, what needs TLS.
+`dialler` decides when and where to dial a node, and `TlsPolicy` which addresses require TLS.
 """
 
 from __future__ import annotations
@@ -52,12 +52,12 @@ _IDLE_TIMEOUT_S = 3.0
 _ON_LOOPBACK = Security()
 
 
-def _no_objection(hello: Hello) -> str:
+def _accept_all(hello: Hello) -> str:
     return ""
 
 
 class Transport:
-    """All links of one node. Belongs to the engine's loop."""
+    """Manages all links of one node. Runs on the engine's loop."""
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class Transport:
         linked: Callable[[str, Hello], None],
         unlinked: Callable[[str], None],
         receive: Callable[[str, Frame], None],
-        rejection_reason: Callable[[Hello], str] = _no_objection,
+        rejection_reason: Callable[[Hello], str] = _accept_all,
         knows_voters: Callable[[], bool] = lambda: True,
         clock: Clock,
         random: Random,
@@ -78,13 +78,13 @@ class Transport:
         Args:
             addresses: The configured addresses of the other nodes, by name. The address in a node's Hello is tried as
                 well.
-            hello: Returns the Hello of this node as it is now.
-            linked, unlinked: Called in turn for each peer. `linked` gets its newest Hello, and is called again when
-                that changes.
-            receive: Gets the frames of accepted peers. A ValueError closes the link.
-            objection: Returns why the sender of a Hello is refused, even if the Hellos fit; "" if it is not.
+            hello: Returns this node's current Hello.
+            linked, unlinked: Called alternately for each peer. `linked` receives the peer's Hello, and is called again
+                when it changes.
+            receive: Called with each frame from an accepted peer. A ValueError closes the link.
+            rejection_reason: Returns an additional reason to reject the sender of a Hello, or "".
             knows_voters: Returns False while this node's Hello has an outdated list of voters. Meanwhile new
-                connections are closed without a verdict, and the dialler tries again.
+                connections are closed without a reason, and the dialler retries.
         """
         self.other_clusters = OtherClusters(clock)
         self._bind = bind
@@ -92,11 +92,11 @@ class Transport:
         self._linked = linked
         self._unlinked = unlinked
         self._receive = receive
-        self._objection = rejection_reason
+        self._rejection_reason = rejection_reason
         self._knows_voters = knows_voters
         self._clock = clock
         self._links: dict[str, Link] = {}
-        self._strangers = PendingConnections()
+        self._pending = PendingConnections()
         self._problems = LinkProblems(clock)
         self._newest_boot: dict[str, tuple[int, str]] = {}
         self._tls = Tls(security.tls, hello().cluster, hello().node) if security.tls is not None else None
@@ -105,7 +105,7 @@ class Transport:
             hello().node,
             addresses,
             self._links,
-            self._strangers,
+            self._pending,
             self._problems,
             link=lambda name: Link(self, dialled=name),
             is_urgent=lambda: clock.now() < self._urgent_until,
@@ -120,7 +120,7 @@ class Transport:
         self._urgent_until = float("-inf")
 
     async def start(self) -> None:
-        """Raises ConfigurationError if the address cannot be bound or needs TLS, or if TLS cannot be used."""
+        """Start listening and dialling. Raises ConfigurationError if the address or the TLS settings cannot be used."""
         if self._tls is not None:
             self._tls.load()
         try:
@@ -141,8 +141,8 @@ class Transport:
             await asyncio.gather(self._keeping_alive, return_exceptions=True)
         if self._server is not None:
             self._server.close()
-        # Let the last frames go out, but do not wait for answers.
-        links = [*self._links.values(), *self._strangers.links()]
+        # Flush the last frames, but do not wait for responses.
+        links = [*self._links.values(), *self._pending.links()]
         for link in links:
             link.hang_up()
         if links:
@@ -151,48 +151,45 @@ class Transport:
             link.abort()
 
     def expect(self, addresses: Mapping[str, str]) -> None:
-        """Link these nodes too from now on, at *addresses* or at the configured ones."""
+        """Also connect to these nodes, at *addresses* or at their configured addresses."""
         self._dialler.expect(addresses)
 
     def send(self, peer: str, frame: Frame) -> None:
-        """
-        Send *frame* if *peer* is linked. If it cannot be sent the link is closed, so no frame is missing between two
-        others.
-        """
+        """Send *frame* if *peer* is linked. If it cannot be sent the link is closed, so the stream never has gaps."""
         link = self._links.get(peer)
         if link is not None:
             link.sent_at = self._clock.now()
             link.send(frame)
 
     def link_anew(self, peer: str) -> None:
-        """Close the link with *peer*, and judge its next Hello."""
+        """Close the link to *peer*, so that its next Hello is checked."""
         link = self._links.get(peer)
         if link is not None:
             link.abort()
 
     def backlog(self, peer: str) -> int:
-        """How many bytes wait to be written to *peer*."""
+        """Return the number of bytes buffered for *peer*."""
         link = self._links.get(peer)
         return link.backlog if link is not None else 0
 
     def announce(self) -> None:
-        """Send this node's Hello again, because it has changed."""
+        """Send this node's changed Hello to all peers."""
         # Also to peers whose Hello has not arrived yet: they have this node's old one.
-        for link in [*self._links.values(), *self._strangers.links()]:
+        for link in [*self._links.values(), *self._pending.links()]:
             link.send(self._hello())
 
     @property
     def problem(self) -> str:
-        """The reason why this node is not linked with all others, or ""."""
+        """Why this node is not connected to all its peers, or ""."""
         mine = self._tls.problem if self._tls is not None else ""
         return mine or self._problems.newest or self.other_clusters.problem
 
     def hellos(self) -> dict[str, Hello]:
-        """The newest Hello of each linked peer, by name."""
+        """Return the latest Hello of each connected peer, by name."""
         return {name: link.hello for name, link in self._links.items() if link.hello is not None}
 
     def hello_of(self, peer: str) -> Hello | None:
-        """The newest Hello of *peer*; None if it is not linked."""
+        """Return the latest Hello of *peer*; None if it is not connected."""
         link = self._links.get(peer)
         return link.hello if link is not None else None
 
@@ -217,7 +214,7 @@ class Transport:
     # --- before the Hello --------------------------------------------------------------------------------------------
 
     def link_opened(self, link: Link) -> None:
-        if self._stopping or not self._knows_voters() or not self._strangers.admit(link, self._clock.now()):
+        if self._stopping or not self._knows_voters() or not self._pending.admit(link, self._clock.now()):
             link.abort()
         elif self._tls is not None:
             link.secure(self._tls.channel(dials=bool(link.dialled)))
@@ -251,22 +248,22 @@ class Transport:
                 link.abort()
 
     def _refuse(self, link: Link, name: str, reason: str) -> None:
-        """Refuse the node at the other end, which is or calls itself *name*, and log the reason on both sides."""
+        """Reject the peer that claims to be *name*, and log the reason on both sides."""
         self._log_refusal(link, name, reason, reason)
         link.refuse(reason)
 
     def _log_refusal(self, link: Link, name: str, reason: str, about: str) -> None:
         who = f"{name!r} of {link.host}" if name else link.host
-        self._problems.log((name or link.host, about), f"refused {who}: {reason}")
+        self._problems.log((name or link.host, about), f"rejected {who}: {reason}")
         if link.dialled:
-            # The other end may refuse too. Which refusal comes first is chance.
-            self._problems.note(link.dialled, f"cannot link with {link.dialled}: {reason}")
+            # The peer may reject this node too, and either rejection can come first.
+            self._problems.note(link.dialled, f"cannot connect to {link.dialled}: {reason}")
 
     def _log_rejection(self, link: Link, reason: str) -> None:
-        """Log that the other end has refused this node."""
+        """Log that the peer has rejected this node."""
         certificate = _certificate(link)
         name = link.hello.node if link.hello else link.dialled or (certificate.node if certificate else "")
-        message = f"{name or link.host} refuses this node: {reason}"
+        message = f"{name or link.host} rejected this node: {reason}"
         if name in self._dialler or link.hello is not None:
             self._problems.log((name, reason), message)
             if self._links.get(name, link) is link:
@@ -275,7 +272,7 @@ class Transport:
             # The other end has no name yet. This node may be the one whose configuration is wrong.
             self._problems.log((link.host, reason), message)
 
-    # --- the life of a link ------------------------------------------------------------------------------------------
+    # --- link events --------------------------------------------------------------------------------------------------
 
     def link_received(self, link: Link, frame: Frame) -> None:
         link.received_at = self._clock.now()
@@ -287,16 +284,18 @@ class Transport:
             case Ping():
                 pass
             case _ if link.hello is None:
-                raise CodecError("a frame before the Hello")
+                raise CodecError("received a frame before the Hello")
             case _ if self._links.get(link.hello.node) is link:
                 self._receive(link.hello.node, frame)
 
     def _received_hello(self, link: Link, theirs: Hello) -> None:
         if link.hello is not None and link.hello.node != theirs.node:
-            raise CodecError(f"{link.hello.node!r} calls itself {theirs.node!r} now")
+            raise CodecError(f"{link.hello.node!r} changed its name to {theirs.node!r}")
         mine = self._hello()
         if self._knows_voters():
-            reason = self._objection(theirs) or rejection_reason(mine, theirs, self._newest_boot.get(theirs.replica_id))
+            reason = self._rejection_reason(theirs) or rejection_reason(
+                mine, theirs, self._newest_boot.get(theirs.replica_id)
+            )
         elif link.hello is not None and link.hello.cluster_id == theirs.cluster_id:
             reason = ""  # the link is checked again when the list is current
         else:
@@ -305,12 +304,12 @@ class Transport:
         if link.dialled and link.dialled != theirs.node:
             reason = f"{link.dialled!r} was expected there"
         if (certificate := _certificate(link)) is not None and certificate.node != theirs.node:
-            reason = f"it calls itself {theirs.node!r}, and its certificate is of node {certificate.node!r}"
+            reason = f"it claims to be {theirs.node!r}, but its certificate is for node {certificate.node!r}"
             self._refuse(link, theirs.node, reason)
             return
         if reason:
             self._refuse(link, theirs.node, reason)
-            problem = printable(f"cannot link with {theirs.node}: {reason}")
+            problem = printable(f"cannot connect to {theirs.node}: {reason}")
             self.other_clusters.rejected(mine, theirs, problem, dialled=bool(link.dialled))
             if self.other_clusters.former_lease_ms != mine.former_lease_ms:
                 self.announce()
@@ -327,7 +326,7 @@ class Transport:
         if theirs.node in dict(mine.members):
             self._urgent_until = float("-inf")
         if first:
-            self._strangers.leave(link)
+            self._pending.leave(link)
             former = self._links.pop(theirs.node, None)
             if former is not None:
                 self._unlinked(theirs.node)
@@ -340,7 +339,7 @@ class Transport:
         self._linked(theirs.node, theirs)
 
     def _prefer(self, link: Link, mine: Hello, theirs: Hello) -> bool:
-        """Whether *link* is to replace the link to the same node, if there is one."""
+        """Return whether *link* should replace any existing link to the same node."""
         former = self._links.get(theirs.node)
         if former is None or former.hello is None or former.hello.nonce != theirs.nonce:
             return True
@@ -352,7 +351,7 @@ class Transport:
             self._log_rejection(link, reason)
 
     def link_closed(self, link: Link) -> None:
-        self._strangers.leave(link)
+        self._pending.leave(link)
         if link.hello is not None and self._links.get(link.hello.node) is link:
             del self._links[link.hello.node]
             self._unlinked(link.hello.node)
@@ -367,7 +366,7 @@ class Transport:
             self._serials[certificate.node] = certificate.serial
             until = moment(certificate.expires)
             _log.info(
-                "%s shows certificate %s, valid until %s",
+                "%s presented certificate %s, valid until %s",
                 certificate.node,
                 certificate.serial,
                 until,

@@ -1,3 +1,3 @@
 """
-Whether this node belongs to the cluster, votes and leads, and whether it agrees with the other replicas.
+Cluster membership, the voter list, and checks that the replicas agree.
 """

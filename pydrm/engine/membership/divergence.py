@@ -1,11 +1,11 @@
 """
-`Agreement`: whether the replicas still have the same state. A node that is wrong must stop.
+Detects replicas whose state has diverged, and stops them.
 
-Replicas that applied the same entries are equal. If two differ, one of them has a bug, or bits that changed in its
-memory. After every `DIGEST_EVERY`th entry each replica sends the digest of its state to all others.
+Replicas that applied the same entries are equal. If two differ, one of them has a bug, or corrupted memory. After every
+`DIGEST_EVERY`th entry each replica sends the digest of its state to all others.
 
-    Rule 1.  A replica that a majority of the voters contradicts is wrong, and must stop. That may be the leader: the
-             others elect another one when it stops.
+    Rule 1.  A replica that a majority of the voters contradicts is wrong, and must stop. If it is the leader, the
+             others elect a new one.
     Rule 2.  When no digest can have a majority any more, it is unknown which replica is right, and all must stop.
 """
 
@@ -34,7 +34,7 @@ class Agreement:
         """
         Record that the state of *node* had *digest* as of entry *index*.
 
-        Returns why this node must stop, in words; "" if it may go on.
+        Returns the reason why this node must stop, or "".
         """
         if index % DIGEST_EVERY or (
             self._digests and index < min(self._digests) and len(self._digests) >= _INDEXES_KEPT
@@ -88,7 +88,7 @@ class DigestExchange:
         self._failed = failed
 
     def applied(self, index: int) -> None:
-        """To be called after each entry, with its index."""
+        """Exchange digests if entry *index* is due for it. Call it after applying each entry."""
         if index % DIGEST_EVERY == 0:
             digest = StateDigest(index, f"{self._state.digest:032x}")
             self._send(digest)

@@ -1,8 +1,8 @@
 """
-`Members`: the Hello with which this node introduces itself, and the voters as this node knows them.
+This node's Hello and its view of the voter list.
 
-Before the cluster is formed the voters are those of the configuration; after that, those in the data directory; and
-from the first applied entry on, those in the state, which commands change.
+The voter list comes from the configuration until the cluster is formed, then from the data directory, and from the
+replicated state once the first entry is applied.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class Members:
 
     @property
     def revision(self) -> int:
-        """Grows with each change of the voters; 0 before the first entry is applied."""
+        """The revision of the voter list, which increases with each change; 0 before the first entry is applied."""
         settings = self._state.settings
         return settings.voters_revision if settings is not None else 0
 
@@ -44,23 +44,23 @@ class Members:
     @property
     def voting(self) -> list[str]:
         """
-        The names of the voters. This node's name is left out if another replica of that name has the vote.
+        The names of the voters. This node's name is left out if the voter of that name is a different replica.
 
-        A node that replaces a voter with a lost disk reads in the log that a voter of its name has a vote. It is not
-        its own.
+        That happens when a node replaces a voter whose disk was lost: the log still lists the old replica under its
+        name.
         """
         mine = self._directory.identity.replica_id
         return [name for name, id in self.voters.items() if name != self._config.node or id == mine]
 
     @property
     def addresses(self) -> dict[str, str]:
-        """The addresses of the other voters by name, as far as the state has them."""
+        """The addresses of the other voters by name, where the state has them."""
         settings = self._state.settings
         voters = settings.voters if settings is not None else ()
         return {voter.name: voter.address for voter in voters if voter.address and voter.name != self._config.node}
 
     def hello(self) -> Hello:
-        """Return the Hello of this node as it is now."""
+        """Return this node's current Hello."""
         config, identity = self._config, self._directory.identity
         me = {config.node} if config.role == "voter" else set()
         return Hello(
@@ -83,8 +83,7 @@ class Members:
 
     def form(self, hellos: Mapping[str, Hello]) -> bool:
         """
-        Record which cluster this node belongs to, if the Hellos of the linked peers allow it. Returns whether it is
-        known now.
+        Record this node's cluster if the peers' Hellos determine it, and return whether it is known.
 
         The record is permanent. Raises OSError.
         """
@@ -98,10 +97,10 @@ class Members:
 
     def addition(self, name: str, hellos: Mapping[str, Hello]) -> AddVoter | None:
         """
-        Return the command that gives the node *name* a vote; None if it has one. It must be linked with this node.
+        Return the command that makes the connected node *name* a voter; None if it already is one.
 
         Raises:
-            ClusterRefused: The node is not linked (reason "not-found"), or it cannot have a vote ("conflict").
+            ClusterRefused: The node is not connected (reason "not-found"), or cannot become a voter ("conflict").
         """
         known = self.voters.get(name)
         hello = hellos.get(name)
@@ -109,13 +108,13 @@ class Members:
             return None
         if hello is None or hello.cluster_id != self._directory.identity.cluster_id:
             message = (
-                f"{name} is not linked with {self._config.node}: start it, with the same cluster, an empty data "
+                f"{name} is not connected to {self._config.node}: start it, with the same cluster, an empty data "
                 "directory, and peers that list the voters and itself"
             )
             raise ClusterRefused(message, reason="not-found")
         if known is not None:
             raise ClusterRefused(
-                f"{name} votes with another data directory: pydrm nodes replace {name}",
+                f"{name} is a voter with a different data directory: pydrm nodes replace {name}",
                 reason="conflict",
             )
         if hello.role == "worker":
@@ -124,14 +123,14 @@ class Members:
 
     def removal(self, name: str) -> RemoveVoter:
         """
-        Return the command that takes the vote of the node *name* away.
+        Return the command that removes the voter *name*.
 
         Raises:
-            ClusterRefused: The node has no vote (reason "not-found").
+            ClusterRefused: The node is not a voter (reason "not-found").
         """
         known = self.voters.get(name)
         if known is None:
-            message = f"{name} is no voter; the voters are {', '.join(sorted(self.voters))}"
+            message = f"{name} is not a voter; the voters are {', '.join(sorted(self.voters))}"
             node = self._state.nodes.get(name)
             if node is not None and node.state is NodeState.LEFT:
                 message += f". To drop a worker that has left: pydrm nodes forget {name}"

@@ -1,14 +1,13 @@
 """
-`RaftMember`: this node's part in the consensus, from the moment at which the cluster is formed.
+Manages this node's `Raft` instance once the cluster is formed.
 
-    Rule 1.  The identity is on disk before the first vote: `Raft`, which votes, does not exist before that.
-    Rule 2.  The state lists the voters. A changed list counts from the end of the tick that applied it; see `raft`.
+    Rule 1.  The identity is on disk before the first vote: `Raft` is not created until then.
+    Rule 2.  The state lists the voters. A change takes effect at the end of the tick that applied it; see `raft`.
     Rule 3.  Peers of another cluster are linked, but `Raft` never learns of them.
-    Rule 4.  A leader that drains hands leadership over once it holds nothing. Until then it has many requests of its
+    Rule 4.  A draining leader transfers leadership once it holds no resources. Until then it has many requests of its
              own to submit.
-    Rule 5.  So does a leader whose disk is slow if another voter's is quick: what it sends to the others waits for its
-             disk, renewals of their leases included. The time until the node does it again doubles, so leadership does
-             not go to and fro.
+    Rule 5.  A leader with a slow disk transfers leadership if another voter's disk is fast, because its messages,
+             including lease renewals, wait for its disk. Repeated transfers back off exponentially to prevent flapping.
     Rule 6.  A voter is a name and a replica id. Whenever the list changes, by an entry or by a snapshot, the linked
              peers are checked against it again. No new link is made while the log proves that the list is old.
 """
@@ -38,10 +37,10 @@ _SLOW_AGAIN_S_MAX = 3600.0
 
 class RaftMember:
     """
-    Belongs to the engine's loop.
+    Runs on the engine's loop.
 
     Attributes:
-        raft: None until the cluster is formed. Replaced when this node gets a vote or loses it.
+        raft: None until the cluster is formed. Replaced when this node is added to or removed from the voters.
     """
 
     def __init__(
@@ -59,8 +58,9 @@ class RaftMember:
     ) -> None:
         """
         Args:
-            apply: Gets each committed entry that is not in the state and its index, in order, and must not raise.
-            connected: Called for each peer that `Raft` can reach from now on.
+            apply: Called in order with each committed entry that is not in the state yet, and its index. Must not
+                raise.
+            connected: Called for each peer that becomes reachable for `Raft`.
         """
         self.raft: Raft | None = None
         self._me = me
@@ -73,7 +73,7 @@ class RaftMember:
         self._clock = clock
         self._random = random
         self._voters_revision = 0
-        self._announces = False  # whether the peers still have to be told the list
+        self._announces = False  # whether the list has yet to be announced
         self._handed_over_at = float("-inf")
         self._leaves_as_slow = False
         self._slow_again_at = float("-inf")
@@ -81,7 +81,7 @@ class RaftMember:
 
     def form(self) -> bool:
         """
-        Form or join the cluster if the Hellos of the linked peers allow it; return whether that has happened now.
+        Form or join the cluster if the Hellos of the linked peers allow it; return whether this call did so.
 
         Raises OSError.
         """
@@ -91,7 +91,7 @@ class RaftMember:
         return True
 
     def start_raft(self, applied: int) -> None:
-        """Make a new `Raft` from the journal. The state has everything up to entry *applied*."""
+        """Create a new `Raft` from the journal. The state must include all entries up to *applied*."""
         self.raft = Raft(
             self._me,
             self._members.voting,
@@ -107,15 +107,14 @@ class RaftMember:
 
     @property
     def knows_voters(self) -> bool:
-        """Rule 6: whether the list of voters is the newest one that this node's disk proves."""
+        """Whether the voter list is the newest one that this node's disk proves (rule 6)."""
         return self._directory.empty if self.raft is None else not self.raft.voters_are_outdated
 
     def follow_voters(self, raft: Raft) -> None:
         """
-        Rule 2: give *raft* the list of voters if the state has a new one; make a new `Raft` if this node's own vote has
-        changed.
+        Pass a changed voter list to *raft*, or replace *raft* if this node was added or removed (rule 2).
 
-        To be called after each tick of *raft*.
+        Call it after each tick of *raft*.
         """
         if self._members.revision == self._voters_revision:
             if self._announces and raft.applied >= raft.commit_index:
@@ -130,7 +129,7 @@ class RaftMember:
             self.start_raft(raft.applied)
 
     def _use_voters(self, raft: Raft) -> None:
-        """Dial the voters, tell the peers the list, and close the links that it rules out (rule 6)."""
+        """Dial the voters, announce the list, and close the links that it rules out (rule 6)."""
         self._voters_revision = self._members.revision
         self._transport.expect(self._members.addresses)
         self._find_impostors(raft)
@@ -151,10 +150,10 @@ class RaftMember:
 
     def hand_over_if_unfit(self, raft: Raft, now: float, *, quicker: Collection[str]) -> None:
         """
-        Rules 4 and 5: hand leadership over if another voter should lead. To be called after each tick.
+        Transfer leadership if another voter is better suited (rules 4 and 5). Call it after each tick.
 
         Args:
-            quicker: Other voters, with quick disks, if this node's own is slow.
+            quicker: The voters with fast disks, if this node's disk is slow.
         """
         if not raft.is_leader:
             if self._leaves_as_slow:
@@ -180,7 +179,7 @@ class RaftMember:
         return node is not None and node.state is NodeState.ALIVE
 
     def linked(self, peer: str, hello: Hello) -> None:
-        """Let `Raft` reach *peer*, if it is of the same cluster."""
+        """Connect *peer* to `Raft` if it belongs to the same cluster."""
         if self.raft is not None and hello.cluster_id == self._directory.identity.cluster_id:
             self._find_impostors(self.raft)
             self.raft.connected(peer)
@@ -193,10 +192,10 @@ class RaftMember:
 
 class LeaderTracker:
     """
-    `LeaderTracker`: how long ago this node heard the leader, and was up to date with it. Sans I/O.
+    Tracks when this node last heard from the leader and was up to date with it. Sans I/O.
 
-    A node may renew its lease only while it is up to date with the leader. So every time here is that of the newest
-    proof.
+    A node may renew its lease only while it is up to date with the leader. Each timestamp is therefore the latest
+    moment for which that is proven.
 
     Attributes:
         leader: The leader at the last `update`.
@@ -215,7 +214,7 @@ class LeaderTracker:
             self._heard_commit = (now, commit_index)
 
     def update(self, raft: Raft, now: float) -> bool:
-        """To be called after each tick. Returns whether there is a new leader."""
+        """Update the timestamps after a tick, and return whether the leader has changed."""
         if raft.is_leader:
             self._leads_since = now if self._leads_since is None else self._leads_since
             self._heard_at = now
@@ -233,5 +232,5 @@ class LeaderTracker:
         return RaftStatus(self._leads_since, raft.leader, raft.term, raft.applied, self._up_to_date_at)
 
     def has_majority(self, raft: Raft, now: float) -> bool:
-        """Whether a majority answered the leader lately, as far as this node can tell."""
+        """Return whether the leader had quorum recently, as far as this node knows."""
         return raft.leader is not None and now - self._heard_at < QUORUM_TIMEOUT_S

@@ -1,19 +1,19 @@
 """
-`StaleDisks`: finds voters that were started from an old copy of their data directory, such as a backup.
+Detects voters that were started from an old copy of their data directory, such as a backup.
 
-Such a voter has forgotten entries that it acknowledged. With its vote, nodes that lack these entries could have a
-majority, and changes that clients were told are safe would be lost.
+Such a voter has forgotten entries that it acknowledged. With its vote, nodes that lack these entries could form a
+quorum, and changes acknowledged to clients would be lost.
 
-    Rule 1.  Each voter confirms in the log up to which entry its disk has everything that is committed (`ConfirmLog`).
-             So all nodes know that, also after a restart, and whichever node leads. A healthy voter never loses such an
-             entry. It may lose entries that it merely acknowledged: a new leader cuts off uncommitted ones.
-    Rule 2.  A Hello contains where the sender's log ends. If that is before the entry that another process of the same
-             voter has confirmed, the voter is refused, until a command takes its vote away. Confirmations of the same
-             process prove nothing: they may have overtaken the Hello.
-    Rule 3.  A node that was behind may have linked such a voter before it read the confirmation. When it has, it closes
-             the link, and judges the next Hello.
-    Rule 4.  Of two voters each has everything that is committed, because a majority is both. So an old copy does no
-             harm there, and is let in: it gets the missing entries from the other voter.
+    Rule 1.  Each voter records in the log the last committed entry that it has on disk (`ConfirmLog`), so all nodes
+             know it across restarts and leader changes. A healthy voter never loses such an entry. It may lose entries
+             that it merely acknowledged, since a new leader truncates uncommitted ones.
+    Rule 2.  A Hello contains the sender's last log index. If that is below an entry confirmed by another process of the
+             same voter, the voter is rejected until it is removed from the voters. Confirmations by the same process
+             prove nothing, because they may have overtaken the Hello.
+    Rule 3.  A lagging node may connect to such a voter before it reads the confirmation. It then closes the connection
+             and checks the next Hello.
+    Rule 4.  With two voters, a quorum is both, so each has all committed entries. An old copy is harmless there and is
+             accepted; it gets the missing entries from the other voter.
 """
 
 from __future__ import annotations
@@ -36,22 +36,22 @@ _CONFIRM_AGAIN_S = 2.0
 
 
 class StaleDisks:
-    """Sans I/O; *now* in seconds of one clock."""
+    """Sans I/O. All times are in seconds on the same clock."""
 
     def __init__(self, me: Hello, state: State) -> None:
-        """*me*: any Hello of this process."""
+        """*me* is any Hello of this process."""
         self._me = me
         self._state = state
         self._confirmed_at = float("-inf")
-        self._judged: Settings | None = None
+        self._checked: Settings | None = None
         self._in_log: dict[str, ConfirmLog] = {}
 
     def read(self, journal: Journal) -> None:
         """
-        Read the confirmations at the end of the log, which may not be committed. To be called before the first Hello.
+        Read the confirmations at the end of the log, which may not be committed. Call it before the first Hello.
 
-        A confirmation is true whatever becomes of its entry. And this node could lead with the vote of an old copy
-        before it applies them.
+        A confirmation is valid even if its entry is never committed, and this node could be elected with the vote of an
+        old copy before applying it.
         """
         first = journal.getRaftCommitIndex() + 1 - journal.base[0]
         for command, _, _ in journal[max(first, 0) :]:
@@ -63,9 +63,9 @@ class StaleDisks:
 
     def confirmation(self, now: float, applied: int) -> ConfirmLog | None:
         """
-        Return the confirmation to submit together with a renewal, if one is due. So it needs no entry of its own.
+        Return the confirmation to submit together with a renewal, if one is due. It shares the renewal's entry.
 
-        Submit it when the journal, as it is now, is on disk.
+        Submit it once all current journal changes are on disk.
 
         Args:
             applied: The last entry that this node has applied.
@@ -80,7 +80,7 @@ class StaleDisks:
         return ConfirmLog(me.node, me.replica_id, me.nonce, applied)
 
     def rejection_reason(self, theirs: Hello) -> str:
-        """Return why the node that sent *theirs* is refused, in words for people; "" if it is accepted."""
+        """Return the reason for rejecting the sender of *theirs*, or "" to accept it."""
         settings = self._state.settings
         voter = settings.voter(theirs.node) if settings is not None else None
         if settings is None or voter is None or len(settings.voters) == 2:
@@ -91,7 +91,7 @@ class StaleDisks:
         if not 0 <= theirs.log_end < confirmed:
             return ""
         name = voter.name
-        way_out = (
+        remedy = (
             f"Stop {name}, empty its directory, start it, and run: pydrm nodes replace {name}"
             if len(settings.voters) > 1
             else f"Start {name} with the directory that it last used, or make a new cluster of the copy: "
@@ -99,11 +99,11 @@ class StaleDisks:
         )
         return (
             f"{name} runs on an old copy of its data directory: its log ends at entry {theirs.log_end}, and {name} had "
-            f"entry {confirmed}. With its vote, acknowledged data could be lost. {way_out}"
+            f"entry {confirmed}. With its vote, acknowledged data could be lost. {remedy}"
         )
 
     def _confirmed(self, voter: Voter, process: str) -> int:
-        """The last entry that the voter has confirmed by another process than *process*."""
+        """Return the last entry that *voter* confirmed from a process other than *process*."""
         confirmed = voter.confirmed if voter.process != process else 0
         newer = self._in_log.get(voter.name)
         if newer is None or newer.replica_id != voter.replica_id or newer.process == process:
@@ -111,19 +111,19 @@ class StaleDisks:
         return max(confirmed, newer.index)
 
     def linked_too_early(self, hellos: Mapping[str, Hello]) -> list[str]:
-        """Return the linked peers whose Hello must be judged anew (rule 3). To be called after each tick."""
+        """Return the connected peers whose Hello must be checked again (rule 3). Call it after each tick."""
         settings = self._state.settings
-        if settings is self._judged:
+        if settings is self._checked:
             return []
-        self._judged = settings
+        self._checked = settings
         return [peer for peer, hello in hellos.items() if self.rejection_reason(hello)]
 
 
 def diverged(node: str, error: LogDiverged) -> DiskFailed:
-    """Return the error with which *node* stops after *error*. Raft excludes it while no voter forgets anything."""
+    """Return the exception that stops *node* after *error*, which Raft rules out unless a voter loses data."""
     return DiskFailed(
-        f"{error}: the voters that have a majority now lack what this node has acknowledged. One of them was probably "
-        f"started from an old copy of its data directory. To go on with their data, stop {node}, empty its directory, "
-        f"start it, and run: pydrm nodes replace {node}. To go on with the data of {node}, stop all nodes, and "
+        f"{error}: the current quorum lacks entries that this node has acknowledged. One of them was probably "
+        f"started from an old copy of its data directory. To keep their data, stop {node}, empty its directory, "
+        f"start it, and run: pydrm nodes replace {node}. To keep the data of {node}, stop all nodes, and "
         "run there: pydrm recover --force-new-cluster DATA_DIR"
     )

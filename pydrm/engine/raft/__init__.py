@@ -1,3 +1,3 @@
 """
-PySyncObj behind guards against its defects. No other folder imports PySyncObj.
+PySyncObj with guards against its defects. No other package imports PySyncObj.
 """

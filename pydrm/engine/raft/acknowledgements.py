@@ -1,9 +1,10 @@
 """
-`Acknowledgements`: how far the followers have the log on disk, and how much of that the leader may count.
+Tracks how much of the log each follower has on disk, and how much of that the leader may count.
 
-A leader sends an entry while it still writes it (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section
-10.2.1). PySyncObj's core counts the leader's own log for each majority, on disk or not. So acknowledgements reach the
-core only up to the last entry that is on the leader's disk, or that a majority has without the leader.
+A leader sends an entry while it is still writing it (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section
+10.2.1). PySyncObj's core counts the leader's own log towards each quorum, whether or not it is on disk. So
+acknowledgements reach the core only up to the last entry that is on the leader's disk, or that a quorum has without the
+leader.
 """
 
 from __future__ import annotations
@@ -13,10 +14,10 @@ from pydrm.engine.raft.syncobj import Core, Peers
 
 
 class Acknowledgements:
-    """They count for one term."""
+    """The followers' acknowledgements in the current term."""
 
     def __init__(self, name: str, core: Core, peers: Peers, journal: Journal) -> None:
-        """*name*: this node."""
+        """*name* is this node's name."""
         self._name = name
         self._core = core
         self._peers = peers
@@ -25,23 +26,23 @@ class Acknowledgements:
         self._upto: dict[str, int] = {}
 
     def of(self, peer: str) -> int:
-        """Up to which entry *peer* is known to have this leader's log on disk; 0 if nothing is known."""
+        """Return the last entry that *peer* is known to have on disk; 0 if unknown."""
         return self._upto.get(peer, 0) if self._term == self._core.term else 0
 
     def note(self, peer: str, index: int) -> None:
-        """Note that *peer* has this leader's log on disk up to *index*."""
+        """Record that *peer* has this leader's log on disk up to *index*."""
         if self._term != self._core.term:
             self._term = self._core.term
             self._upto.clear()
         self._upto[peer] = max(index, self.of(peer))
 
     def forget(self, peer: str) -> None:
-        """Forget *peer*, whose link is lost: it may come back with another disk."""
+        """Forget *peer* after a disconnect, since it may return with a different disk."""
         self._upto.pop(peer, None)
 
     @property
     def countable(self) -> int:
-        """Up to which entry the core may count acknowledgements."""
+        """The last entry for which the core may count acknowledgements."""
         voters = self._peers.voters
         others = sorted((self.of(voter) for voter in voters if voter != self._name), reverse=True)
         majority = len(voters) // 2 + 1
@@ -50,12 +51,12 @@ class Acknowledgements:
 
     @property
     def with_majority(self) -> int:
-        """Up to which entry a majority of the voters has this leader's log on disk."""
+        """The last entry that a quorum of the voters has on disk."""
         disks = sorted(self._journal.on_disk if voter == self._name else self.of(voter) for voter in self._peers.voters)
         return disks[(len(disks) - 1) // 2]
 
     def count(self) -> None:
-        """On the leader, have the core count what is countable by now. To be called before each of its ticks."""
+        """On the leader, pass the countable acknowledgements to the core. Call it before each tick."""
         countable = self.countable
         for peer in self._upto:
             index = min(self.of(peer), countable)

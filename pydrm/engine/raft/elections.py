@@ -1,8 +1,8 @@
 """
-`Elections`: when this node stands for election, how it answers others that want to stand, and how it hands over.
+Election timeouts, pre-votes and leadership transfer.
 
 PySyncObj's core counts the votes, and restarts the election timeout when it hears a leader. It never sees that timeout
-expire. When it does, this module asks the other voters whether this node would win (see `prevote`).
+expire. When it does, this module asks the other voters whether this node would win (see `PreVotes`).
 """
 
 from __future__ import annotations
@@ -21,31 +21,31 @@ from pydrm.system.clock import Clock, Random
 
 _HANDOVER_S = 0.15
 
-# How long a leader appends nothing so that another voter gets its whole log, and after how long it tries that again.
+# How long a leader pauses appends so that another voter can catch up, and how soon it may do so again.
 _CATCH_UP_S = 0.8
 _CATCH_UP_AGAIN_S = 5.0
 
 
 class PreVotes:
     """
-    `PreVotes`: asks the other voters whether this node would win, before it stands for election.
+    Asks the other voters whether this node would win before it starts an election.
 
-    A node that was cut off or stopped for a while returns with an expired election timeout. If it stood at once, its
-    higher term would depose a healthy leader. So it asks first, without a new term, and stands only if a majority would
-    vote for it (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 9.6). A voter that has heard a leader
-    within the shortest election timeout refuses (section 4.2.3).
+    A node that was partitioned or paused returns with an expired election timeout. If it started an election
+    immediately, its higher term would depose a healthy leader. So it first requests pre-votes without raising its term,
+    and proceeds only if a quorum grants them (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 9.6). A
+    voter that has heard from a leader within the minimum election timeout rejects the request (section 4.2.3).
 
-    Sans I/O; *now* in seconds of one clock.
+    Sans I/O. All times are in seconds on the same clock.
 
     Attributes:
-        highest_term: The highest term of the voters that have agreed. Only an election in a later term can be won.
+        highest_term: The highest term among the voters that granted a pre-vote. An election must use a later term.
     """
 
-    def __init__(self, voters: int, loyalty_s: float) -> None:
-        """*loyalty_s*: for how long after a sign of life a leader must not be replaced."""
+    def __init__(self, voters: int, stickiness_s: float) -> None:
+        """*stickiness_s* is how long pre-votes are rejected after a message from the leader."""
         self._voters = voters
         self.highest_term = 0
-        self._loyalty_s = loyalty_s
+        self._stickiness_s = stickiness_s
         self._heard_leader_at = float("-inf")
         self._asked_for = -1
         self._granted: set[str] = set()
@@ -56,17 +56,17 @@ class PreVotes:
         self._asked_for = -1
 
     def note_leader(self, now: float) -> None:
-        """Record a sign of life of the leader."""
+        """Record that a message from the leader arrived."""
         self._heard_leader_at = now
 
     def ask(self, term: int, last_index: int, last_term: int) -> PreVote:
-        """Return a request for the other voters. Answers to earlier requests do not count any more."""
+        """Return a request for the other voters. Responses to earlier requests no longer count."""
         self._asked_for = term
         self._granted.clear()
         return PreVote(term, last_index, last_term)
 
     def answered(self, peer: str, answer: PreVoteAnswer) -> bool:
-        """Record an answer. Returns whether a majority, this node included, would vote for this node."""
+        """Record a response, and return whether a quorum, including this node, has granted its pre-vote."""
         if answer.term != self._asked_for or not answer.granted:
             return False
         self._granted.add(peer)
@@ -74,36 +74,34 @@ class PreVotes:
         return 2 * (1 + len(self._granted)) > self._voters
 
     def answer(
-        self, question: PreVote, now: float, *, leads: bool, term: int, last_index: int, last_term: int
+        self, request: PreVote, now: float, *, leads: bool, term: int, last_index: int, last_term: int
     ) -> PreVoteAnswer:
-        """
-        Return this node's answer to a peer that wants to stand. This node is in *term*, and its log ends with
-        *last_index*.
-        """
-        content = leads or now - self._heard_leader_at < self._loyalty_s
-        up_to_date = (question.last_term, question.last_index) >= (last_term, last_index)
-        return PreVoteAnswer(question.term, granted=up_to_date and not content, own_term=term)
+        """Return the response to a pre-vote request, given this node's *term* and last log entry."""
+        has_leader = leads or now - self._heard_leader_at < self._stickiness_s
+        up_to_date = (request.last_term, request.last_index) >= (last_term, last_index)
+        return PreVoteAnswer(request.term, granted=up_to_date and not has_leader, own_term=term)
 
 
 class StaggeredTimeouts(msgspec.Struct):
     """
     Random numbers for PySyncObj, which uses them for election timeouts only.
 
-    In each term every voter draws from a range of its own, so two voters stand at the same time only if a message takes
-    longer than half a range. With plain random numbers, two split votes in a row could cost healthy nodes their leases.
-    The ranges rotate with the term, so that a voter whose log is too short to win is not always the first.
+    In each term every voter draws from a range of its own, so two voters start elections at the same time only if a
+    message takes longer than half a range. With plain random numbers, two split votes in a row could cost healthy nodes
+    their leases. The ranges rotate with the term, so that a voter whose log is too short to win is not always the
+    first.
     """
 
     name: str
     voters: list[str]
-    dice: Random
+    rng: Random
     term: int = 0
 
     def random(self) -> float:
         if self.name not in self.voters:
-            return self.dice.random()
+            return self.rng.random()
         stratum = (self.voters.index(self.name) + self.term) % len(self.voters)
-        return (stratum + self.dice.random() / 2) / len(self.voters)
+        return (stratum + self.rng.random() / 2) / len(self.voters)
 
 
 class Elections:
@@ -116,16 +114,16 @@ class Elections:
         journal: Journal,
         timeouts: StaggeredTimeouts,
         *,
-        loyalty_s: float,
+        stickiness_s: float,
         patience_s: float,
         clock: Clock,
     ) -> None:
         """
         Args:
-            patience_s: How long a leader may be silent at least. A node that has just started has lost none, and asks
-                for pre-votes so much sooner.
+            patience_s: The minimum election timeout. The first timeout after startup is shorter by this much, because
+                the node has no leader to wait for.
             timeouts: The random numbers that *core* uses.
-            loyalty_s: For how long after a sign of life a leader must not be replaced.
+            stickiness_s: How long pre-votes are rejected after a message from the leader.
         """
         self._name = name
         self._core = core
@@ -134,15 +132,15 @@ class Elections:
         self._journal = journal
         self._timeouts = timeouts
         self._clock = clock
-        self._pre_votes = PreVotes(len(peers.voters), loyalty_s)
-        self._stood_in: int | None = None  # the term, while the voters are the same as then
+        self._pre_votes = PreVotes(len(peers.voters), stickiness_s)
+        self._stood_in: int | None = None  # the term of the candidacy; None after a voter change
         self._handed_over_at = -math.inf
         self._waits_since = -math.inf
         core.election_due_at -= patience_s
 
     @property
     def next_at(self) -> float:
-        """When this node wants to stand for election, unless it hears a leader before."""
+        """When the election timeout expires."""
         return -math.inf if self.wins_alone else self._core.election_due_at
 
     def voters_changed(self) -> None:
@@ -152,14 +150,14 @@ class Elections:
         self._stood_in = None
 
     def note_leader(self) -> None:
-        """Record a sign of life of the leader."""
+        """Record that a message from the leader arrived."""
         self._pre_votes.note_leader(self._clock.now())
 
-    # --- standing ----------------------------------------------------------------------------------------------------
+    # --- starting an election -----------------------------------------------------------------------------------------
 
     @property
     def wins_alone(self) -> bool:
-        """Whether this node is the only voter and does not lead yet."""
+        """Whether this node is the only voter and is not the leader yet."""
         return self._peers.voters == [self._name] and not self._core.is_leader()
 
     def pre_votes_due(self, commit_index: int) -> list[tuple[str, PreVote]]:
@@ -175,14 +173,14 @@ class Elections:
         return [(peer, request) for peer in self._peers.voters if peer != self._name]
 
     def would_win(self, peer: str, answer: PreVoteAnswer) -> bool:
-        """Record a pre-vote. Returns whether a majority has agreed now, so that this node should `stand`."""
+        """Record a pre-vote response, and return whether a quorum has granted it, so that this node should `stand`."""
         return (
             self._pre_votes.answered(peer, answer) and answer.term == self._core.term + 1 and not self._core.is_leader()
         )
 
     def stand(self) -> None:
-        """Stand for election now, in a term above those of all who have agreed."""
-        # The core answers no request of an older term. Without this, each election would come only one term closer.
+        """Start an election, in a term above those of all voters that granted a pre-vote."""
+        # The core ignores requests from older terms. Without this, each election would catch up by only one term.
         if self._pre_votes.highest_term > self._core.term:
             self._core.enter_term(self._pre_votes.highest_term)
         self._core.election_due_at = -math.inf
@@ -190,38 +188,38 @@ class Elections:
         self._stood_in = self._core.term
 
     def counts_votes_of(self, term: int) -> bool:
-        """Whether this node stood in *term* under the current list of voters."""
+        """Return whether this node became a candidate in *term* under the current voter list."""
         return term == self._stood_in
 
     def tick_without_standing(self) -> None:
-        """Have the core do everything that is due except stand for election."""
+        """Tick the core without letting it start an election."""
         deadline = self._core.election_due_at
         self._core.election_due_at = math.inf
         self._core.tick()
         self._core.election_due_at = deadline
 
-    def answer(self, question: PreVote, commit_index: int) -> PreVoteAnswer:
-        """Return this node's answer to a peer that wants to stand."""
+    def answer(self, request: PreVote, commit_index: int) -> PreVoteAnswer:
+        """Return the response to a pre-vote request."""
         _, last_index, last_term = self._journal[-1]
         leads, now = self._core.is_leader(), self._clock.now()
         term = self._core.term
-        vote = self._pre_votes.answer(question, now, leads=leads, term=term, last_index=last_index, last_term=last_term)
-        return replace(vote, committed=self._index_and_term(min(commit_index, question.last_index)))
+        vote = self._pre_votes.answer(request, now, leads=leads, term=term, last_index=last_index, last_term=last_term)
+        return replace(vote, committed=self._index_and_term(min(commit_index, request.last_index)))
 
     def _index_and_term(self, index: int) -> tuple[int, int]:
         """Return *index* and the term of that entry; (0, 0) if the log does not have it."""
         position = index - self._journal.base[0]
         return self._journal[position][1:] if 0 <= position < len(self._journal) else (0, 0)
 
-    # --- handing over ------------------------------------------------------------------------------------------------
+    # --- leadership transfer ------------------------------------------------------------------------------------------
 
     @property
     def handing_over(self) -> bool:
         """
-        Whether this leader ordered another node to stand a moment ago, or is about to.
+        Whether this leader has just sent a TimeoutNow, or is about to.
 
-        Until that node leads nothing may be appended here. With a shorter log than this node's it would lose the
-        election, and there would be no leader for an election timeout (Ongaro, 2014, section 3.10).
+        Nothing may be appended until the transfer completes. With a shorter log the target would lose the election,
+        leaving no leader for an election timeout (Ongaro, 2014, section 3.10).
         """
         now = self._clock.now()
         return self._core.is_leader() and (
@@ -230,9 +228,10 @@ class Elections:
 
     def hand_over(self, candidates: Iterable[str], *, waits: bool = False) -> None:
         """
-        Order one of *candidates* that has this leader's whole log to stand.
+        Transfer leadership to one of *candidates* that has the complete log.
 
-        If none has, do nothing. With *waits*, append nothing for a moment, so that one gets it; call this again then.
+        Does nothing if there is none. With *waits*, appends are paused briefly so that one can catch up; call this
+        again then.
         """
         now = self._clock.now()
         if now < self._handed_over_at + _HANDOVER_S:

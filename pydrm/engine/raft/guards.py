@@ -1,26 +1,26 @@
 """
-Guards: mend PySyncObj's messages before its core, or a peer, sees them.
+Guards that correct PySyncObj's messages before the core or a peer sees them.
 
-PySyncObj 0.3.17 alone loses acknowledged commands. Each defect has a number. Each guard here is a pure function of a
-message and the log, which `raft` applies to all that comes in or goes out:
+Unguarded, PySyncObj 0.3.17 loses acknowledged commands. Its defects are numbered below. Each guard in this module is a
+pure function of a message and the log; `raft` applies them to all incoming and outgoing messages:
 
-    S1  A follower cuts its log at every append_entries, not only where terms conflict, and acknowledges more than the
-        message proved (Raft, section 5.3: "delete the existing entry and all that follow it" only "if an existing entry
-        conflicts").  `only_news`, `proved_only`.
+    S1  A follower truncates its log at every append_entries, not only where terms conflict, and acknowledges more than
+        the message proved (Raft, section 5.3: "delete the existing entry and all that follow it" only "if an existing
+        entry conflicts").  `only_news`, `proved_only`.
     S2  The chunks of a snapshot move the commit index over entries that were not verified.  `raft.Raft.note_leader`: a
-        piece of a snapshot commits nothing.
-    S3  At boot the whole journal is cleared unless it begins with the dump's last two entries.
-        `journal.Journal.align`: the log is brought into line with the snapshot before the core exists.
-    S4  A diverged follower with a long log is set back and forth for ever.  `back_to_commit`.
-    S5  next_node_idx carries no term, so a stale one is believed.  The frame carries it; `of_this_term`.
+        snapshot chunk commits nothing.
+    S3  At boot the whole journal is cleared unless it begins with the dump's last two entries. `journal.Journal.align`:
+        the log is aligned with the snapshot before the core exists.
+    S4  A diverged follower with a long log never converges with the leader.  `back_to_commit`.
+    S5  next_node_idx carries no term, so a stale one is accepted.  The frame carries it; `of_this_term`.
     S6  Installing a snapshot throws away a longer log.  `raft.Raft.holds`: a log that has its last entry is kept.
-    S7  Request ids restart at 0 in a new process, so a late answer reaches another command's callback.  PySyncObj gets
-        no callbacks: a request is answered when it is applied, by its own id.
-    S8  Members added by the log count too late.  PySyncObj does not manage the members: see `voter_changes`.
+    S7  Request ids restart at 0 in a new process, so a late response reaches another command's callback.  PySyncObj
+        gets no callbacks: a request completes when it is applied, by its own id.
+    S8  Members added by the log take effect too late.  PySyncObj does not manage the members: see `voter_changes`.
 
 PySyncObj's own snapshots are never taken, sent or accepted: there is no frame for them.
 
-Entries that its core would unpickle or act upon are refused: `acceptable` admits plain commands and no-ops only.
+Entries that the core would unpickle or interpret are rejected: `acceptable` allows only plain commands and no-ops.
 """
 
 from __future__ import annotations
@@ -47,9 +47,9 @@ class Log(Protocol):
 
 def only_news(log: Log, message: Append, commit_index: int) -> tuple[Append, int | None]:
     """
-    S1: leave out the entries that the log already holds, so that the core has nothing to cut.
+    Drop the entries that the log already has, so that the core has nothing to truncate (S1).
 
-    Returns the message to process, and the highest index that its answer may acknowledge (None: as the core answers).
+    Returns the message to process, and the highest index that the response may acknowledge (None for no limit).
 
     Raises:
         LogDiverged: The message contradicts committed entries.
@@ -58,8 +58,8 @@ def only_news(log: Log, message: Append, commit_index: int) -> tuple[Append, int
     previous = message.previous_index
     if previous < first or previous > last or log[previous - first][2] != message.previous_term:
         if first <= previous <= min(last, commit_index):
-            raise LogDiverged(previous, commit_index)  # without this, the leader would try again for ever
-        return message, None  # the core answers that its log does not fit
+            raise LogDiverged(previous, commit_index)  # without this, the leader would retry forever
+        return message, None  # the core reports the mismatch
     known = 0
     for _, index, term in message.entries:
         if index > last or log[index - first][2] != term:
@@ -69,7 +69,7 @@ def only_news(log: Log, message: Append, commit_index: int) -> tuple[Append, int
     if known == len(message.entries):
         if proved == last:
             return _instead(message, log, proved, ()), None
-        # The log goes on after the entries that this message proves. Keep the rest, but do not acknowledge it.
+        # The log continues beyond the entries that this message proves. Keep the rest, but do not acknowledge it.
         commit = min(message.commit_index, proved)
         return _instead(message, log, last, (), commit_index=commit), proved
     if proved < last and proved < commit_index:
@@ -91,24 +91,24 @@ def _instead(
 
 
 def proved_only(answer: NextIndex, proved: int | None) -> NextIndex:
-    """S1: acknowledge no more than *proved*, the last index that the answered message has proved."""
+    """Limit the acknowledgement to *proved*, the last index that the Append verified (S1)."""
     if proved is None or answer.next_index <= proved + 1:
         return answer
     return NextIndex(answer.term, proved + 1, answer.reset, answer.success)
 
 
 def back_to_commit(answer: NextIndex, commit_index: int, last_index: int) -> NextIndex:
-    """S4: a follower that asks to be sent entries again asks for those after its last committed one."""
+    """Make a follower that requests a resend ask for the entries after its last committed one (S4)."""
     if not answer.reset:
         return answer
     return NextIndex(answer.term, min(commit_index, last_index) + 1, reset=True, success=answer.success)
 
 
 def of_this_term(answer: NextIndex, term: int) -> bool:
-    """S5: whether the answer was given to this leader, not to an earlier one."""
+    """Return whether the response was sent to the leader of *term* rather than an earlier one (S5)."""
     return answer.term == term
 
 
 def acceptable(command: bytes) -> bool:
-    """Whether an entry is of a kind that the core does not unpickle."""
+    """Return whether *command* is of a type that the core does not unpickle."""
     return command[:1] in (REGULAR, NO_OP)

@@ -51,12 +51,12 @@ def to_core(frame: Append | NextIndex | RequestVote | Vote) -> Message:
 
 
 def heartbeat(term: int) -> Message:
-    """A message that only shows that the leader of *term* lives. The core does not answer it."""
+    """Return a bare heartbeat from the leader of *term*. The core does not respond to it."""
     return {"type": "append_entries", "term": term, "commit_index": 0}
 
 
 def wants_snapshot(message: Message) -> bool:
-    """Whether the core wants to send a snapshot. It has none, and would try again without end."""
+    """Return whether the core is trying to send a snapshot. It has none and would retry forever."""
     return bool(message["type"] == "append_entries" and "prevLogIdx" not in message)
 
 

@@ -1,9 +1,9 @@
 """
-`new_syncobj`: makes a PySyncObj without a world of its own: no thread, socket, file, clock or random number.
+Creates PySyncObj instances that have no threads, sockets, files, clock or randomness of their own.
 
-It has no parameters for these, but looks them up as globals of one module. So each node loads a private copy of that
-module and sets its globals. An app that uses PySyncObj itself is not affected, and two nodes in one process can run on
-two clocks.
+PySyncObj has no parameters for these and looks them up as globals of one module. So each node loads a private copy of
+that module and sets its globals. An app that uses PySyncObj itself is not affected, and two nodes in one process can
+run on two clocks.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from pydrm.system.clock import Clock, Random
 
 class PrivatePackage:
     """
-    `PrivatePackage`: loads modules of an installed package beside `sys.modules`, without the package's `__init__`.
+    Loads modules of an installed package outside `sys.modules`, without running the package's `__init__`.
 
-    The `__init__` of PySyncObj imports all that it can do: TCP, gzip, ctypes and cryptography, which takes a tenth of
-    a node's start. It also changes the standard library's `pickle` for the whole process.
+    PySyncObj's `__init__` imports all of its features (TCP, gzip, ctypes, cryptography), which takes a tenth of a
+    node's startup time. It also patches the standard library's `pickle` for the whole process.
 
     Args:
         name: The package.
-        without: Its modules that are not loaded. All names in them are None.
+        without: Modules to stub out. All their attributes are None.
 
     Raises:
         ModuleNotFoundError: The package is not installed.
@@ -48,7 +48,7 @@ class PrivatePackage:
         self._modules: dict[str, ModuleType] = {module: _Empty(module) for module in without}
 
     def module(self, name: str) -> ModuleType:
-        """Return the module *name* of the package, always the same one."""
+        """Return the shared instance of the module *name*."""
         if name not in self._modules:
             self._modules[name] = self.copy_of(name)
         setattr(self._root, name, self._modules[name])
@@ -56,7 +56,7 @@ class PrivatePackage:
 
     def copy_of(self, name: str) -> ModuleType:
         """
-        Return the module *name* with globals of its own.
+        Return a fresh copy of the module *name*, with its own globals.
 
         Raises:
             ModuleNotFoundError: The package has no such module.
@@ -83,7 +83,7 @@ class PrivatePackage:
         fromlist: Sequence[str] | None = (),
         level: int = 0,
     ) -> ModuleType:
-        """Do what `__import__` does, with the modules of the package from here."""
+        """Like `__import__`, but resolve the package's modules to the private copies."""
         if level:
             return self.module(name)
         package, _, inner = name.partition(".")
@@ -99,14 +99,14 @@ class _Empty(ModuleType):
             raise AttributeError(name)
 
 
-# Without those that would open sockets and files of their own, and what these need.
+# Stub out the modules that open sockets and files, and their dependencies.
 _PYSYNCOBJ = PrivatePackage(
     "pysyncobj",
     without=("encryptor", "journal", "pickle", "pipe_notifier", "serializer", "tcp_connection", "tcp_server"),
 )
 VERSION: str = _PYSYNCOBJ.module("version").VERSION
 
-# `Core` uses private attributes, and the guards answer defects, of exactly this release.
+# `Core` uses private attributes, and the guards fix defects, of exactly this release.
 _KNOWN_VERSIONS = ("0.3.17",)
 
 if VERSION not in _KNOWN_VERSIONS:
@@ -121,16 +121,16 @@ Transport: Any = _PYSYNCOBJ.module("transport").Transport
 
 _NEEDED = ("createJournal", "pickle", "monotonicTime", "random", "createPoller", "Serializer", "PIPE_NOTIFIER_ENABLED")
 _NEVER = 2**62
-# Enough for many small entries, and about the time of one that moves many resources.
+# Enough for many small entries, or about one entry that moves many resources.
 _APPLY_S = 0.01
 
 
 class Timing(msgspec.Struct, frozen=True):
     """
     Attributes:
-        heartbeat_s: How often a leader without news sends an empty message.
-        election_min_s, election_max_s: After how long without a leader a voter stands for election.
-        quorum_s: A leader that got no answer from a majority for so long steps down.
+        heartbeat_s: The interval between heartbeats of an idle leader.
+        election_min_s, election_max_s: The range of the election timeout.
+        quorum_s: A leader steps down after this long without responses from a quorum.
         message_bytes: PySyncObj pickles an entry that does not fit into one message, so every entry must be far
             smaller than this.
     """
@@ -143,13 +143,13 @@ class Timing(msgspec.Struct, frozen=True):
 
 
 class Wire(Protocol):
-    """Takes the messages that the core sends."""
+    """Receives the messages that the core sends."""
 
     def send(self, peer: str, message: Message) -> None: ...
 
 
 class SyncObj(Protocol):
-    """What `Core` uses of PySyncObj's class SyncObj, most of it private."""
+    """The mostly private members of PySyncObj's `SyncObj` that `Core` uses."""
 
     _SyncObj__raftCurrentTerm: int
     _SyncObj__raftLastApplied: int
@@ -184,23 +184,23 @@ def new_syncobj(
     timing: Timing,
     *,
     clock: Clock,
-    dice: Random,
+    rng: Random,
 ) -> SyncObj:
     """
     Args:
         me: This node's name.
         others: The other voters.
-        apply: Gets each committed entry and its index, in order, and must not raise.
-        dice: PySyncObj uses it for election timeouts only.
+        apply: Called in order with each committed entry and its index. Must not raise.
+        rng: The random generator, which PySyncObj uses only for election timeouts.
     """
-    syncobj_class = _derived(_private_module(journal, clock, dice), apply, clock)
+    syncobj_class = _derived(_private_module(journal, clock, rng), apply, clock)
     made: SyncObj = syncobj_class(Peer(me), list(others), _conf(journal, timing), nodeClass=Peer, transport=transport)
     return made
 
 
 # PySyncObj has no types, so classes that are derived from its classes cannot be checked.
 class Peer(Node):  # type: ignore[misc]
-    """Hashes alike in every process, whatever its PYTHONHASHSEED: PySyncObj iterates over sets of nodes."""
+    """A node whose hash does not depend on PYTHONHASHSEED, because PySyncObj iterates over sets of nodes."""
 
     def __init__(self, id: str, **more: Any) -> None:
         super().__init__(id, **more)
@@ -211,7 +211,7 @@ class Peer(Node):  # type: ignore[misc]
 
 
 class WireTransport(Transport):  # type: ignore[misc]
-    """PySyncObj's network: a `Wire`."""
+    """A PySyncObj transport that sends through a `Wire`."""
 
     ready = True
 
@@ -240,7 +240,7 @@ class WireTransport(Transport):  # type: ignore[misc]
 
 
 class _NoSnapshots:
-    """PySyncObj's serializer: always busy, so PySyncObj never begins a snapshot and has none to send."""
+    """A serializer that is always busy, so that PySyncObj never takes or sends a snapshot."""
 
     def checkSerializing(self) -> tuple[int, None]:
         return _CONFIG.SERIALIZER_STATE.SERIALIZING, None
@@ -253,7 +253,7 @@ class _NoSnapshots:
 
 
 class _NoSockets:
-    """PySyncObj's poller, which it calls at each tick. There are no sockets, and a real poll would release the GIL."""
+    """A no-op poller. PySyncObj polls on every tick, and a real poll would release the GIL."""
 
     def poll(self, timeout: float) -> None:
         pass
@@ -261,10 +261,10 @@ class _NoSockets:
 
 def _derived(module: ModuleType, apply: Callable[[bytes, int], None], clock: Clock) -> Any:
     """
-    The class of a SyncObj with one replicated method, which calls *apply*.
+    Return a SyncObj subclass with one replicated method, which calls *apply*.
 
-    A tick applies one entry, and more of them until `_APPLY_S` have passed. The length of an entry does not tell how
-    long applying it takes: `Place` has a few bytes and moves 500 resources, and a node that returns has hundreds.
+    A tick applies at least one entry, and continues until `_APPLY_S` have passed. An entry's size does not predict its
+    cost: `Place` has a few bytes and moves 500 resources, and a returning node has hundreds of them to apply.
 
     A leader sends its commit index before it applies, not afterwards. So all nodes apply an entry at the same time.
     """
@@ -303,7 +303,7 @@ def _conf(journal: Journal, timing: Timing) -> Any:
         appendEntriesPeriod=timing.heartbeat_s,
         connectionTimeout=timing.quorum_s,
         leaderFallbackTimeout=timing.quorum_s,
-        # Each entry is sent at once, in a message of its own. `requests.submitter` has put together what fits together.
+        # Each entry is sent at once, in a message of its own. `requests.submitter` has already batched the requests.
         appendEntriesUseBatch=False,
         appendEntriesBatchSizeBytes=timing.message_bytes,
         # Without a leader PySyncObj drops a command, and pydrm proposes it again. Otherwise it might be applied
@@ -315,12 +315,12 @@ def _conf(journal: Journal, timing: Timing) -> Any:
         journalFile=journal,
         fullDumpFile=None,
         useFork=False,
-        # It would unpickle entries, and count a changed member too late (S8); see `group.Group.set_voters`.
+        # It would unpickle entries, and count a changed member too late (S8); see `Raft.set_voters`.
         dynamicMembershipChange=False,
     )
 
 
-def _private_module(journal: Journal, clock: Clock, dice: Random) -> ModuleType:
+def _private_module(journal: Journal, clock: Clock, rng: Random) -> ModuleType:
     module = _PYSYNCOBJ.copy_of("syncobj")
     missing = [name for name in _NEEDED if not hasattr(module, name)]
     private = [name for name in (*SyncObj.__annotations__, *vars(SyncObj)) if name.startswith("_SyncObj__")]
@@ -332,7 +332,7 @@ def _private_module(journal: Journal, clock: Clock, dice: Random) -> ModuleType:
     module.createJournal = lambda configured: journal  # type: ignore[attr-defined]
     module.pickle = SimpleNamespace(loads=lambda data: (0, (data,)))  # type: ignore[attr-defined]
     module.monotonicTime = clock.now  # type: ignore[attr-defined]
-    module.random = dice  # type: ignore[attr-defined]
+    module.random = rng  # type: ignore[attr-defined]
     module.createPoller = lambda kind: _NoSockets()  # type: ignore[attr-defined]
     module.SERIALIZER_STATE = _CONFIG.SERIALIZER_STATE  # type: ignore[attr-defined]
     module.Serializer = lambda *_: _NoSnapshots()  # type: ignore[attr-defined]

@@ -1,15 +1,15 @@
 """
-`Raft`: one member of the consensus group. It elects leaders, and replicates and commits the log.
+One member of the Raft group: leader election, log replication and commit.
 
-The algorithm is PySyncObj's core (`syncobj`). `Raft` ticks when it is called, puts its messages into an outbox, passes
-every message through the guards, keeps the log in our journal, and applies entries as bytes through one function.
+The algorithm is PySyncObj's core (`syncobj`). `Raft` has no timer of its own. It puts its messages into an outbox,
+passes every message through the guards, keeps the log in our journal, and applies entries as bytes through one
+function.
 
-    Voters.     A changed list of voters counts once it is applied: see `voter_changes`. The caller passes the new list
-                to `set_voters` after the tick that applied it.
-    Elections.  The core never starts one by its own timer. `Elections.stand` is the only way, and `_may_stand` guards
-                each call of it.
-    Lagging.    A peer that needs an entry from before the log's beginning is disconnected for the core until it has a
-                snapshot: see `lagging` and `caught_up`.
+    Voters.     A voter change takes effect once it is applied: see `voter_changes`. The caller passes the new list to
+                `set_voters` after the tick that applied it.
+    Elections.  The core's own timer never starts one. Only `Elections.stand` does, and `_may_stand` guards each call.
+    Lagging.    A peer that needs a compacted entry is hidden from the core until it has a snapshot: see `lagging` and
+                `caught_up`.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ from pydrm.system.clock import Clock, Random
 HEARTBEAT_S = 0.09
 _ELECTION_TIMEOUT_MIN_S = 0.3
 ELECTION_TIMEOUT_MAX_S = 0.6
-_LOYALTY_S = 0.8 * _ELECTION_TIMEOUT_MIN_S  # less, because voters do not hear the last heartbeat at the same time
+_STICKINESS_S = 0.8 * _ELECTION_TIMEOUT_MIN_S  # less, because voters receive a heartbeat at different times
 QUORUM_TIMEOUT_S = 1.0
 _ANSWER_AGAIN_S = QUORUM_TIMEOUT_S / 5
 _MESSAGE_BYTES_MAX = 1024 * 1024
@@ -58,7 +58,7 @@ _TIMING = Timing(HEARTBEAT_S, _ELECTION_TIMEOUT_MIN_S, ELECTION_TIMEOUT_MAX_S, Q
 
 class Raft:
     """
-    Not thread-safe; belongs to the engine's loop.
+    Not thread-safe; runs on the engine's loop.
 
     Attributes:
         outbox: The messages to send once the journal is on disk.
@@ -77,10 +77,10 @@ class Raft:
         random: Random,
     ) -> None:
         """
-        Take part as a voter if *name* is among *voters*, else only follow the log.
+        Join as a voter if *name* is among *voters*, and otherwise as a non-voting follower.
 
         Args:
-            apply: Gets each committed entry after *applied* and its index, in order, and must not raise.
+            apply: Called in order with each committed entry after *applied* and its index. Must not raise.
         """
         self.outbox: list[tuple[str, Frame]] = []
         self.lagging: list[str] = []
@@ -95,7 +95,7 @@ class Raft:
         voters = sorted(voters)
         timeouts = StaggeredTimeouts(name, voters, random)
         others = [voter for voter in voters if voter != name]
-        self._core = Core(name, others, journal, apply, self, _TIMING, clock=clock, dice=timeouts)
+        self._core = Core(name, others, journal, apply, self, _TIMING, clock=clock, rng=timeouts)
         self._peers = Peers(self._core, voters)
         self._acknowledgements = Acknowledgements(name, self._core, self._peers, journal)
         self._elections = Elections(
@@ -105,7 +105,7 @@ class Raft:
             self._acknowledgements,
             journal,
             timeouts,
-            loyalty_s=_LOYALTY_S,
+            stickiness_s=_STICKINESS_S,
             patience_s=_ELECTION_TIMEOUT_MIN_S,
             clock=clock,
         )
@@ -116,16 +116,16 @@ class Raft:
         journal.setRaftCommitIndex(self._changes.proved_index())
         self._committed = max(applied, journal.getRaftCommitIndex())
 
-    # --- how it stands -----------------------------------------------------------------------------------------------
+    # --- status -------------------------------------------------------------------------------------------------------
 
     @property
     def votes(self) -> bool:
-        """Whether this node has a vote."""
+        """Whether this node is a voter."""
         return self._name in self._peers.voters
 
     @property
     def is_leader(self) -> bool:
-        """Whether this node believes that it leads. Another leader may have been elected meanwhile."""
+        """Whether this node considers itself the leader. Another leader may have been elected meanwhile."""
         return self._core.is_leader()
 
     @property
@@ -147,17 +147,17 @@ class Raft:
 
     @property
     def backlog(self) -> int:
-        """How many entries are in the log and not applied yet."""
+        """The number of entries that are in the log but not applied yet."""
         return self._journal[-1][1] - self.applied
 
     @property
     def may_commit(self) -> bool:
-        """Whether this node leads, and a majority has entries on disk that are not committed yet."""
+        """Whether this node is the leader and a quorum has entries on disk that are not committed yet."""
         return self.is_leader and self._acknowledgements.with_majority > self.commit_index
 
     @property
     def next_at(self) -> float:
-        """When this node must tick even if nothing happens: to send a heartbeat, or to stand for election."""
+        """The time of the next heartbeat or election timeout."""
         if self.is_leader:
             return self._core.heartbeat_due_at if self._peers.any_connected else math.inf
         if not self.votes:
@@ -166,19 +166,19 @@ class Raft:
 
     @property
     def voters_are_outdated(self) -> bool:
-        """Whether the log has a committed change of the voters that is not applied yet."""
+        """Whether the log has a committed voter change that is not applied yet."""
         return self.applied < self.commit_index and self._changes.any_up_to(self.commit_index)
 
     # --- ticking and submitting --------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Do everything that is due. Messages go into `outbox`, and changes of the log into the journal."""
+        """Run pending work. Messages go to `outbox`, and log changes to the journal."""
         if not self.is_leader:
-            self._peers.reconnect_all()  # if this node leads again, it starts afresh with each peer
+            self._peers.reconnect_all()  # a later term as leader starts afresh with each peer
         else:
             self._acknowledgements.count()
         self._limit_commit()
-        # Before anything is applied, because a change of the voters reaches `set_voters` only after this tick.
+        # Before anything is applied, because a voter change reaches `set_voters` only after this tick.
         if self._may_stand and (self._take_order() or self._elections.wins_alone):
             self._elections.stand()
             return
@@ -188,9 +188,9 @@ class Raft:
 
     def _limit_commit(self) -> None:
         """
-        Set the core's commit index back, so that it applies about `_APPLY_BYTES_PER_TICK` in this tick.
+        Lower the core's commit index, so that it applies about `_APPLY_BYTES_PER_TICK` in this tick.
 
-        A long backlog would otherwise stop the loop for as long as applying it takes.
+        A long backlog would otherwise block the loop until all of it is applied.
         """
         self._committed = self.commit_index
         upto = self.applied
@@ -203,7 +203,7 @@ class Raft:
         self._core.commit_index = upto
 
     def submit(self, entry: bytes) -> None:
-        """Have the leader append *entry*. It may be lost on the way, and no error tells."""
+        """Send *entry* to the leader to be appended. It may be lost silently."""
         assert len(entry) <= ENTRY_BYTES_MAX
         if not changes_voters(entry):
             self._core.submit(entry)
@@ -213,20 +213,20 @@ class Raft:
             # Not queued: after a stall this node may lead, and the core would append the change unchecked.
             self._core.forward(entry)
 
-    # --- who votes ---------------------------------------------------------------------------------------------------
+    # --- voters -------------------------------------------------------------------------------------------------------
 
     def set_voters(self, voters: Sequence[str]) -> None:
         """
-        Count these voters from now on.
+        Replace the list of voters.
 
-        Not for a change of this node's own vote, which needs a new `Raft`.
+        Adding or removing this node itself requires a new `Raft` instead.
         """
         assert (self._name in voters) == self.votes
         self._peers.set_voters(voters)
         self._elections.voters_changed()
 
     def set_impostors(self, peers: Collection[str]) -> None:
-        """Count no vote or acknowledgement of *peers*: each has the name of a voter, but another data directory."""
+        """Ignore votes and acknowledgements from *peers*, which have a voter's name but a different replica id."""
         self._impostors = peers
         for peer in peers:
             self._acknowledgements.forget(peer)
@@ -235,27 +235,27 @@ class Raft:
         return peer in self._peers.voters and peer not in self._impostors
 
     def connected(self, peer: str) -> None:
-        """Send to *peer* from now on."""
+        """Start sending to *peer*."""
         self._peers.connected(peer)
 
     def disconnected(self, peer: str) -> None:
-        """Send nothing to *peer* any more."""
+        """Stop sending to *peer*."""
         self._peers.disconnected(peer)
         self._acknowledgements.forget(peer)
-        self._answered = None  # the answer may be lost
+        self._answered = None  # the response may be lost
 
-    # --- peers that lag ----------------------------------------------------------------------------------------------
+    # --- lagging peers ------------------------------------------------------------------------------------------------
 
     def note_answer(self, peer: str) -> None:
-        """Count the *lagging* voter *peer* for this leader's majority: it has answered in this term."""
+        """Count a response in this term from the *lagging* voter *peer* towards the leader's quorum check."""
         if self.is_leader and self._counts(peer):
             self._core.set_answered_at(peer, self._clock.now())
 
     def note_leader(self, peer: str, term: int) -> bool:
         """
-        Process a sign of life of the leader of *term* that PySyncObj does not know, such as a piece of a snapshot.
+        Treat a message that PySyncObj does not see, such as a snapshot chunk, as a heartbeat from the leader of *term*.
 
-        Returns whether *peer* leads, as far as this node knows: False if *term* is over.
+        Returns False if *term* is outdated.
         """
         if term < self.term:
             return False
@@ -265,7 +265,7 @@ class Raft:
         return True
 
     def holds(self, index: int, term: int) -> bool:
-        """S6: whether the log has the entry with this *index* and *term*, or this node has applied that index."""
+        """Return whether the log has the entry with *index* and *term*, or that index is already applied (S6)."""
         if index <= self.applied:
             return True
         first, last = self._journal.base[0], self._journal[-1][1]
@@ -273,7 +273,7 @@ class Raft:
 
     def caught_up(self, peer: str, index: int) -> None:
         """
-        On the leader, send to *peer* again, from the entry after *index* on.
+        On the leader, resume replication to *peer* after entry *index*.
 
         If the log does not have that entry any more, *peer* appears in `lagging` again.
         """
@@ -286,7 +286,7 @@ class Raft:
 
     @property
     def handing_over(self) -> bool:
-        """Whether this leader ordered another node to stand a moment ago. Submit nothing meanwhile; see `Elections`."""
+        """Whether a leadership transfer is in progress. Nothing may be submitted meanwhile; see `Elections`."""
         return self._elections.handing_over
 
     def transfer_leadership(self, candidates: Iterable[str], *, waits: bool = False) -> None:
@@ -294,7 +294,7 @@ class Raft:
         self._elections.hand_over(candidates, waits=waits)
 
     def _take_order(self) -> bool:
-        """Return whether the current leader has ordered this node to stand for election, and forget the order."""
+        """Consume any pending TimeoutNow, and return whether it came from the current leader."""
         order, self._order_to_stand = self._order_to_stand, None
         return order is not None and order == (self.leader, TimeoutNow(self.term))
 
@@ -302,7 +302,7 @@ class Raft:
         """
         Learn from a pre-vote that the entry with *index* and *term* is committed; see rule 5 in `voter_changes`.
 
-        Only if that commits a change of the voters. Applying other entries would just delay the election.
+        Ignored unless it commits a voter change, because applying other entries would only delay the election.
         """
         is_news = not self.is_leader and index > self.commit_index and self.holds(index, term)
         if is_news and self._changes.any_up_to(index):
@@ -311,21 +311,21 @@ class Raft:
 
     @property
     def _may_stand(self) -> bool:
-        """Whether everything committed is applied. Until then the list of voters may be about to change."""
+        """Whether this voter has applied all committed entries. Until then its voter list may be outdated."""
         return self.votes and self.applied >= self.commit_index
 
     # --- messages ----------------------------------------------------------------------------------------------------
 
     def receive(self, peer: str, frame: Frame) -> bool:
         """
-        Process a message of *peer*. Answers go into `outbox`.
+        Process a message from *peer*. Responses go to `outbox`.
 
-        Returns whether there is more to do now than to send them. Most heartbeats and their answers bring nothing new.
-        Of the acknowledgements of an entry, only the one that makes a majority does.
+        Returns whether a tick is needed. Most heartbeats and their responses change nothing, and of the
+        acknowledgements of an entry only the one that completes a quorum does.
 
         Raises:
             LogDiverged: The message contradicts entries that are committed here.
-            ValueError: The message has entries of a kind that no node sends.
+            ValueError: The message has entries of an invalid type.
         """
         match frame:
             case Append():
@@ -361,9 +361,9 @@ class Raft:
 
     def _followed(self) -> tuple[object, ...]:
         """
-        Return what a message of the leader may change, to compare it afterwards.
+        Return the state that an Append may change, for comparison afterwards.
 
-        Without its entries: there is nothing to do with them before they are committed.
+        Entries are left out, since they need no work until they are committed.
         """
         return self._core.term, self._core.leader, self._core.commit_index
 
@@ -381,7 +381,7 @@ class Raft:
             self._elections.note_leader()
             frame, self._proved = guards.only_news(self._journal, frame, self.commit_index)
             if frame.entries:
-                self._order_to_stand = None  # the leader has given up waiting for this node, and goes on
+                self._order_to_stand = None  # the leader has abandoned the transfer
         try:
             self._core.receive(peer, to_core(frame))
         finally:
@@ -399,12 +399,12 @@ class Raft:
         self._acknowledgements.note(peer, frame.next_index - 1)
         countable = min(frame.next_index, self._acknowledgements.countable + 1)
         self._core.receive(peer, to_core(msgspec.structs.replace(frame, next_index=countable)))
-        # At each acknowledgement the core sets the next index back to it, and sends again everything that is under way.
-        # A link loses nothing while it lasts, so that is waste. After a broken link the peer asks with a reset.
+        # On each acknowledgement the core resets the next index and resends all entries in flight. That is unnecessary,
+        # because a connection loses no messages. After a reconnect the peer requests a reset.
         self._core.set_next_index(peer, max(sent_up_to, frame.next_index))
 
     def send(self, peer: str, message: Message) -> None:
-        """Called by the core: put a message into `outbox`, or the peer into `lagging` if it needs a snapshot."""
+        """Queue a message from the core in `outbox`, or add *peer* to `lagging` if it needs a snapshot."""
         if wants_snapshot(message):
             self._peers.await_snapshot(peer)
             self.lagging.append(peer)
@@ -419,7 +419,7 @@ class Raft:
         self.outbox.append((peer, frame))
 
     def _repeats(self, peer: str, answer: NextIndex) -> bool:
-        """Whether *peer* got the same answer a moment ago. A leader needs few of them to know that it has followers."""
+        """Return whether *peer* got the same response recently. The leader needs only a few for its quorum check."""
         now = self._clock.now()
         if answer.success and not answer.reset and (peer, answer) == self._answered and now < self._answer_again_at:
             return True

@@ -1,7 +1,7 @@
 """
-`Core`: PySyncObj's consensus core under plain names.
+A wrapper that exposes PySyncObj's consensus core under readable names.
 
-A new release of PySyncObj concerns this file, `private_copy` and `messages`.
+Upgrading PySyncObj affects this module, `private_copy` and `messages`.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from pydrm.system.clock import Clock, Random
 
 class Core:
     """
-    A PySyncObj that acts only when one of these methods is called. Peers are called by their names.
+    A PySyncObj that acts only when one of these methods is called. Peers are identified by name.
 
     Attributes:
-        tick: Do everything that is due: stand for election, commit, apply, send.
-        is_leader: Whether this node believes that it leads.
-        new_election_timeout: Draw one, in seconds.
+        tick: Run pending work: start an election, commit, apply, send.
+        is_leader: Whether this node considers itself the leader.
+        new_election_timeout: Return a random election timeout in seconds.
     """
 
     tick: Callable[[], None]
@@ -39,20 +39,20 @@ class Core:
         timing: Timing,
         *,
         clock: Clock,
-        dice: Random,
+        rng: Random,
     ) -> None:
         """
         Args:
             me: This node's name.
             others: The names of the other voters.
-            apply: Gets each committed entry and its index, in order, and must not raise.
-            dice: PySyncObj uses it for election timeouts only.
+            apply: Called in order with each committed entry and its index. Must not raise.
+            rng: The random generator, which PySyncObj uses only for election timeouts.
         """
         self._journal = journal
         self._nodes: dict[str, Peer] = {}
         self._transport = WireTransport(wire)
         voters = [self._node(name) for name in others]
-        self._syncobj = new_syncobj(me, voters, journal, apply, self._transport, timing, clock=clock, dice=dice)
+        self._syncobj = new_syncobj(me, voters, journal, apply, self._transport, timing, clock=clock, rng=rng)
         # Bound methods: these are called at each tick.
         self.tick = self._syncobj.doTick
         self.is_leader = self._syncobj._isLeader
@@ -90,7 +90,7 @@ class Core:
 
     @property
     def commit_index(self) -> int:
-        """How far the log is committed. At its next tick the core applies everything up to there."""
+        """The last committed index. The core applies all entries up to it on its next tick."""
         return self._syncobj._SyncObj__raftCommitIndex
 
     @commit_index.setter
@@ -99,11 +99,11 @@ class Core:
 
     @property
     def first_index_of_term(self) -> int:
-        """The index of the empty entry with which this node began its newest term as leader."""
+        """The index of the no-op entry that started this node's latest term as leader."""
         return self._syncobj._SyncObj__noopIDx
 
     def submit(self, entry: bytes) -> None:
-        """Have the leader append *entry*, from the next tick on. No callback is given: PySyncObj loses some (S7)."""
+        """Queue *entry* for the leader. No callback is passed, because PySyncObj loses some (S7)."""
         self._syncobj._applyCommand(entry, None, REGULAR[0])
 
     def append(self, entry: bytes) -> None:
@@ -122,12 +122,12 @@ class Core:
 
     @property
     def heartbeat_due_at(self) -> float:
-        """When a leader sends its next message, if there is nothing to send before."""
+        """When the leader's next heartbeat is due."""
         return self._syncobj._SyncObj__newAppendEntriesTime
 
     @property
     def election_due_at(self) -> float:
-        """When this node stands for election, unless a leader is heard before."""
+        """When the election timeout expires."""
         return self._syncobj._SyncObj__raftElectionDeadline
 
     @election_due_at.setter
@@ -135,24 +135,24 @@ class Core:
         self._syncobj._SyncObj__raftElectionDeadline = at
 
     def order_to_stand(self, peer: str) -> None:
-        """As the leader, order *peer* to stand for election now; only if it is known to have the whole log."""
+        """On the leader, send TimeoutNow to *peer*, provided that it has the complete log."""
         self._syncobj.transferLeadership(self._node(peer))
 
     # --- peers -------------------------------------------------------------------------------------------------------
 
     def receive(self, peer: str, message: Message) -> None:
-        """Process what *peer* sent."""
+        """Process a message from *peer*."""
         self._transport._onMessageReceived(self._node(peer), message)
 
     def connected(self, peer: str, *, votes: bool) -> None:
-        """Send to *peer* from now on. PySyncObj treats peers with a vote and without one differently."""
+        """Start sending to *peer*. PySyncObj tracks voters and non-voting peers separately."""
         if votes:
             self._transport._onNodeConnected(self._node(peer))
         else:
             self._transport._onReadonlyNodeConnected(self._node(peer))
 
     def disconnected(self, peer: str, *, votes: bool) -> None:
-        """Send nothing to *peer* any more."""
+        """Stop sending to *peer*."""
         if votes:
             self._transport._onNodeDisconnected(self._node(peer))
         else:
@@ -162,43 +162,43 @@ class Core:
         return self._syncobj.isNodeConnected(self._node(peer))
 
     def add_voter(self, peer: str) -> None:
-        """Count *peer* for majorities. It must be disconnected."""
+        """Add *peer* to the voters. It must be disconnected."""
         self._syncobj._SyncObj__doChangeCluster(("add", peer, self._node(peer)))
 
     def remove_voter(self, peer: str) -> None:
-        """Count *peer* no more. It must be disconnected."""
+        """Remove *peer* from the voters. It must be disconnected."""
         self._syncobj._SyncObj__doChangeCluster(("rem", peer, self._node(peer)))
 
     def match_index(self, peer: str) -> int:
-        """Up to which entry *peer* is known to have this leader's log; 0 if nothing is known."""
+        """Return the last entry that *peer* is known to have; 0 if unknown."""
         return self._syncobj._SyncObj__raftMatchIndex.get(self._node(peer), 0)
 
     def set_match_index(self, peer: str, index: int) -> None:
         self._syncobj._SyncObj__raftMatchIndex[self._node(peer)] = index
 
     def next_index(self, peer: str) -> int:
-        """The entry that this leader sends to *peer* next; 0 if it is not known."""
+        """Return the next entry to send to *peer*; 0 if unknown."""
         return self._syncobj._SyncObj__raftNextIndex.get(self._node(peer), 0)
 
     def set_next_index(self, peer: str, index: int) -> None:
         self._syncobj._SyncObj__raftNextIndex[self._node(peer)] = index
 
     def set_answered_at(self, peer: str, now: float) -> None:
-        """Count *peer* for this leader's majority as of *now*."""
+        """Record a response from *peer* at *now*, for the leader's quorum check."""
         self._syncobj._SyncObj__lastResponseTime[self._node(peer)] = now
 
 
 class Peers:
     """
-    `Peers`: which nodes vote and which are connected, as PySyncObj's core is to see it.
+    Tells the core which peers are voters and which are connected.
 
-    The core treats peers with a vote and without one differently. A peer that gets or loses a vote changes sides, and
+    The core tracks voters and non-voting peers separately. A promoted or demoted peer moves between the two sets and
     stays connected.
 
-    A peer that needs a snapshot is linked, but the core must not send to it before it has one.
+    A peer that needs a snapshot stays connected, but the core must not send to it until it has one.
 
     Attributes:
-        voters: The names of the voters, sorted. This node's name is there if it has a vote.
+        voters: The sorted names of the voters, including this node if it is one.
     """
 
     def __init__(self, core: Core, voters: Iterable[str]) -> None:
@@ -209,18 +209,18 @@ class Peers:
 
     @property
     def any_connected(self) -> bool:
-        """Whether any peer is connected, with a vote or without."""
+        """Whether any peer is connected, voting or not."""
         return bool(self._connected)
 
     def set_voters(self, voters: Sequence[str]) -> None:
-        """Count the votes of these nodes from now on, and of no others. The links stay."""
+        """Replace the list of voters, keeping all connections."""
         before, after = set(self.voters), set(voters)
         for gone in sorted(before - after):
             connected = self.is_connected(gone)
             self._core.disconnected(gone, votes=True)
             self._core.remove_voter(gone)
             if connected:
-                # It goes on following the log, and so learns that it has lost its vote.
+                # It keeps following the log, and so learns of its removal.
                 self._core.connected(gone, votes=False)
         for new in sorted(after - before):
             connected = self.is_connected(new)
@@ -233,27 +233,27 @@ class Peers:
     # --- connections -------------------------------------------------------------------------------------------------
 
     def is_connected(self, peer: str) -> bool:
-        """Whether the core sends to *peer*."""
+        """Return whether the core sends to *peer*."""
         return self._core.is_connected(peer)
 
     def connected(self, peer: str) -> None:
-        """Let the core send to *peer* from now on."""
+        """Mark *peer* as connected."""
         self._awaiting_snapshot.discard(peer)
         self._connected.add(peer)
         self._core.connected(peer, votes=peer in self.voters)
 
     def disconnected(self, peer: str) -> None:
-        """Let the core send nothing to *peer* any more."""
+        """Mark *peer* as disconnected."""
         self._awaiting_snapshot.discard(peer)
         self._connected.discard(peer)
         self._core.disconnected(peer, votes=peer in self.voters)
 
     def await_snapshot(self, peer: str) -> None:
-        """Let the core send nothing to *peer* until it is `connected` again."""
+        """Suspend sending to *peer* until `connected` is called again."""
         self.disconnected(peer)
         self._awaiting_snapshot.add(peer)
 
     def reconnect_all(self) -> None:
-        """Connect all peers again that await a snapshot."""
+        """Resume sending to all peers that are waiting for a snapshot."""
         for peer in sorted(self._awaiting_snapshot):
             self.connected(peer)

@@ -1,18 +1,18 @@
 """
-`VoterChanges`: entries that add or remove a voter, from the request until they are applied (defect S8).
+Safe handling of log entries that add or remove a voter (defect S8).
 
-    Rule 1.  A change counts when it is applied, as in etcd's Raft. The state machine lists the voters.
-    Rule 2.  A leader appends a change only after it has applied the change before and an entry of its own term. A node
-             stands for election only after it has applied everything that is committed.
-    Rule 3.  A second change in the log proves that the first was committed. So when a log is read again, it is applied
-             up to the last change but one at once. `Engine` proposes each change twice for that reason.
-    Rule 4.  A node that is asked for its vote gives it, even if its log does not name it as a voter: the node that asks
-             may know a newer list. The candidate counts only votes of the replicas on its own list.
+    Rule 1.  A change takes effect when it is applied, as in etcd's Raft. The state machine lists the voters.
+    Rule 2.  A leader appends a change only after it has applied the previous change and an entry of its own term. A
+             node stands for election only after it has applied everything that is committed.
+    Rule 3.  A second change in the log proves that the first was committed. On replay, the log is therefore applied up
+             to the second-to-last change immediately. `Engine` proposes each change twice for that reason.
+    Rule 4.  A node grants its vote even if its log does not list it as a voter, because the candidate may have a newer
+             list. The candidate counts only votes from the replicas on its own list.
     Rule 5.  Pre-votes and their responses name a committed entry. So voters learn that a change is committed even if
              only the removed node, which cannot lead, has heard it.
 
-So no two lists of voters that are in use at once differ by more than one voter (Ongaro, "Consensus: Bridging Theory and
-Practice", 2014, sections 4.1 and 4.2.2).
+As a result, voter lists that are in use at the same time differ by at most one voter (Ongaro, "Consensus: Bridging
+Theory and Practice", 2014, sections 4.1 and 4.2.2).
 """
 
 from __future__ import annotations
@@ -45,10 +45,10 @@ class VoterChanges:
 
     def submit(self, entry: bytes) -> None:
         """
-        On the leader, append a change of the voters.
+        On the leader, append a voter change.
 
-        A change that comes too early, or for a node that is too far behind, is dropped; its proposer repeats it. Before
-        this leader's own vote is removed it hands leadership over.
+        A change that comes too early, or for a node that is too far behind, is dropped; the proposer retries it. A
+        leader that is to be removed transfers leadership first.
         """
         if self._core.applied < self._core.first_index_of_term or self._not_applied():
             return
@@ -58,19 +58,19 @@ class VoterChanges:
             return
         lacks = self._journal[-1][1] - self._acknowledgements.of(name)
         if not goes and name not in self._peers.voters and lacks > _LACKING_MAX:
-            return  # it would count for majorities to which it cannot contribute yet
+            return  # it would raise the quorum before it can contribute to it
         self._core.append(entry)
 
     def any_up_to(self, index: int) -> bool:
-        """Whether the log has a change at or before *index* that is not applied yet."""
+        """Return whether the log has an unapplied change at or before *index*."""
         return any(change <= index for change in self._not_applied())
 
     def proved_index(self) -> int:
-        """Rule 3: up to which entry the changes in the log prove it to be committed; 0 if they do not."""
+        """Return the last index that the changes in the log prove to be committed, or 0 (rule 3)."""
         changes = self._not_applied()
         return changes[-2] if len(changes) > 1 else 0
 
     def _not_applied(self) -> list[int]:
-        """The indexes of the changes that are in the log and not applied here, in order."""
+        """Return the indexes of the unapplied changes in the log, in order."""
         first = self._core.applied + 1 - self._journal.base[0]
         return [index for command, index, _ in self._journal[first:] if changes_voters(command[1:])]

@@ -1,3 +1,3 @@
 """
-The requests of this node, from the call until they are answered.
+Batching and retrying of this node's requests.
 """

@@ -1,9 +1,8 @@
 """
-`Proposals`: the requests of this node's app, from the call until they are applied here. Sans I/O.
+Tracks the app's requests until they are applied on this node. Sans I/O.
 
-Until a request is applied its outcome is unknown, so it is sent again under the same id until its deadline. The state
-machine makes it take effect once. The answer comes from applying the log on this node, so a caller that has it can read
-its own change.
+A request is retried with the same id until it is applied or its deadline passes. The state machine deduplicates
+retries. The result comes from applying the log locally, so callers can read their own writes.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from pydrm.errors import Unavailable
 Resolve = Callable[[Answer | BaseException], None]
 
 RETRY_S = 1.0
-_LOOK_S = 0.05
+_CHECK_S = 0.05
 
 
 class _Proposal(msgspec.Struct):
@@ -30,7 +29,7 @@ class _Proposal(msgspec.Struct):
     deadline: float
     resolve: Resolve
     retry_at: float = 0.0
-    patience_s: float = RETRY_S
+    backoff_s: float = RETRY_S
     encoded: bytes = b""
 
 
@@ -44,9 +43,9 @@ class Proposals:
 
     def add(self, command: bytes, deadline: float, resolve: Resolve) -> None:
         """
-        Propose *command*, which `encode_command` has made.
+        Propose *command*, as encoded by `encode_command`.
 
-        *resolve* is called once, with the answer, or with Unavailable after *deadline* on the engine's clock.
+        *resolve* is called once, with the result, or with Unavailable after *deadline* on the engine's clock.
         """
         self._unsent.append(_Proposal(command, deadline, resolve))
 
@@ -54,7 +53,7 @@ class Proposals:
         """
         Make requests as *client* from now on.
 
-        Requests that were sent as another incarnation can never be answered; their callers get Unavailable.
+        Requests sent by another incarnation can never complete, so their callers get Unavailable.
         """
         if client == self._client:
             return
@@ -68,27 +67,27 @@ class Proposals:
 
     @property
     def under_way(self) -> bool:
-        """Whether any caller waits for an answer."""
+        """Whether any request is pending."""
         return bool(self._sent or self._unsent)
 
     def retry_now(self) -> None:
-        """Send everything again soon: there is a new leader, or a new way to it."""
+        """Retry all requests soon, after a leader change or a new connection."""
         for proposal in self._sent.values():
             proposal.retry_at = 0.0
-            proposal.patience_s /= 2  # `due` doubles it again: this one was not in vain
+            proposal.backoff_s /= 2  # `due` doubles it again, and this attempt should not add to the backoff
         self._looked_at = 0.0
 
     def due(self, now: float) -> list[bytes]:
         """Return the encoded requests to submit now."""
         due = []
-        # Thousands may be under way, so they are looked through from time to time, not at every tick.
-        if now - self._looked_at >= _LOOK_S:
+        # Thousands may be pending, so they are scanned periodically instead of on every tick.
+        if now - self._looked_at >= _CHECK_S:
             self._looked_at = now
             for proposal in self._sent.values():
                 if proposal.retry_at <= now:
-                    # Twice as long each time: repeats must not add to the load of a busy cluster.
-                    proposal.patience_s *= 2
-                    proposal.retry_at = now + proposal.patience_s
+                    # Exponential backoff: retries must not add to the load of a busy cluster.
+                    proposal.backoff_s *= 2
+                    proposal.retry_at = now + proposal.backoff_s
                     due.append(proposal.encoded)
         if self._client is not None and self._unsent:
             due += self._number_unsent(self._client, now)
@@ -108,7 +107,7 @@ class Proposals:
         return numbered
 
     def applied(self, id: RequestId, answer: Answer) -> None:
-        """Answer the caller of a request that was applied on this node."""
+        """Deliver the result of a request that was applied on this node."""
         if (id.node, id.incarnation) == self._client:
             proposal = self._sent.pop(id.sequence, None)
             if proposal is not None:
@@ -118,24 +117,24 @@ class Proposals:
         """
         Fail the requests whose deadline has passed.
 
-        May be called often; it looks through them at most each `_LOOK_S`.
+        Cheap to call often: it scans the requests at most every `_CHECK_S`.
         """
-        if now - self._gave_up_at < _LOOK_S:
+        if now - self._gave_up_at < _CHECK_S:
             return
         self._gave_up_at = now
         for proposal in [p for p in self._unsent if p.deadline <= now]:
             self._unsent.remove(proposal)
             # This says nothing about the outcome of the call: earlier requests of it may be committed.
-            proposal.resolve(Unavailable("no majority could be reached within the deadline. Repeat it"))
+            proposal.resolve(Unavailable("no quorum within the timeout. Retry the call"))
         for sequence in [s for s, p in self._sent.items() if p.deadline <= now]:
             message = (
-                "no majority answered within the deadline; it may still take effect, even after a later change, which "
-                "it would undo. Repeat it"
+                "no quorum within the timeout; the request may still take effect, even after a later change, which "
+                "it would undo. Retry the call"
             )
             self._sent.pop(sequence).resolve(Unavailable(message))
 
     def abandon(self, error: BaseException) -> None:
-        """The engine stops: every caller gets *error*."""
+        """Fail all pending requests with *error* when the engine stops."""
         for proposal in [*self._unsent, *self._sent.values()]:
             proposal.resolve(error)
         self._unsent.clear()

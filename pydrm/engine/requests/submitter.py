@@ -1,16 +1,16 @@
 """
-`Submitter`: gives the consensus core all requests that are due, grouped into entries of the log.
+Batches pending requests into log entries and submits them to Raft.
 
-Requests of the app come from `proposals`, which repeats them until they are answered. Requests of the participant, and
+Requests of the app come from `proposals`, which retries them until they are applied. Requests of the participant, and
 those that other nodes forward to the leader, are submitted once.
 
-    Rule 1.  Requests that keep leases go first, and never wait behind those of the app.
-    Rule 2.  Few entries are in the log and not applied yet. A later entry, with a renewal too, is applied after these.
-    Rule 3.  The leader collects renewals until it has one for each node, for a while at most. So fifty nodes do not
-             make fifty entries. An entry that is made in the meantime takes them along.
-    Rule 4.  A change of the voters is alone in its entry, because `Raft` looks for it there.
-    Rule 5.  While an entry is under way, the leader collects requests of apps for the next one, for a moment at most.
-             Each entry costs every node a tick, a write and several messages, however little is in it.
+    Rule 1.  Lease requests go first and never wait behind the app's requests.
+    Rule 2.  The number of unapplied entries is kept small, because later entries, including renewals, wait for them.
+    Rule 3.  The leader collects renewals until it has one from each node or a timeout expires, so that fifty nodes do
+             not produce fifty entries. Any entry created in the meantime includes them.
+    Rule 4.  A voter change gets its own entry, because `Raft` expects that.
+    Rule 5.  While an entry is in flight, the leader briefly collects app requests for the next one. Each entry costs
+             every node a tick, a write and several messages, regardless of its size.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _COLLECT_S = 0.01
 
 
 class Submitter:
-    """Belongs to the engine's loop."""
+    """Runs on the engine's loop."""
 
     def __init__(self, proposals: Proposals, state: State) -> None:
         self._proposals = proposals
@@ -49,7 +49,7 @@ class Submitter:
         self._batches = Batches()
 
     def add(self, command: Command) -> None:
-        """Submit a command of the participant, once and without an answer."""
+        """Submit a command of the participant, without retries or a result."""
         self._batches.add_urgent(encode_request(Request(command)))
 
     def add_forwarded(self, command: bytes) -> None:
@@ -58,19 +58,19 @@ class Submitter:
 
     @property
     def next_at(self) -> float:
-        """When there may be more to submit; -inf if requests wait only until there is room in the log."""
+        """When there may be more to submit; -inf if requests are only waiting for room in the log."""
         return self._batches.next_at
 
     @property
     def waits(self) -> bool:
-        """Whether requests wait for room in the log, or for others."""
+        """Whether requests are waiting for room in the log or for their batch to fill."""
         return self._batches.waits
 
     def submit(self, raft: Raft, now: float) -> None:
         """
-        Submit the entries that are due. To be called before each tick.
+        Submit the entries that are due. Call it before each tick.
 
-        Does nothing while there is no leader, or while this node hands leadership over.
+        Does nothing while there is no leader, or while this node is transferring leadership.
         """
         if raft.leader is None or raft.handing_over:
             return
@@ -88,10 +88,10 @@ class Batches:
     def __init__(self) -> None:
         self._urgent: list[bytes] = []
         self._renewals: list[bytes] = []
-        self._gathered_at = math.inf  # when the renewals that are here stop waiting for more
+        self._gathered_at = math.inf  # deadline of the queued renewals
         self._requests: deque[bytes] = deque()
         self._requests_bytes = 0
-        self._collected_at = math.inf  # when the requests that are here stop waiting for more
+        self._collected_at = math.inf  # deadline of the queued requests
 
     @property
     def next_at(self) -> float:
@@ -106,7 +106,7 @@ class Batches:
         return bool(self._urgent or self._requests)
 
     def add_urgent(self, request: bytes) -> None:
-        """Add a request that this node's lease depends on, or another node's."""
+        """Add a request that a node's lease depends on."""
         self._urgent.append(request)
 
     def add(self, requests: Iterable[bytes]) -> None:
@@ -130,10 +130,10 @@ class Batches:
         Args:
             leads: Whether this node is the leader.
             backlog: How many entries are in the log and not applied.
-            lease_ttl_s: The leader lets renewals wait for others for a part of this; 0: not at all.
+            lease_ttl_s: The leader delays renewals by a fraction of this to batch them; 0 disables the delay.
             nodes: How many nodes have a lease.
         """
-        # Behind another entry, renewals wait for the whole time. More entries would take the room of requests.
+        # While another entry is in flight, renewals wait the full delay. More entries would crowd out other requests.
         urgent = self._take_urgent(now, lease_ttl_s if leads else 0.0, math.inf if backlog else nodes)
         entries = [encode_entry(urgent)] if urgent else []
         if leads and 0 < backlog < _BACKLOG_MAX and self._collects(now):
@@ -149,7 +149,7 @@ class Batches:
         return entries
 
     def _collects(self, now: float) -> bool:
-        """Whether the requests that are here wait for more (rule 5)."""
+        """Return whether the queued requests should wait for more (rule 5)."""
         if not self._requests or self._requests_bytes >= _ENTRY_BYTES_AIM:
             return False
         self._collected_at = min(self._collected_at, now + _COLLECT_S)
@@ -175,7 +175,7 @@ class Batches:
     def _take_batch(self) -> list[bytes]:
         batch: list[bytes] = []
         size = 0
-        # Closed before it would become too long, not after: a single request may fill an entry.
+        # End the batch before it exceeds the limit, since a single request may fill an entry.
         while self._requests and (not batch or size + len(self._requests[0]) <= _ENTRY_BYTES_AIM):
             alone = is_voters_change(self._requests[0])
             if alone and batch:

@@ -1,8 +1,8 @@
 """
-`Host`: the machine of a node. A simulated host lets a whole cluster run in one thread.
+The interface between a node and its machine. A simulated host lets a whole cluster run in one thread.
 
-Everything that is not a function of a node's inputs comes from here: time, random numbers, the disk, a second loop
-beside the app's, and the end of the process.
+All sources of nondeterminism come from the host: time, random numbers, the disk, the engine's event loop, and process
+exit.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from pydrm.system.clock import Clock, Random, SystemClock
 from pydrm.system.debuggers import hide_from_debugger
 from pydrm.system.log import begin_queueing, end_queueing, never_wait, write_last_words
 
-# The table takes 8 bytes for each.
+# The table takes 8 bytes per descriptor.
 DESCRIPTORS = 16_384
 
 
@@ -36,24 +36,24 @@ class LoopThread(Protocol):
     """A coroutine that runs on a loop of its own."""
 
     async def ended(self) -> None:
-        """Return when the coroutine has ended. To be called on the app's loop."""
+        """Wait until the coroutine has finished. Call it on the app's loop."""
 
 
-# How long the log may take for the reason of an exit.
+# How long to wait for the exit reason to be logged.
 LAST_WORDS_S = 0.05
 
-# How soon a check is made again that raised an error, such as MemoryError.
+# The retry delay after a check raises an exception, such as MemoryError.
 _CHECK_FAILED_S = 0.01
 
-# Returns after how many seconds to call it again.
+# Returns the delay in seconds until the next call.
 Check = Callable[[], float]
 
 
 class RepeatedCalls(Protocol):
-    """Calls that go on until they are stopped."""
+    """A handle for stopping periodic calls."""
 
     def stop(self) -> None:
-        """Make no more calls. Idempotent."""
+        """Stop the calls. Idempotent."""
 
 
 class Host(Protocol):
@@ -70,17 +70,20 @@ class Host(Protocol):
         """Return a random id that no other node has."""
 
     def run_aside(self, main: Callable[[], Coroutine[Any, Any, None]], name: str) -> LoopThread:
-        """From the app's loop, run *main* on another loop that the app's cannot hold up. *main* must not raise."""
+        """
+        Run *main* on a separate loop that the app's loop cannot block. Call it on the app's loop. *main* must not
+        raise.
+        """
 
     def call_repeatedly(self, new_check: Callable[[], Check], name: str) -> RepeatedCalls:
         """
-        Call a `Check` again and again, even if both loops are blocked.
+        Call a `Check` periodically, even if both loops are blocked.
 
         Several threads may do that. Each gets a `Check` of its own from *new_check*.
         """
 
     def exit(self, code: int, why: str = "") -> None:
-        """End the process at once; nothing is flushed or tidied up. *why* is logged if that can be done quickly."""
+        """Exit the process immediately, without flushing or cleanup. *why* is logged if that can be done quickly."""
 
 
 class SystemHost:
@@ -91,7 +94,7 @@ class SystemHost:
         self.random: Random = random.Random()
         self.disk: Disk = LocalDisk()
         self._exits = count()
-        # Now, because it takes no time before the first thread begins.
+        # Do this now, because it is fast while the process has only one thread.
         reserve_descriptors()
 
     def new_id(self) -> str:
@@ -104,8 +107,8 @@ class SystemHost:
         return _Threads(new_check, name)
 
     def exit(self, code: int, why: str = "") -> None:
-        # Two threads may come to the same end. The first one logs it. It may not come back from that, because a
-        # finalizer may block it; then the second one exits.
+        # Two threads may decide to exit at once. The first logs the reason. If a finalizer blocks it there, the second
+        # one exits.
         try:
             if next(self._exits):
                 time.sleep(2 * LAST_WORDS_S)
@@ -118,7 +121,7 @@ class SystemHost:
 class _Thread:
     def __init__(self, main: Callable[[], Coroutine[Any, Any, None]], name: str) -> None:
         self._app = asyncio.get_running_loop()
-        # A daemon: an app that ends without stopping its manager must not hang for ever.
+        # A daemon: an app that exits without stopping its manager must not hang.
         self._thread = threading.Thread(target=self._run, args=(main,), name=name, daemon=True)
         hide_from_debugger(self._thread)
         begin_queueing()
@@ -143,8 +146,8 @@ class _Threads:
     """
     Two threads that make the same calls.
 
-    Python's collector may run a finalizer of the app on any thread, and that may block. It never runs on two threads at
-    once (`collecting` in CPython's gc module), so one of the two goes on.
+    The garbage collector may run one of the app's finalizers on any thread, and the finalizer may block. It never runs
+    on two threads at once (`collecting` in CPython's gc module), so one of the two keeps running.
     """
 
     def __init__(self, new_check: Callable[[], Check], name: str) -> None:
@@ -161,21 +164,21 @@ class _Threads:
         while not self._stopped:
             try:
                 wait_s = check()
-            except Exception:  # noqa: BLE001 (the thread's border: the end of a lease depends on its going on)
-                # Not logged: a handler may hang. A check that fails each time is what tests are for.
+            except Exception:  # noqa: BLE001 (lease expiry depends on this thread staying alive)
+                # Not logged, because a log handler may hang. Tests catch a check that always fails.
                 wait_s = _CHECK_FAILED_S
             time.sleep(wait_s)
 
 
 def reserve_descriptors() -> None:
     """
-    `reserve_descriptors`: makes room in the kernel's table of open files before connections need it.
+    Grow the kernel's file descriptor table before connections need it.
 
     Linux doubles that table when it is full. In a process with threads, the call that opens a socket then waits for all
-    processors (`synchronize_rcu` in `expand_fdtable`, fs/file.c). That stops the app's loop for 10 ms and more, several
-    times while a node gets its share. The table never shrinks.
+    CPUs (`synchronize_rcu` in `expand_fdtable`, fs/file.c). That blocks the app's loop for 10 ms or more, several times
+    while a node acquires its resources. The table never shrinks.
 
-    Grow the table to `DESCRIPTORS`, or to the limit of the process. No descriptor stays open.
+    The new size is `DESCRIPTORS` or the process's limit, whichever is lower. No descriptor stays open.
     """
     if sys.platform != "linux":
         return

@@ -1,31 +1,32 @@
 """
-Keeps the interpreter from stopping the engine's thread for long, while a node runs in this process.
+Keeps CPython from pausing the engine's thread for long while a node runs in this process.
 
-A node that does not come to renew its lease loses it. Two things of CPython stop a thread that has little to do, when
-the app's threads have much to do:
+A node that cannot renew its lease in time loses it. Two CPython mechanisms stall a mostly idle thread when the app's
+threads are busy:
 
-    The interpreter's lock   A thread that comes back from a system call waits for the lock for a whole switch interval.
-                             So that is made shorter: `SWITCH_INTERVAL_S`. It must not be longer even for a moment: the
-                             engine may lose the lock in that moment. `right_of_way` has what no interval mends.
-    The collector            A full run looks at every object, and all threads wait: half a second and more with
-                             thousands of connections. So objects that survived a full run are left out of the
-                             following ones (`gc.freeze`) for `LOOK_AT_ALL_S`. New objects are looked at sooner
-                             (`FULL_RUN_AFTER`), while there are few: a run takes some 30 ms while tens of thousands of
-                             resources are added. Runs for the youngest objects come later (`RUN_AFTER`): most of what
-                             is made while a connection opens is free by then without them.
+    The GILA thread returning from a system call waits a whole switch interval for the GIL, so the
+                             interval is reduced to `SWITCH_INTERVAL_S`. It must not be raised even briefly, since the
+                             engine may lose the GIL just then. `GilYield` handles the cases that no interval fixes.
+    The collector            A full collection scans every object and stops all threads, for half a second or more with
+                             thousands of connections. Survivors of a full collection are therefore frozen (`gc.freeze`)
+                             for `UNFREEZE_EVERY_S`. Full collections run more often (`FULL_RUN_AFTER`), while there are
+                             few new objects: one takes about 30 ms while tens of thousands of resources are being
+                             added. Young collections run less often (`RUN_AFTER`), because most objects created while a
+                             connection opens are freed without them.
 
-Both are settings of the whole process. They are put back when the last node has stopped.
+Both settings are process-wide. They are restored when the last node stops.
 
-`GilYield`: has a busy app's loop let the node's threads run.
+`GilYield` makes a busy app's loop yield the GIL to the node's threads.
 
-A thread that waits for the interpreter's lock demands it only after a whole switch interval in which the lock was never
-released (`take_gil` in CPython's ceval_gil). A busy loop releases the lock at each system call, and has it back before
-the waiting thread is awake. So the engine may wait for tenths of a second, whatever the interval is.
+A thread that waits for the GIL requests it only after a whole switch interval in which the lock was never released
+(`take_gil` in CPython's ceval_gil). A busy loop releases the lock at each system call, and reacquires it before the
+waiting thread is awake. So the engine may wait for tenths of a second, whatever the interval is.
 
-    Rule 1.  While the process is busy, the app's loop sleeps for a moment each `EVERY_S`. Waiting threads get the lock.
+    Rule 1.  While the process is busy, the app's loop sleeps briefly every `EVERY_S`, so that waiting threads get the
+             GIL.
     Rule 2.  If the engine has work then, the app's loop waits until that is done, for `WAIT_MOST_S` at most.
     Rule 3.  The engine never waits for the app's loop.
-    Rule 4.  An idle process wakes no loop for this: the engine looks at the processor time when it is awake anyway.
+    Rule 4.  An idle process wakes no loop for this: the engine checks the CPU time when it is awake anyway.
 """
 
 from __future__ import annotations
@@ -41,10 +42,10 @@ from queue import Empty, SimpleQueue
 from typing import Any
 
 SWITCH_INTERVAL_S = 0.0005
-LOOK_AT_ALL_S = 600.0
+UNFREEZE_EVERY_S = 600.0
 
-# The thresholds of the collector, usually 700, 10 and 10: after how many new objects it runs, after how many of these
-# runs one looks at the middle generation too, and after how many of those a full one follows.
+# The GC thresholds, by default 700, 10 and 10: allocations per young collection, young collections per middle one, and
+# middle collections per full one.
 RUN_AFTER = 5000
 MIDDLE_RUN_AFTER = 1
 FULL_RUN_AFTER = 1
@@ -58,19 +59,20 @@ EVERY_S = 0.01
 SLEEP_S = 0.0001
 WAIT_MOST_S = 0.01
 
-# A process is busy if it has used this part of a core during `BUSY_FOR_S`. On a crowded machine it gets little more.
+# A process is busy if it has used this fraction of a core during `BUSY_FOR_S`. On a loaded machine it may not get much
+# more.
 BUSY_PART = 0.2
 BUSY_FOR_S = 0.05
 
 
-class _Pauses:
+class _Tuning:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._nodes = 0
         self._switch_interval_s = 0.0
         self._freezes = False
         self._thresholds = self._own_thresholds = gc.get_threshold()
-        self._looked_at_all_s = 0.0
+        self._unfrozen_at = 0.0
 
     def tune_gc(self) -> None:
         with self._lock:
@@ -80,10 +82,10 @@ class _Pauses:
             self._switch_interval_s = sys.getswitchinterval()
             if self._switch_interval_s > SWITCH_INTERVAL_S:
                 sys.setswitchinterval(SWITCH_INTERVAL_S)
-            # An app that freezes objects itself, such as before it forks, has its own plan.
+            # Leave the collector alone if the app freezes objects itself, for example before forking.
             self._freezes = gc.get_freeze_count() <= FROZEN_BY_PYTHON_MAX
             if self._freezes:
-                self._looked_at_all_s = time.monotonic()
+                self._unfrozen_at = time.monotonic()
                 gc.callbacks.append(self._on_collection)
                 self._thresholds = gc.get_threshold()
                 self._own_thresholds = _rarer(*self._thresholds)
@@ -98,7 +100,7 @@ class _Pauses:
                 sys.setswitchinterval(self._switch_interval_s)
             if self._freezes:
                 gc.callbacks.remove(self._on_collection)
-                # Those that the app has changed meanwhile stay.
+                # Keep any thresholds that the app has changed in the meantime.
                 now = zip(gc.get_threshold(), self._own_thresholds, self._thresholds, strict=True)
                 gc.set_threshold(*[before if is_now == own else is_now for is_now, own, before in now])
                 gc.unfreeze()
@@ -107,43 +109,43 @@ class _Pauses:
         if info["generation"] != 2:
             return
         if phase == "stop":
-            # Nothing of it is garbage now.
+            # All remaining objects are live now.
             gc.freeze()
-        elif time.monotonic() - self._looked_at_all_s >= LOOK_AT_ALL_S:
-            self._looked_at_all_s = time.monotonic()
+        elif time.monotonic() - self._unfrozen_at >= UNFREEZE_EVERY_S:
+            self._unfrozen_at = time.monotonic()
             gc.unfreeze()
 
 
 def _rarer(youngest: int, middle: int, full: int) -> tuple[int, int, int]:
-    """Return the thresholds of the collector while a node runs, in place of those that the app had."""
+    """Return the GC thresholds to use while a node runs, given the app's."""
     # 0 switches the collector off.
     youngest = max(youngest, RUN_AFTER) if youngest else 0
     # Python 3.14 has no third one, and its second one means something else.
     return (youngest, min(middle, MIDDLE_RUN_AFTER), min(full, FULL_RUN_AFTER)) if full else (youngest, middle, full)
 
 
-_pauses = _Pauses()
+_tuning = _Tuning()
 
 
 def tune_gc() -> None:
-    """Keep pauses short until `restore_gc` was called as often."""
-    _pauses.tune_gc()
+    """Tune the interpreter for short pauses, until a matching call to `restore_gc`."""
+    _tuning.tune_gc()
 
 
 def restore_gc() -> None:
     """Undo one `tune_gc`; the last one restores the settings that the process had."""
-    _pauses.restore_gc()
+    _tuning.restore_gc()
 
 
 class GilYield(selectors.DefaultSelector):
-    """The selector of the engine's loop, which knows when that loop has work."""
+    """A selector for the engine's loop that tracks whether that loop has work."""
 
     def __init__(self, app: asyncio.AbstractEventLoop) -> None:
         super().__init__()
         self._app = app
         self._closed = False
         self._works = False
-        self._gives_way = False
+        self._yields = False
         self._waiter: SimpleQueue[None] | None = None
         self._measured = (time.monotonic(), time.process_time())
         self._was_busy = False
@@ -151,10 +153,10 @@ class GilYield(selectors.DefaultSelector):
     # --- on the engine's thread --------------------------------------------------------------------------------------
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        if not self._gives_way and self._is_busy():
-            self._gives_way = True
+        if not self._yields and self._is_busy():
+            self._yields = True
             with contextlib.suppress(RuntimeError):  # the app's loop is closed
-                self._app.call_soon_threadsafe(self._give_way)
+                self._app.call_soon_threadsafe(self._yield_gil)
         if timeout != 0:
             self._rest()
         ready = super().select(timeout)
@@ -173,9 +175,9 @@ class GilYield(selectors.DefaultSelector):
 
     # --- on the app's loop -------------------------------------------------------------------------------------------
 
-    def _give_way(self) -> None:
+    def _yield_gil(self) -> None:
         if self._closed or not self._is_busy():
-            self._gives_way = False
+            self._yields = False
             return
         time.sleep(SLEEP_S)
         # Set before `_works` is read, so that the end of the work is not missed. Not an Event, which has a lock.
@@ -185,9 +187,9 @@ class GilYield(selectors.DefaultSelector):
             with contextlib.suppress(Empty):
                 waiter.get(timeout=WAIT_MOST_S)
         self._waiter = None
-        self._app.call_later(EVERY_S, self._give_way)
+        self._app.call_later(EVERY_S, self._yield_gil)
 
-    # --- on the app's loop while it gives way, else on the engine's thread -------------------------------------------
+    # --- on the app's loop while it yields, otherwise on the engine's thread ------------------------------------------
 
     def _is_busy(self) -> bool:
         now, (since, used_before_s) = time.monotonic(), self._measured

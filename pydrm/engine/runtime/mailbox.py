@@ -1,5 +1,5 @@
 """
-`Mailbox`: passes calls from any thread to a loop. It is the only place where threads meet.
+Passes calls and results between threads. The app's loop and the engine communicate only through this module.
 
 Calls run in the order in which they were posted. The loop is woken once for many calls: waking costs a system call, and
 one change in the cluster can cause thousands of calls.
@@ -19,7 +19,7 @@ from pydrm.system.log import event, get_logger
 _log = get_logger("pydrm.engine.mailbox")
 
 
-_LOOK_S = 1.0
+_CHECK_S = 1.0
 
 T = TypeVar("T")
 
@@ -35,7 +35,7 @@ class Mailbox:
         """
         Run *call* on the loop, after everything that was posted before. May be called from any thread.
 
-        Once the loop is closed, calls are dropped: nothing waits for them any more.
+        Once the loop is closed, calls are dropped: nothing is waiting for them.
         """
         with self._lock:
             self._posted.append((call, arguments))
@@ -55,22 +55,22 @@ class Mailbox:
         for call, arguments in posted:
             try:
                 call(*arguments)
-            except Exception:  # noqa: BLE001 (a border: one call that fails must not stop the others)
+            except Exception:  # noqa: BLE001 (one failing call must not stop the others)
                 _log.exception("a call from another thread failed: %r", call, extra=event("bug"))
 
 
-class Answers:
+class Futures:
     """
-    `Answers`: futures on the app's loop that the engine's thread resolves.
+    Futures on the app's loop that are resolved from the engine's thread.
 
-    All share one mailbox, so that the loop is woken once for many answers. They share one timer too, because a timer
-    for each of some thousand requests would cost more than the requests themselves.
+    All share one mailbox, so that the loop is woken once for many results. They share one timer too, because a timer
+    for each of thousands of requests would cost more than the requests themselves.
 
-    Belongs to the app's loop, except for `give`.
+    Not thread-safe, except for `give`.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, *, missing: Callable[[], BaseException]) -> None:
-        """*missing* makes the error for a caller that got no answer in time."""
+        """*missing* creates the exception that is raised on a timeout."""
         self._loop = loop
         self._missing = missing
         self._mailbox = Mailbox(loop)
@@ -82,37 +82,37 @@ class Answers:
         Return a new future for `give` and `wait`.
 
         Raises:
-            Unavailable: Called on another loop, where the answer would wake nobody.
+            Unavailable: Called on a different event loop, which the result could not wake.
         """
         if asyncio.get_running_loop() is not self._loop:
-            message = "this was called on another event loop than the node's, where no answer would wake it"
+            message = "called on a different event loop than the node's, where it would hang"
             raise Unavailable(f"{message}; use asyncio.run_coroutine_threadsafe with the node's loop")
         return self._loop.create_future()
 
     def give(self, future: asyncio.Future[Any], result: object) -> None:
         """Resolve *future* with *result*, which may be an exception. May be called from any thread."""
-        self._mailbox.post(_end, future, result)
+        self._mailbox.post(_resolve, future, result)
 
     async def wait(self, future: asyncio.Future[T], timeout: float) -> T:
-        """Return the result of *future*. Raises the error of `missing` up to `_LOOK_S` after *timeout* seconds."""
+        """Return the result of *future*. Raises the error of `missing` up to `_CHECK_S` after *timeout* seconds."""
         self._deadlines[future] = self._loop.time() + timeout
         if self._timer is None:
-            self._timer = self._loop.call_later(_LOOK_S, self._look)
+            self._timer = self._loop.call_later(_CHECK_S, self._expire)
         try:
             return await future
         finally:
             del self._deadlines[future]
 
-    def _look(self) -> None:
+    def _expire(self) -> None:
         now = self._loop.time()
         for future in [future for future, deadline in self._deadlines.items() if deadline <= now]:
-            _end(future, self._missing())
-        self._timer = self._loop.call_later(_LOOK_S, self._look) if self._deadlines else None
+            _resolve(future, self._missing())
+        self._timer = self._loop.call_later(_CHECK_S, self._expire) if self._deadlines else None
 
 
-def _end(future: asyncio.Future[Any], result: object) -> None:
+def _resolve(future: asyncio.Future[Any], result: object) -> None:
     if future.done():
-        return  # the caller was cancelled, or has its answer already
+        return  # the caller was cancelled, or already has its result
     if isinstance(result, BaseException):
         future.set_exception(result)
     else:

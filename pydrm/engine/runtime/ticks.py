@@ -1,5 +1,5 @@
 """
-`Ticks`: calls a function soon after `wake`, and after some time in any case.
+A timer that calls a function periodically, and promptly after `wake`.
 """
 
 from __future__ import annotations
@@ -9,12 +9,10 @@ from collections.abc import Callable
 
 
 class Ticks:
-    """To be made on the loop that it ticks on."""
+    """Must be created on the loop that runs the ticks."""
 
     def __init__(self, tick: Callable[[], None], *, at_latest_s: Callable[[], float]) -> None:
-        """
-        *at_latest_s* is called after each tick, and returns after how many seconds the next one comes without `wake`.
-        """
+        """*at_latest_s* is called after each tick and returns the maximum delay in seconds until the next one."""
         self._tick = tick
         self._at_latest_s = at_latest_s
         self._stopped = False
@@ -22,17 +20,17 @@ class Ticks:
         self._timer: asyncio.TimerHandle | None = None
 
     def wake(self) -> None:
-        """Tick soon, once for all calls of `wake` in the meantime."""
+        """Schedule a tick. Calls before that tick runs are coalesced."""
         if not self._woken and not self._stopped:
             self._woken = True
             asyncio.get_running_loop().call_soon(self._run)
 
     def is_due_within(self, seconds: float) -> bool:
-        """Whether a tick comes so soon, even without `wake`."""
+        """Return whether the timer fires within *seconds*."""
         return self._timer is not None and self._timer.when() <= asyncio.get_running_loop().time() + seconds
 
     def stop(self) -> None:
-        """Never tick again. Idempotent."""
+        """Stop ticking. Idempotent."""
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()

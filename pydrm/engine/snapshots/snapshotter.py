@@ -1,12 +1,12 @@
 """
-`Snapshotter`: takes snapshots, sends them to nodes that are far behind, installs those of others, and shortens the log.
+Takes snapshots, sends them to lagging nodes, installs received ones, and compacts the log.
 
 A snapshot is taken when the log since the last one is longer than that snapshot, so that reading the snapshot saves
 time. Length is measured in bytes (see `entries`) and in entries: an idle cluster writes many small ones.
 
-The state is captured between two entries, and written while the log grows. When it is on disk, older entries are
-removed: in memory all but a tail, which saves peers that are slightly behind a whole snapshot; on disk those before the
-older of the two snapshots that are kept.
+The state is captured between two entries and written while the log keeps growing. Once it is on disk, older entries are
+removed. Memory keeps a tail, so that slightly lagging peers do not need a snapshot. The disk keeps the entries after
+the older of the two retained snapshots.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _SNAPSHOT_BYTES_PER_ENTRY = 1024
 
 
 class Snapshotter:
-    """Belongs to the engine's loop. Files are written and read on a thread of its own."""
+    """Runs on the engine's loop. Files are written and read on a separate thread."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class Snapshotter:
             journal_disk: The thread on which the journal is written. Its old segments are removed there.
             log_bytes_min: A shorter log is replaced by a snapshot only if it has many entries.
             tail_bytes: How much of the log before a snapshot stays in memory.
-            arrived: Gets the state that another node sent, read and checked, to be put in force at once.
+            arrived: Called with a received and verified state, which must be installed immediately.
             outdated: Called if that state needs a newer version of pydrm.
         """
         self._snapshots = snapshots
@@ -85,18 +85,18 @@ class Snapshotter:
         self._installing: asyncio.Task[None] | None = None
         self._not_before = float("-inf")
         self._wanted = False
-        self._again_at: dict[str, float] = {}  # when to try again with peers that could not use the last one
+        self._again_at: dict[str, float] = {}  # when to retry peers that rejected the last snapshot
         self._postponed: tuple[str, SnapshotOffer] | None = None  # came during an installation
 
     def close(self) -> None:
-        """Take and fetch no snapshots any more. Idempotent."""
+        """Stop taking and receiving snapshots. Idempotent."""
         for task in (self._task, self._installing):
             if task is not None:
                 task.cancel()
         self._receiving.abandon()
 
     def shut(self) -> None:
-        """Wait for the thread to end. Not on the engine's loop."""
+        """Wait for the I/O thread to exit. Do not call this on the engine's loop."""
         self._disk.shutdown()
 
     # --- on the loop, from `Replica` ---------------------------------------------------------------------------------
@@ -157,9 +157,9 @@ class Snapshotter:
             return
         index = raft.applied
         term = self._journal[index - self._journal.base[0]][2]
-        picture = take(state)
-        heading = Heading(state.settings.cluster_id, index, term, f"{state.digest:032x}", picture.head)
-        pieces = encoded(heading, picture)
+        captured = take(state)
+        heading = Heading(state.settings.cluster_id, index, term, f"{state.digest:032x}", captured.head)
+        pieces = encoded(heading, captured)
         self._task = asyncio.get_running_loop().create_task(self._write(heading, pieces))
 
     async def _write(self, heading: Heading, pieces) -> None:  # type: ignore[no-untyped-def]
@@ -174,7 +174,7 @@ class Snapshotter:
         except OSError as error:
             # Nothing is lost: the log keeps all entries that the snapshot would have replaced, and grows.
             _log.error(
-                "cannot write a snapshot: %s. Check this node's disk; it will be tried again",
+                "cannot write a snapshot: %s. Will retry; check this node's disk",
                 error,
                 extra=event("snapshot.failed"),
             )
@@ -188,10 +188,10 @@ class Snapshotter:
         snapshot = self._snapshots.add(index, term)
         _log.info("took a snapshot as of entry %d, %d bytes", index, snapshot.size, extra=event("snapshot.taken"))
         self._journal.compact(self._tail_from(index))
-        self._tidy_up()
+        self._delete_old()
 
     def _tail_from(self, index: int) -> int:
-        """The entry after which the log in memory begins; *index* or an earlier one."""
+        """Return the base for the in-memory log: *index* or an earlier entry."""
         base = self._journal.base[0]
         in_use = min(self._sending.in_use, default=index)
         if in_use < index and self._journal.bytes_after(in_use) <= _TAIL_IN_USE_BYTES_MAX:
@@ -201,7 +201,7 @@ class Snapshotter:
             index -= 1
         return index
 
-    def _tidy_up(self) -> None:
+    def _delete_old(self) -> None:
         loop = asyncio.get_running_loop()
         surplus = self._snapshots.surplus(self._sending.in_use)
         if surplus:
@@ -261,7 +261,7 @@ class Snapshotter:
                 self._send(leader, SnapshotDone(offer.term, offer.index, str(error)))
                 return
             self._arrived(heading, state)
-            self._tidy_up()
+            self._delete_old()
             self._send(leader, SnapshotDone(offer.term, offer.index))
             for _ in state.empty():  # `arrived` has swapped the states, so this is the former one
                 await asyncio.sleep(0)
@@ -271,6 +271,4 @@ class Snapshotter:
 
 def _log_failure(done: asyncio.Future[None]) -> None:
     if not done.cancelled() and (error := done.exception()) is not None:
-        _log.warning(
-            "cannot delete old snapshots or old parts of the journal: %s", error, extra=event("disk.not_tidied")
-        )
+        _log.warning("cannot delete old snapshots or old journal segments: %s", error, extra=event("disk.not_tidied"))

@@ -1,15 +1,15 @@
 """
-`SnapshotSender` and `SnapshotReceiver`: bring a snapshot from the leader to a node that is too far behind for the log.
+Transfers a snapshot from the leader to a node that needs compacted entries.
 
     leader      Offer(index, size)            again whenever the link is new
     follower    Want(offset)                  or at once Done, if its log reaches that far already (defect S6)
     leader      Piece(offset, data)           one at a time: the follower writes it, then wants the next
-    follower    Done(index)                   once the snapshot is on disk, read, and in force
+    follower    Done(index)                   once the snapshot is on disk, read, and installed
 
-If the leader cannot read on, or the follower reports a problem, the leader begins again with another Offer.
+If the leader cannot read the file, or the follower reports a problem, the leader begins again with another Offer.
 
-Every frame carries its sender's term, and frames of another term are not answered. The follower checks the whole
-snapshot before it gives up anything of its own.
+Every frame carries its sender's term, and frames of another term are ignored. The follower verifies the whole snapshot
+before it discards any of its own data.
 """
 
 from __future__ import annotations
@@ -39,10 +39,10 @@ Send = Callable[[str, Frame], None]
 
 
 class SnapshotSender:
-    """The leader's side. Belongs to the engine's loop; files are read on *disk*."""
+    """The leader's side. Runs on the engine's loop; files are read on *disk*."""
 
     def __init__(self, snapshots: Snapshots, disk: Executor, send: Send, *, failed: Callable[[str], None]) -> None:
-        """*failed* is called with each peer that cannot get the rest of a snapshot, because it is unreadable here."""
+        """*failed* is called with each peer whose transfer fails because the snapshot cannot be read."""
         self._snapshots = snapshots
         self._disk = disk
         self._send = send
@@ -82,11 +82,11 @@ class SnapshotSender:
         return True
 
     def forget(self, peer: str) -> None:
-        """Stop sending to *peer*: its link is gone."""
+        """Stop sending to *peer* after a disconnect."""
         self._under_way.pop(peer, None)
 
     def forget_all(self) -> None:
-        """Stop sending: this node does not lead any more."""
+        """Stop all transfers after losing leadership."""
         self._under_way.clear()
 
     def _read(self, peer: str, snapshot: Snapshot, frame: SnapshotWant, read: asyncio.Future[bytes]) -> None:
@@ -113,7 +113,7 @@ class _Incoming(msgspec.Struct):
 
 
 class SnapshotReceiver:
-    """The follower's side. Belongs to the engine's loop; files are written on *disk*."""
+    """The follower's side. Runs on the engine's loop; files are written on *disk*."""
 
     def __init__(
         self,
@@ -131,7 +131,7 @@ class SnapshotReceiver:
         self._incoming: _Incoming | None = None
 
     def offered(self, leader: str, offer: SnapshotOffer) -> None:
-        """Begin to fetch this snapshot, and abandon any other."""
+        """Start fetching this snapshot, and abandon any other."""
         self.abandon()
         try:
             file = self._snapshots.create(offer.index, offer.index_term)
@@ -160,7 +160,7 @@ class SnapshotReceiver:
         written.add_done_callback(lambda done: self._written(incoming, len(piece.data), done))
 
     def abandon(self) -> None:
-        """Give up the snapshot that is being fetched."""
+        """Cancel the current transfer."""
         incoming, self._incoming = self._incoming, None
         if incoming is not None and not incoming.writing:
             incoming.file.discard()

@@ -89,7 +89,7 @@ class Cluster:
 
     def strangers(self) -> int:
         """How many are there at most, at one of them."""
-        return max(len(engine._replica._transport._strangers) for engine in self.engines.values())
+        return max(len(engine._replica._transport._pending) for engine in self.engines.values())
 
     async def commit_on_and_on(self) -> None:
         for number in count():

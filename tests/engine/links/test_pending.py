@@ -34,7 +34,7 @@ def arrive(room: PendingConnections, *hosts: str, now: float = 0.0) -> list[Gues
 
 @pytest.fixture(autouse=True)
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(lobby, "_STRANGERS_MAX", 4)
+    monkeypatch.setattr(lobby, "_PENDING_MAX", 4)
 
 
 @on_a_loop

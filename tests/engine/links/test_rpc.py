@@ -18,20 +18,20 @@ from hypothesis import strategies as st
 from pydrm.engine.links import rpc as post_module
 from pydrm.engine.links.frames import Append, Frame, RpcChunk
 from pydrm.engine.links.rpc import (
-    LETTER_BYTES_MAX,
-    PIECE_BYTES_MAX,
+    CHUNK_BYTES_MAX,
+    MESSAGE_BYTES_MAX,
     Assembly,
     Rpc,
     RpcMessage,
     RpcRequest,
-    check_piece,
+    check_chunk,
     pieces,
 )
 from pydrm.errors import Unavailable
 from tests.engine.loops import on_a_loop
 from tests.waiting import until
 
-SIZES = [0, 1, PIECE_BYTES_MAX - 1, PIECE_BYTES_MAX, PIECE_BYTES_MAX + 1, LETTER_BYTES_MAX]
+SIZES = [0, 1, CHUNK_BYTES_MAX - 1, CHUNK_BYTES_MAX, CHUNK_BYTES_MAX + 1, MESSAGE_BYTES_MAX]
 
 
 class Wires:
@@ -257,13 +257,13 @@ async def test_large_letters_go_in_pieces_and_something_else_comes_between():
     """A frame of Raft that is sent meanwhile waits for one piece, not for the letter."""
     wires = Wires("a", "b")
     heartbeat = Append(1, 0, 0, 0, ())
-    answer = wires.offices["a"].ask("b", b"x" * (LETTER_BYTES_MAX - 4))
+    answer = wires.offices["a"].ask("b", b"x" * (MESSAGE_BYTES_MAX - 4))
     wires.carried.append(("a", "b", heartbeat))
 
-    assert len(await answer) == LETTER_BYTES_MAX
+    assert len(await answer) == MESSAGE_BYTES_MAX
     sent = [frame for source, _, frame in wires.carried if source == "a"]
     assert sent.index(heartbeat) == 1
-    assert max(len(frame.data) for frame in sent if isinstance(frame, RpcChunk)) == PIECE_BYTES_MAX
+    assert max(len(frame.data) for frame in sent if isinstance(frame, RpcChunk)) == CHUNK_BYTES_MAX
 
 
 @on_a_loop
@@ -272,7 +272,7 @@ async def test_passing_on_a_piece_does_not_go_through_all_links():
     wires = Wires("a", "b", "c", "d")
     wires.cut.add(frozenset("ad"))
 
-    assert len(await wires.offices["a"].ask("d", b"x" * (LETTER_BYTES_MAX - 4))) == LETTER_BYTES_MAX
+    assert len(await wires.offices["a"].ask("d", b"x" * (MESSAGE_BYTES_MAX - 4))) == MESSAGE_BYTES_MAX
 
     assert wires.listed == 0
 
@@ -354,11 +354,11 @@ def test_a_letter_of_any_size_is_put_together_as_it_was(size: int):
 
     cut = list(pieces(whole))
     for piece in cut:
-        check_piece(piece)
+        check_chunk(piece)
     results = [assembly.add("a", piece) for piece in cut]
 
     assert results == [None] * (len(cut) - 1) + [whole]
-    assert max(len(piece.data) for piece in cut) <= PIECE_BYTES_MAX
+    assert max(len(piece.data) for piece in cut) <= CHUNK_BYTES_MAX
 
 
 def test_the_pieces_of_several_letters_may_come_in_turn():
@@ -371,14 +371,14 @@ def test_the_pieces_of_several_letters_may_come_in_turn():
 
 
 def test_of_a_letter_that_lost_a_piece_nothing_comes():
-    first, _, third, *rest = pieces(letter(4 * PIECE_BYTES_MAX))
+    first, _, third, *rest = pieces(letter(4 * CHUNK_BYTES_MAX))
     assembly = Assembly()
 
     assert [assembly.add("a", piece) for piece in (first, third, *rest)] == [None] * 3
 
 
 def test_a_piece_that_comes_over_another_link_is_no_part_of_it():
-    first, second = pieces(letter(2 * PIECE_BYTES_MAX))
+    first, second = pieces(letter(2 * CHUNK_BYTES_MAX))
     assembly = Assembly()
     assembly.add("a", first)
 
@@ -387,7 +387,7 @@ def test_a_piece_that_comes_over_another_link_is_no_part_of_it():
 
 
 def test_incomplete_letters_are_dropped_with_their_link():
-    first, second = pieces(letter(2 * PIECE_BYTES_MAX))
+    first, second = pieces(letter(2 * CHUNK_BYTES_MAX))
     assembly = Assembly()
     assembly.add("a", first)
 
@@ -399,25 +399,25 @@ def test_incomplete_letters_are_dropped_with_their_link():
 def test_letters_that_never_end_fill_their_senders_room_only():
     assembly = Assembly()
     for number in range(8):
-        assembly.add("a", next(pieces(letter(LETTER_BYTES_MAX, number))))
+        assembly.add("a", next(pieces(letter(MESSAGE_BYTES_MAX, number))))
 
     with pytest.raises(OverflowError):
-        assembly.add("a", next(pieces(letter(LETTER_BYTES_MAX, 8))))
+        assembly.add("a", next(pieces(letter(MESSAGE_BYTES_MAX, 8))))
 
-    assert assembly.add("c", next(pieces(letter(LETTER_BYTES_MAX, origin="c")))) is None
+    assert assembly.add("c", next(pieces(letter(MESSAGE_BYTES_MAX, origin="c")))) is None
 
 
 @pytest.mark.parametrize(
     "changed",
     [
-        {"size": LETTER_BYTES_MAX + 1},
+        {"size": MESSAGE_BYTES_MAX + 1},
         {"size": 2**40},
         {"size": -1},
         {"offset": -1},
         {"offset": 3},
         {"offset": 2**62},
         {"data": b""},
-        {"data": b"x" * (PIECE_BYTES_MAX + 1), "size": PIECE_BYTES_MAX + 1},
+        {"data": b"x" * (CHUNK_BYTES_MAX + 1), "size": CHUNK_BYTES_MAX + 1},
         {"origin": ""},
         {"to": "n" * 65},
         {"problem": "p" * 201},
@@ -425,10 +425,10 @@ def test_letters_that_never_end_fill_their_senders_room_only():
 )
 def test_a_piece_that_no_node_sends_is_refused(changed: dict[str, object]):
     piece = RpcChunk("a", "b", 1, False, 4, 0, b"abcd")
-    check_piece(piece)
+    check_chunk(piece)
 
     with pytest.raises(ValueError, match=r"letter|problem"):
-        check_piece(msgspec.structs.replace(piece, **changed))
+        check_chunk(msgspec.structs.replace(piece, **changed))
 
 
 @given(
@@ -449,7 +449,7 @@ def test_whatever_comes_a_letter_is_as_long_as_it_said(sent: list[RpcChunk]):
     assembly = Assembly()
     for piece in sent:
         try:
-            check_piece(piece)
+            check_chunk(piece)
         except ValueError:
             continue
         whole = assembly.add("a", piece)

@@ -409,7 +409,7 @@ async def test_only_so_many_strangers_are_let_in_and_a_newcomer_takes_the_place_
     addresses: Addresses, monkeypatch: pytest.MonkeyPatch
 ):
     """So idle connections keep no node out, least of all the peers that this node dials."""
-    monkeypatch.setattr(lobby, "_STRANGERS_MAX", 2)
+    monkeypatch.setattr(lobby, "_PENDING_MAX", 2)
     a = Peer("a", addresses, "ab")
     async with running(a), Stranger.dial(addresses["a"]) as one, Stranger.dial(addresses["a"]) as two:
         heard = [await one.receive(), await two.receive()]

@@ -86,7 +86,7 @@ def test_what_survives_a_full_run_of_the_collector_is_left_out_of_the_next_one()
 
 
 def test_now_and_then_the_collector_looks_at_everything(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(interpreter, "LOOK_AT_ALL_S", 0.0)
+    monkeypatch.setattr(interpreter, "UNFREEZE_EVERY_S", 0.0)
     tune_gc()
     ring = Ring()
     seen = weakref.ref(ring)

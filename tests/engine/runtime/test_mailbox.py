@@ -1,7 +1,7 @@
 """
 `Mailbox`: what is posted from any thread runs on the loop, in order.
 
-`Answers`: what is given on one thread arrives on another, once; and nobody waits for ever.
+`Futures`: what is given on one thread arrives on another, once; and nobody waits for ever.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from functools import partial
 
 import pytest
 
-from pydrm.engine.runtime.mailbox import Answers, Mailbox
+from pydrm.engine.runtime.mailbox import Futures, Mailbox
 from pydrm.errors import Unavailable
 from tests.engine.loops import on_a_loop
 from tests.waiting import until
@@ -119,8 +119,8 @@ def test_posts_to_a_closed_loop_are_dropped():
     assert ran == []
 
 
-def answers() -> Answers:
-    return Answers(asyncio.get_running_loop(), missing=lambda: Unavailable("no answer"))
+def answers() -> Futures:
+    return Futures(asyncio.get_running_loop(), missing=lambda: Unavailable("no answer"))
 
 
 def future() -> asyncio.Future[object]:
