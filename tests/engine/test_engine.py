@@ -313,7 +313,7 @@ async def test_a_request_that_fits_into_no_entry_is_refused(addresses: Addresses
     """Before anything is sent; it is the caller's to split it."""
     node = Node("a", addresses, "", None)
     await node.engine.start()
-    with pytest.raises(ClusterRefused, match=f"one request may have {REQUEST_BYTES_MAX} bytes") as refusal:
+    with pytest.raises(ClusterRefused, match=f"exceeds the limit of {REQUEST_BYTES_MAX}") as refusal:
         await node.engine.propose(add(*(f"{number}" for number in range(9)), size=65_000), timeout=PATIENCE_S)
     await node.engine.stop()
 
@@ -380,7 +380,7 @@ async def test_an_engine_that_does_not_run_is_unavailable(addresses: Addresses, 
     """
     node = Node("a", addresses, "ab", tmp_path)
     await node.engine.stop()
-    with pytest.raises(Unavailable, match="does not run") as raised:
+    with pytest.raises(Unavailable, match="is not running") as raised:
         await node.add("x")
     assert raised.value.stopped
 
@@ -392,7 +392,7 @@ async def test_an_engine_that_does_not_run_is_unavailable(addresses: Addresses, 
     with pytest.raises(Unavailable, match="was stopped; the outcome is unknown") as raised:
         await under_way
     assert raised.value.stopped
-    with pytest.raises(Unavailable, match="does not run"):
+    with pytest.raises(Unavailable, match="is not running"):
         await node.engine.read(digest)
     assert node.failures == []
 
@@ -473,7 +473,7 @@ async def test_three_nodes_agree_lose_one_and_then_their_majority(addresses: Add
         assert await left[0].add("without its leader") == Done(created=1)
 
         await it.stop(others[1])
-        with pytest.raises(Unavailable, match="within the deadline"):
+        with pytest.raises(Unavailable, match="within the timeout"):
             await left[0].add("alone", timeout=1.5)
         await until(lambda: not left[0].status.has_majority)
 

@@ -4,7 +4,7 @@ Keeps CPython from pausing the engine's thread for long while a node runs in thi
 A node that cannot renew its lease in time loses it. Two CPython mechanisms stall a mostly idle thread when the app's
 threads are busy:
 
-    The GILA thread returning from a system call waits a whole switch interval for the GIL, so the
+    The GIL                  A thread returning from a system call waits a whole switch interval for the GIL, so the
                              interval is reduced to `SWITCH_INTERVAL_S`. It must not be raised even briefly, since the
                              engine may lose the GIL just then. `GilYield` handles the cases that no interval fixes.
     The collector            A full collection scans every object and stops all threads, for half a second or more with

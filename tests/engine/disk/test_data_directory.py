@@ -185,7 +185,7 @@ def test_another_nodes_directory_is_refused(other: dict[str, str]):
     """A journal is the memory of one voter."""
     disk = formed_disk()
 
-    with pytest.raises(ConfigurationError, match="/data is of node a, cluster orders; not of") as refusal:
+    with pytest.raises(ConfigurationError, match="/data belongs to node a, cluster orders; not to") as refusal:
         opened(disk, **other)
     assert refusal.value.field == "data_dir"
 
@@ -233,7 +233,7 @@ def test_a_later_segment_is_a_journal_too():
     assert opened(disk, snapshot=(1, 1)).journal[1:] == [(b"entry", 2, 1)]
     del disk.files[IDENTITY]
     disk.locked.clear()
-    with pytest.raises(ConfigurationError, match=r"identity\.json is missing beside a journal"):
+    with pytest.raises(ConfigurationError, match=r"identity\.json is missing, but a journal exists"):
         opened(disk)
 
 
@@ -251,7 +251,7 @@ def test_an_identity_that_is_missing_beside_a_journal_is_refused():
     disk = formed_disk()
     del disk.files[IDENTITY]
 
-    with pytest.raises(ConfigurationError, match=r"identity\.json is missing beside a journal") as refusal:
+    with pytest.raises(ConfigurationError, match=r"identity\.json is missing, but a journal exists") as refusal:
         opened(disk)
     assert refusal.value.field == "data_dir"
 

@@ -277,7 +277,7 @@ def test_a_segment_without_its_whole_header_is_refused(begun: bool, left: int):
     disk = MemoryDisk()
     disk.files[JOURNAL] = HEADER[:left]
 
-    with pytest.raises(JournalDamaged, match=r"at offset 0: its (beginning is missing|header is broken)"):
+    with pytest.raises(JournalDamaged, match=r"at offset 0: its (beginning is missing|header is corrupt)"):
         opened(disk, begun=begun)
     assert disk.files[JOURNAL] == HEADER[:left]
 
@@ -334,7 +334,7 @@ def test_a_file_that_does_not_begin_like_a_journal_is_refused():
     disk = MemoryDisk()
     disk.files[JOURNAL] = b"something else altogether"
 
-    with pytest.raises(JournalDamaged, match="does not begin like a journal"):
+    with pytest.raises(JournalDamaged, match="is not a journal segment"):
         opened(disk)
     assert disk.files[JOURNAL] == b"something else altogether"
 
@@ -362,15 +362,15 @@ def test_a_segment_under_another_name_is_refused():
 def test_records_that_cannot_follow_each_other_are_damage():
     """Each was written by a version that is not this one, or into another journal; file and offset are named."""
     bodies = {
-        b"\x05\x00\x00\x00\x09hello": "a record of kind 9",
+        b"\x05\x00\x00\x00\x09hello": "unknown record type 9",
         b"\xff\x00\x00\x00\x01hello": "a record is longer than its batch",
         b"\x05\x00\x00\x00\x02hello": "requires a buffer of 8 bytes",
         b"\x01\x00": "requires a buffer of at least 5 bytes",
         encode_record(Added(b"", 3, 1)): "entry 3 follows entry 0",
-        encode_record(CutFrom(2)): "entry 2 is cut off, but the last is 0",
-        encode_record(CutFrom(1)): "entry 1 is cut off, but 1 are committed",
+        encode_record(CutFrom(2)): "entry 2 is truncated, but the last is 0",
+        encode_record(CutFrom(1)): "entry 1 is truncated, but 1 are committed",
         encode_record(CommitNoted(2)): "entry 2 is committed, but the last is 0",
-        encode_record(BaseSet(5, 1)) + encode_record(CutFrom(4)): "entry 4 is cut off, but 5 are committed",
+        encode_record(BaseSet(5, 1)) + encode_record(CutFrom(4)): "entry 4 is truncated, but 5 are committed",
         encode_record(BaseSet(0, 0)): "the log continues after entry 0, but 1 are committed",
     }
     for body, what in bodies.items():

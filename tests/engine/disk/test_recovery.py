@@ -198,7 +198,7 @@ def test_it_begins_with_the_newest_good_snapshot_and_passes_over_a_damaged_one()
     disk = voter()
     disk.files[DATA / "snapshot-00000000000000000006-2"] = b"pydrmsnp"
     assert recovered(disk).passed_over == (
-        "/data/snapshot-00000000000000000006-2 is damaged at offset 0: it does not begin like a snapshot",
+        "/data/snapshot-00000000000000000006-2 is damaged at offset 0: it is not a snapshot",
     )
 
 
@@ -267,7 +267,7 @@ def test_recovering_an_empty_path_creates_nothing():
     """The path may have a typing error."""
     disk = MemoryDisk()
 
-    assert refusal(disk) == "data_dir: there is no node's data in /data"
+    assert refusal(disk) == "data_dir: there is no node data in /data"
     assert disk.files == {}
 
 
@@ -334,7 +334,7 @@ def test_a_snapshot_of_another_cluster_is_refused():
     other = voter()
     other.files[DATA / "snapshot-00000000000000000006-2"] = b"".join(encoded(copied, picture))
 
-    assert "is of cluster orders-other" in refusal(other)
+    assert "belongs to cluster orders-other" in refusal(other)
 
 
 def test_an_entry_of_a_newer_version_is_not_skipped():

@@ -123,7 +123,7 @@ def test_one_that_is_named_after_another_entry_is_refused():
     disk = MemoryDisk()
     disk.files[DATA / "snapshot-00000000000000000009-2"] = CONTENT
 
-    with pytest.raises(SnapshotDamaged, match="it is of entry 7"):
+    with pytest.raises(SnapshotDamaged, match="it ends at entry 7"):
         read(Snapshots(DATA, disk))
 
 

@@ -115,7 +115,7 @@ def test_it_is_tls_1_3_and_nothing_is_resumed(certificates: Certificates):
     ("name", "found", "told"),
     [
         ("expired", "its certificate has expired; renew it", "this node's certificate has expired; renew it"),
-        ("early", "its certificate is not valid yet", "this node's certificate is not valid there"),
+        ("early", "its certificate is not valid yet", "this node's certificate was rejected and may not be valid yet"),
         ("foreign", "its certificate is not signed by the CA", "this node's certificate is not signed by a CA"),
     ],
 )
@@ -134,7 +134,7 @@ def test_an_end_without_a_certificate_is_refused_with_the_reason(certificates: C
     """A browser, for example."""
     said, heard = failure(Channel(client(certificates), dials=True), end(certificates, "b", dials=False))
 
-    assert said == "it shows no certificate; set tls_cert and tls_key there"
+    assert said == "it presented no certificate; set tls_cert and tls_key there"
     assert "certificate required" in heard
 
 

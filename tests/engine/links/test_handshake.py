@@ -72,7 +72,7 @@ def test_a_node_that_fits_is_accepted(mine: Hello, theirs: Hello):
     ("mine", "theirs", "reason"),
     [
         (A, hello("b", cluster="invoices"), "it belongs to cluster 'invoices', this node to 'orders'"),
-        (A, hello("a"), "it calls itself 'a', like this node; every node needs a name of its own"),
+        (A, hello("a"), "it has the same name as this node, 'a'; node names must be unique"),
         (A, hello("d"), "'d' is not among the peers of this node, a, b, c"),
         (
             formed("a"),
@@ -138,7 +138,7 @@ def test_of_two_processes_of_one_node_the_newer_is_wanted(boot: int, nonce: str,
     """A connection of an old one must not push out that of its successor."""
     reason = rejection_reason(A, hello("b", boot=boot, nonce=nonce), (3, "nonce-b"))
 
-    assert reason == ("" if wanted else f"it is an old incarnation of b (boot {boot}; boot 3 was here)")
+    assert reason == ("" if wanted else f"it is an old incarnation of b (boot {boot}; already saw boot 3)")
 
 
 # --- which wire format they use --------------------------------------------------------------------------------------

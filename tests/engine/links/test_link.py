@@ -276,7 +276,9 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> tuple[Tls, Tls]:
 
 def test_a_stranger_may_send_a_small_frame_and_an_accepted_peer_a_large_one():
     """By the first four bytes; nothing is kept of what is too long."""
-    assert read([(16 * 1024 + 1).to_bytes(4, "little")])[0].failures == ["CodecError: a frame of 16385 bytes"]
+    assert read([(16 * 1024 + 1).to_bytes(4, "little")])[0].failures == [
+        "CodecError: a frame of 16385 bytes is too large"
+    ]
     assert read([(16 * 1024 + 1).to_bytes(4, "little")], accepts=True)[0].failures == []
     assert read([(8 * 1024 * 1024 + 1).to_bytes(4, "little")], accepts=True)[0].failures != []
 

@@ -427,7 +427,7 @@ def test_a_piece_that_no_node_sends_is_refused(changed: dict[str, object]):
     piece = RpcChunk("a", "b", 1, False, 4, 0, b"abcd")
     check_chunk(piece)
 
-    with pytest.raises(ValueError, match=r"letter|problem"):
+    with pytest.raises(ValueError, match=r"message|chunk|name|error text"):
         check_chunk(msgspec.structs.replace(piece, **changed))
 
 

@@ -76,7 +76,7 @@ async def test_nodes_with_certificates_of_one_ca_are_linked(
             await exchange(peers[one], peers[other])
 
     assert warnings(caplog) == []
-    shown = [message for message in caplog.messages if " shows certificate " in message]
+    shown = [message for message in caplog.messages if ", valid until " in message]
     assert len(shown) == len(set(shown)) + 3 == 9  # by itself and by two others
 
 
@@ -132,7 +132,11 @@ FOREIGN = Authority.make(CLUSTER, days=9)
     ("how", "found", "told"),
     [
         ({"since": -3 * DAY, "until": -DAY}, "its certificate has expired", "this node's certificate has expired"),
-        ({"since": DAY}, "its certificate is not valid yet", "this node's certificate is not valid there"),
+        (
+            {"since": DAY},
+            "its certificate is not valid yet",
+            "this node's certificate was rejected and may not be valid yet",
+        ),
         ({"by": FOREIGN}, "its certificate is not signed by the CA", "this node's certificate is not signed by a CA"),
     ],
 )
@@ -158,9 +162,9 @@ async def test_a_bad_certificate_is_refused_and_both_sides_log_it_once(
         await until(lambda: f"this node's certificate ({certificates.files('b').cert})" in b.transport.problem)
         if dials[0]:
             await until(lambda: found in a.transport.problem)
-            await until(lambda: any(one.startswith("refused 'b' of 127.0.0.1: its") for one in warnings(caplog)))
+            await until(lambda: any(one.startswith("rejected 'b' of 127.0.0.1: its") for one in warnings(caplog)))
         if dials[1]:
-            await until(lambda: any(one.startswith("a refuses this node: this") for one in warnings(caplog)))
+            await until(lambda: any(one.startswith("a rejected this node: this") for one in warnings(caplog)))
         await asyncio.sleep(0.2)  # they go on trying
 
         assert a.links == b.links == []
@@ -183,9 +187,9 @@ async def test_a_node_that_answers_at_anothers_address_is_refused_by_its_certifi
     c = secured("c", addresses, certificates, dials="ac")
     async with running(a, c):
         await until(lambda: a.transport.problem)
-        reason = "its certificate is of node 'c', cluster 'orders'; 'b' was expected there"
+        reason = "its certificate is for node 'c', cluster 'orders'; 'b' was expected there"
 
-        assert a.transport.problem == f"cannot link with b: {reason}"
+        assert a.transport.problem == f"cannot connect to b: {reason}"
         assert "b" not in a.links
 
 
@@ -198,11 +202,11 @@ async def test_a_node_needs_the_name_that_its_certificate_has(
     a, b = secured("a", addresses, certificates, ""), secured("b", addresses, certificates, "ab")
     b.hello = hello(lies, address=addresses["b"])
     async with running(a, b):
-        reason = f"it calls itself {lies!r}, and its certificate is of node 'b'"
-        await until(lambda: b.transport.problem == f"a refuses this node: {reason}")
+        reason = f"it claims to be {lies!r}, but its certificate is for node 'b'"
+        await until(lambda: b.transport.problem == f"a rejected this node: {reason}")
 
         assert a.links == b.links == []
-        assert f"refused {lies!r} of 127.0.0.1: {reason}" in warnings(caplog)
+        assert f"rejected {lies!r} of 127.0.0.1: {reason}" in warnings(caplog)
 
 
 @on_a_loop
@@ -218,7 +222,9 @@ async def test_a_node_of_another_cluster_of_the_same_ca_is_refused(
         await until(lambda: len(warnings(caplog)) >= 2)
 
         assert a.links == b.links == []
-        assert any("of node 'b', cluster 'invoices'; this node is of cluster 'orders'" in m for m in warnings(caplog))
+        assert any(
+            "for node 'b', cluster 'invoices'; this node belongs to cluster 'orders'" in m for m in warnings(caplog)
+        )
 
 
 @on_a_loop
@@ -232,8 +238,10 @@ async def test_a_certificate_that_names_no_node_is_refused(
         await reader.read()
 
         assert a.links == []
-        [line] = [message for message in warnings(caplog) if message.startswith("refused")]
-        assert line.startswith("refused 127.0.0.1: its certificate does not name one node: pydrm://orders/NODE must be")
+        [line] = [message for message in warnings(caplog) if message.startswith("rejected")]
+        assert line.startswith(
+            "rejected 127.0.0.1: its certificate does not name one node: pydrm://orders/NODE must be"
+        )
 
 
 @asynccontextmanager
@@ -269,9 +277,9 @@ async def test_a_node_with_tls_and_one_without_tell_each_other_what_is_missing(
 
         assert a.links == b.links == []
         if dials[0]:
-            await until(lambda: a.transport.problem == f"cannot link with b: {with_tls}")
+            await until(lambda: a.transport.problem == f"cannot connect to b: {with_tls}")
         if dials[1]:
-            await until(lambda: b.transport.problem == f"cannot link with a: {without}")
+            await until(lambda: b.transport.problem == f"cannot connect to a: {without}")
         await asyncio.sleep(0.1)
         assert len(warnings(caplog)) == len(set(warnings(caplog)))
 
@@ -377,7 +385,7 @@ async def test_a_peer_that_does_not_read_is_closed(
 
         assert 10 <= sent < 1000
         await until(lambda: a.events[:2] == ["+b", "-b"])
-    assert any(message.endswith("it does not keep up") for message in warnings(caplog))
+    assert any(message.endswith("its write buffer is full") for message in warnings(caplog))
 
 
 # --- without TLS -----------------------------------------------------------------------------------------------------

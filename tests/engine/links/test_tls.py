@@ -70,7 +70,7 @@ def test_a_node_tells_which_certificate_it_shows(certificates: Certificates, cap
     tls = loaded(certificates)
 
     [line] = lines(caplog, logging.INFO)
-    assert line.startswith(f"this node shows certificate {shown(tls).serial}, valid until 20")
+    assert line.startswith(f"this node uses certificate {shown(tls).serial}, valid until 20")
     assert tls.problem == ""
     assert lines(caplog, logging.WARNING) == []
 
@@ -151,7 +151,7 @@ def test_a_certificate_that_the_others_will_refuse_is_a_problem_at_once_until_it
         tls.look()
 
     [line] = lines(caplog, logging.ERROR)
-    assert line == f"the other nodes will refuse this one: {tls.problem}"
+    assert line == f"peers will reject this node: {tls.problem}"
     assert f"this node's certificate ({certificates.files('a').cert}) {problem}" in line
     certificates.make("a")
     tls.look()
@@ -208,7 +208,7 @@ def test_half_a_pair_is_passed_over_until_the_other_half_is_there(
     assert between == [before, before]
     assert after.serial != before.serial
     [line] = lines(caplog, logging.WARNING)
-    assert line.startswith("new TLS files are not used, the former ones stay: tls_key: ")
+    assert line.startswith("ignoring the new TLS files and keeping the previous ones: tls_key: ")
 
 
 @pytest.mark.parametrize(
@@ -376,8 +376,13 @@ def test_a_link_ends_with_the_certificate_that_ends_first(certificates: Certific
     [
         (CLUSTER, "b", "b", ""),
         (CLUSTER, "b", "", ""),
-        (CLUSTER, "b", "c", "its certificate is of node 'b', cluster 'orders'; 'c' was expected there"),
-        ("invoices", "b", "b", "its certificate is of node 'b', cluster 'invoices'; this node is of cluster 'orders'"),
+        (CLUSTER, "b", "c", "its certificate is for node 'b', cluster 'orders'; 'c' was expected there"),
+        (
+            "invoices",
+            "b",
+            "b",
+            "its certificate is for node 'b', cluster 'invoices'; this node belongs to cluster 'orders'",
+        ),
         ("", "", "b", "its certificate does not name one node: pydrm://orders/NODE must be a subjectAltName"),
     ],
 )

@@ -165,7 +165,7 @@ async def test_a_process_that_was_replaced_is_refused(addresses: Addresses):
         await until(lambda: a.links == ["b"])
         old.send(hello("b"))
 
-        assert (await old.rest())[1:] == [Refusal("it is an old incarnation of b (boot 3; boot 4 was here)")]
+        assert (await old.rest())[1:] == [Refusal("it is an old incarnation of b (boot 3; already saw boot 4)")]
         assert a.events == b_events("+")
 
 
@@ -277,8 +277,8 @@ async def test_a_node_of_another_cluster_is_refused_and_both_sides_log_it_once(
         assert "belongs to cluster" in b.transport.problem
         assert a.events == b.events == []
     said = warnings(caplog)
-    assert said.count("refused 'b' of 127.0.0.1: it belongs to cluster 'invoices', this node to 'orders'") == 1
-    assert said.count("refused 'a' of 127.0.0.1: it belongs to cluster 'orders', this node to 'invoices'") == 1
+    assert said.count("rejected 'b' of 127.0.0.1: it belongs to cluster 'invoices', this node to 'orders'") == 1
+    assert said.count("rejected 'a' of 127.0.0.1: it belongs to cluster 'orders', this node to 'invoices'") == 1
     assert len(said) == len(set(said)) <= 4
 
 
@@ -298,8 +298,8 @@ async def test_nodes_without_a_wire_format_in_common_say_the_same_of_which_to_up
         await until(lambda: a.transport.problem and b.transport.problem)
 
         reason = "a speaks wire format 1 and b wire formats 2 to 3: start a with a pydrm that speaks wire format 2"
-        assert a.transport.problem == f"cannot link with b: {reason}"
-        assert b.transport.problem == f"cannot link with a: {reason}"
+        assert a.transport.problem == f"cannot connect to b: {reason}"
+        assert b.transport.problem == f"cannot connect to a: {reason}"
         assert a.links == b.links == []
 
 
@@ -326,7 +326,7 @@ async def test_a_node_that_answers_at_anothers_address_is_refused(addresses: Add
     async with running(a, c):
         await until(lambda: a.transport.problem)
 
-        assert a.transport.problem == "cannot link with b: 'b' was expected there"
+        assert a.transport.problem == "cannot connect to b: 'b' was expected there"
         assert a.links == []
 
 

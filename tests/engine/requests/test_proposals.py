@@ -151,7 +151,7 @@ def test_after_its_deadline_a_request_fails_with_an_unknown_outcome():
     assert before == []
     [(caller, reason)] = callers.reasons()
     assert caller == "x"
-    assert "it may still take effect, even after a later change, which it would undo" in reason
+    assert "the request may still take effect, even after a later change, which it would undo" in reason
     assert callers.due(START + 3) == [request("y", 2, 1)]
     callers.proposals.applied(RequestId(*CLIENT, 1, 1), Done())
     assert len(callers.told) == 1
@@ -176,7 +176,7 @@ def test_a_caller_whose_request_was_never_sent_is_told_so():
     callers.proposals.give_up(START + 2)
     callers.proposals.joined(CLIENT)
 
-    assert callers.reasons() == [("x", "no majority could be reached within the deadline. Repeat it")]
+    assert callers.reasons() == [("x", "no quorum within the timeout. Retry the call")]
     assert callers.due() == []
 
 
