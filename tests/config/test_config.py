@@ -141,7 +141,7 @@ def test_two_names_are_enough_for_a_cluster_of_one() -> None:
 
 
 def test_a_missing_name_is_refused_with_the_places_where_it_may_be_given() -> None:
-    with pytest.raises(ConfigurationError, match=r"in the configuration file, .* or as PYDRM_CLUSTER"):
+    with pytest.raises(ConfigurationError, match=r"in the configuration file .* or as PYDRM_CLUSTER"):
         Config.load(environ={"PYDRM_NODE": "a"})
 
 

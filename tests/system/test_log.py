@@ -94,7 +94,7 @@ def test_what_is_beyond_the_queue_is_dropped_and_counted(handler: Handler, monke
             get_logger("pydrm.test").info("more")
         handler.free.set()
         # While a node runs: the queue is full when the count is written.
-        wait_until(lambda: any("are lost" in message for message in handler.messages))
+        wait_until(lambda: any("were dropped" in message for message in handler.messages))
     finally:
         end_queueing()
         counted.removeHandler(handler)
