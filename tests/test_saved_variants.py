@@ -171,5 +171,5 @@ def test_a_file_that_cannot_be_read_is_refused_with_the_line_and_the_cause(
 
 @pytest.mark.parametrize("name", ["node.toml", "feeds.json"])
 def test_a_legacy_code_page_is_refused_with_the_way_out(name: str, tmp_path: Path) -> None:
-    with pytest.raises((ConfigurationError, Failed), match="must be encoded in UTF-8"):
+    with pytest.raises((ConfigurationError, Failed), match="is not UTF-8, so save it as UTF-8"):
         read(name, SAMPLES[name][1].encode("cp1252", "replace"), tmp_path)

@@ -219,7 +219,7 @@ def _from_file(path: Path, names: Collection[str]) -> dict[str, Any]:
     except OSError as error:
         raise ConfigurationError(f"cannot be read: {error.strerror}", field=str(path)) from error
     except UnicodeDecodeError as error:
-        raise ConfigurationError(f"must be encoded in UTF-8: {error}", field=str(path)) from error
+        raise ConfigurationError(f"is not UTF-8, so save it as UTF-8: {error}", field=str(path)) from error
     except tomllib.TOMLDecodeError as error:
         raise ConfigurationError(
             f"is not valid TOML: {parse_problem(error, text.encode())}", field=str(path)

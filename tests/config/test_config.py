@@ -501,7 +501,7 @@ def test_a_file_in_another_encoding_is_refused_with_the_way_out(tmp_path: Path) 
     path = tmp_path / "a.toml"
     path.write_bytes('[pydrm] # für uns\ncluster = "orders"\nnode = "a"'.encode("latin-1"))
 
-    with pytest.raises(ConfigurationError, match="must be encoded in UTF-8"):
+    with pytest.raises(ConfigurationError, match="is not UTF-8, so save it as UTF-8"):
         Config.load(path)
 
 

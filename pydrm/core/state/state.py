@@ -237,11 +237,11 @@ class State:
         assert record is not None
         return requirements_of(record.definition)
 
-    def sort_anew(self, before: Definition, definition: Definition) -> None:
+    def reindex(self, before: Definition, definition: Definition) -> None:
         """Update the index for a resource whose definition changed. For `evolve`."""
         old, new = requirements_of(before), requirements_of(definition)
         if old != new:
-            self.index.sort_anew(self.assignments[definition.id, 0], old, new)
+            self.index.reindex(self.assignments[definition.id, 0], old, new)
 
     def queues(self) -> list[Queue[Any]]:
         """Return all queues derived from the records."""
@@ -291,7 +291,7 @@ def evolve(state: State, change: Change) -> None:
             record = change.record
             before = state.records.put(record.definition.id, record)
             if before is not None and before.definition is not record.definition:
-                state.sort_anew(before.definition, record.definition)
+                state.reindex(before.definition, record.definition)
             state.ownership.update(before, record)
             state.note_parked(record)
             state.ledger.follow(record)

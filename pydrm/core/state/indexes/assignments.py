@@ -110,7 +110,7 @@ class Index:
         Update the index for an assignment that changed from *old* to *new*. None means it doesn't exist.
 
         Args:
-            needs: The requirements of its definition. If they change, call `sort_anew` first.
+            needs: The requirements of its definition. If they change, call `reindex` first.
         """
         if old is not None and new is not None and _have_same_holders(old, new):
             self._put_handles(new)
@@ -128,7 +128,7 @@ class Index:
         if new is not None and _affects_group(new):
             self._count_in_group(new, +1)
 
-    def sort_anew(self, assignment: Assignment, before: Requirements, needs: Requirements) -> None:
+    def reindex(self, assignment: Assignment, before: Requirements, needs: Requirements) -> None:
         """Reindex *assignment* after its requirements changed from *before* to *needs*."""
         self._update_lots(assignment, None, before)
         self._update_lots(None, assignment, needs)

@@ -69,7 +69,7 @@ class Node(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 class Cordon(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
-    Marks a node that gets no new resources; see `decide.cordons` for the rules.
+    Marks a node that gets no new resources; see `decide.nodes` for the rules.
 
     Attributes:
         drains: Whether the node must also hand over its resources.

@@ -47,7 +47,7 @@ class Suspect(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 class Impairment(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
-    The reason why a node has given up on resources; see `decide.impairments` for the rules.
+    The reason why a node has given up on resources; see `decide.placement.impairments` for the rules.
 
     Attributes:
         resource: A resource that failed on this node and works on another.
