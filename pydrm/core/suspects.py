@@ -16,6 +16,8 @@ from pydrm.core.state.state import State
 
 class Suspicion(msgspec.Struct, frozen=True):
     """
+    The resources suspected of crashing their holders.
+
     Attributes:
         resources: By id.
         times: How often their holders died right after being assigned them.

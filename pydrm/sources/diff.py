@@ -28,6 +28,8 @@ class ImplausibleList(Exception):
 @attrs.frozen
 class Comparison:
     """
+    The difference between a fetched list and the cluster.
+
     Attributes:
         put: The definitions to add or update.
         remove: The ids to remove.

@@ -24,6 +24,8 @@ from pydrm.sources.options import SourceOptions
 
 class SourceEntries:
     """
+    The valid and rejected entries of one list.
+
     Args:
         source: The id of the source. It becomes the owner of the definitions.
         define: Validates a resource against its kind and returns its definition. Raises InvalidResource.

@@ -37,6 +37,8 @@ def printable(text: str) -> str:
 @attrs.frozen
 class FetchedList:
     """
+    The result of a fetch.
+
     Attributes:
         entries: The complete list, which is cleared after use. None means no change.
         validators: Cache validators for the next conditional fetch; may be empty.

@@ -18,6 +18,8 @@ DAY_S = 86_400.0
 @attrs.frozen
 class SourceOptions:
     """
+    The validated fields common to all sources.
+
     Attributes:
         defaults: Fields for all entries. An entry's own fields take precedence.
         poll_s: Seconds between two fetches; 0: each holder fetches once.

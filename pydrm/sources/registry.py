@@ -39,6 +39,8 @@ def _installed() -> tuple[EntryPoint, ...]:
 
 class Sources:
     """
+    Registers the kinds of sources with a manager.
+
     Args:
         cluster: Returns the cluster interface. Called only while a source is held.
         readable: Restricts the files that file sources may read.

@@ -332,6 +332,8 @@ BACKOFF_CAP_S = 60.0
 
 class SourceKind:
     """
+    The resource kind of a source.
+
     Args:
         origin: Where the list comes from.
         cluster: Returns the cluster interface. Called only while a source is held.

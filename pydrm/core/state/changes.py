@@ -59,6 +59,8 @@ class VotersChanged(msgspec.Struct, frozen=True, gc=False):
 
 class SettingsChanged(msgspec.Struct, frozen=True, gc=False):
     """
+    The cluster settings changed.
+
     Attributes:
         was_older: The protocol was raised, and protocol 1 nodes may have run before.
     """
@@ -183,6 +185,8 @@ class WatermarkDropped(msgspec.Struct, frozen=True, gc=False):
 
 class BudgetChanged(msgspec.Struct, frozen=True, gc=False):
     """
+    The limits, usage or cooldowns of a group changed.
+
     Attributes:
         per_node: The connection limit per node. 0 means no limit, and None leaves it unchanged.
     """

@@ -69,6 +69,8 @@ class HistoryRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 class History:
     """
+    The recent history rows of all resources.
+
     Attributes:
         rows: By number.
         next_number: The number of the next row.

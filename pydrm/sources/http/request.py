@@ -35,6 +35,8 @@ class NoNextPage(Exception):
 @attrs.frozen
 class HttpRequest:
     """
+    The request fields of an HTTP source.
+
     Attributes:
         url, headers, body: May contain references to secrets. A body that is not a string is sent as JSON.
         list: The path to the list in a response, as a sequence of nested member names.

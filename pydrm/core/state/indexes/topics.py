@@ -43,6 +43,8 @@ def _problem(text: str, *, wild: bool) -> str:
 
 class _Branch:
     """
+    A node of the pattern trie.
+
     Attributes:
         any: Whether this branch represents `#`, which matches any number of words.
         branches: The next branches, by the pattern's next word.
