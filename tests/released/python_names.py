@@ -11,8 +11,9 @@ import ast
 import importlib
 import inspect
 import pkgutil
+import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from functools import cache
 from pathlib import PurePath
 from types import FunctionType, ModuleType
@@ -22,7 +23,7 @@ from pydrm import ResourceManager
 
 Facts = Iterator[tuple[str, str]]
 
-# Packages whose modules are public too.
+# Version 0.1.0 offered every module of these packages, so all are checked. Only documented names are added to the list.
 WHOLE_PACKAGES = ("pydrm.admin", "pydrm.testing")
 MODULES = ("pydrm", "pydrm.config", "pydrm.errors", "pydrm.manager")
 
@@ -62,6 +63,24 @@ def manager_facts() -> Facts:
         yield from class_facts(f"drm.{name}", type(getattr(manager, name)))
 
 
+def is_documented(fact: str, words: Container[str]) -> bool:
+    """Whether the reference has the name that *fact* is about, or the manual's *words* have it and its module."""
+    path = re.match(r"[\w.]+", fact)[0]
+    module = max((name for name in public_modules() if f"{path}.".startswith(f"{name}.")), key=len)
+    names = path.removeprefix(module).split(".")[1:]
+    if module not in ("pydrm", "pydrm.errors"):
+        return all(name in words for name in (module, *names))
+    if len(names) < 2:
+        return True
+    owner = getattr(sys.modules[module], names[0])
+    member = inspect.getattr_static(owner, names[1], None)
+    if isinstance(member, property) or isinstance(_bare(member), FunctionType):
+        return ":meta private:" not in (inspect.getdoc(_bare(member)) or "")
+    is_field = issubclass(owner, dict) or hasattr(owner, "__attrs_attrs__")
+    return is_field or names[1] in re.findall(r"\w+", " ".join(re.findall(r"(?m)^ +([\w, ]+):", owner.__doc__ or "")))
+
+
+@cache
 def public_modules() -> list[str]:
     names = list(MODULES)
     for name in WHOLE_PACKAGES:

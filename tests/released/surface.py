@@ -6,13 +6,15 @@ is new, run
 
     python -m tests.released.surface --keep
 
-It only ever adds. What it has once is neither changed nor taken away.
+It only ever adds, and of Python names and loggers only the documented ones. The list also has undocumented names that
+version 0.1.0 offered.
 """
 
 from __future__ import annotations
 
 import itertools
 import json
+import re
 import sys
 from pathlib import Path
 
@@ -21,12 +23,13 @@ from pydrm import event_id
 from tests.released.command_line import command_line_facts
 from tests.released.definitions import definition_facts
 from tests.released.loggers import logger_facts
-from tests.released.python_names import manager_facts, python_facts
+from tests.released.python_names import is_documented, manager_facts, python_facts
 from tests.released.running_node import running_node_facts
 from tests.released.settings import settings_facts
 from tests.released.whereabouts import exit_codes, words
 
 LIST = Path(__file__).with_name("surface.json")
+DOCS = Path(__file__).parents[2] / "docs"
 
 # Of an argument. It may get a default, and then is no longer.
 REQUIRED = "required"
@@ -77,10 +80,23 @@ def _taker(argument: str) -> str:
     return argument.rpartition("(" if argument.endswith(")") else " ")[0]
 
 
+def public(facts: dict[str, str]) -> dict[str, str]:
+    """Return *facts* without the Python names and loggers that the manual does not mention."""
+    manual = "\n".join(page.read_text(encoding="utf-8") for page in DOCS.glob("*.md"))
+    words = {*re.findall(r"\w+", manual), *re.findall(r"pydrm(?:\.\w+)*", manual)}
+
+    def is_public(fact: str) -> bool:
+        if fact.startswith("the logger "):
+            return fact.removeprefix("the logger ") in words
+        return not fact.startswith("pydrm.") or is_documented(fact, words)
+
+    return {fact: value for fact, value in facts.items() if is_public(fact)}
+
+
 def keep() -> int:
-    """Put on the list what is not on it; return how much that was."""
+    """Add the public facts that are not on the list yet; return how many."""
     before = kept() if LIST.exists() else {}
-    facts = collected() | before
+    facts = public(collected()) | before
     LIST.write_text(json.dumps(facts, indent=0, sort_keys=True, ensure_ascii=False) + "\n", encoding="utf-8")
     return len(facts) - len(before)
 

@@ -13,7 +13,7 @@ from tests.admin.fake_manager import FakeManager
 from tests.cli.served import served
 from tests.kinds.tables import KINDS
 from tests.released.definitions import RESOURCES, manager_of_all_kinds
-from tests.released.surface import CHANGED, broken, collected, kept
+from tests.released.surface import CHANGED, broken, collected, kept, public
 from tests.released.whereabouts import definition_of
 
 
@@ -29,6 +29,25 @@ def test_the_list_has_a_definition_with_each_field_of_each_kind(described):
     given = {name for flat in RESOURCES if flat["kind"] == described.KIND for name in flat}
 
     assert fields_of(described) <= given, "add them to RESOURCES, then run: python -m tests.released.surface --keep"
+
+
+def test_only_documented_names_are_added_to_the_list():
+    documented = [
+        "pydrm.ResourceManager.add(timeout=)",
+        "pydrm.Hold.token",
+        "pydrm.ClusterStatus.leader",
+        "pydrm.testing.check_handler",
+        "the logger pydrm",
+        "$ pydrm add",
+    ]
+    internal = [
+        "pydrm.Hold.untested",
+        "pydrm.testing.simulation.raft_judge",
+        "pydrm.testing.simulation.host.SimHost.starve(seconds=)",
+        "the logger pydrm.engine.replica",
+    ]
+
+    assert list(public(dict.fromkeys(documented + internal, ""))) == documented
 
 
 def test_what_is_gone_changed_or_newly_required_is_named_and_what_is_new_is_not():
