@@ -1,0 +1,33 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  tests:
+    runs-on: ubuntu-latest
+    # As root in Debian, .ci/run installs the servers that the tests talk to. Tests of full disks and power cuts mount
+    # loop devices, which needs a privileged container.
+    container:
+      image: python:3.11-bookworm
+      options: --init --privileged
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the upgrade tests run earlier releases from the history
+          persist-credentials: false
+      - name: Trust the checkout
+        run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Install the other Pythons
+        run: pip install uv && UV_PYTHON_BIN_DIR=/usr/local/bin uv python install 3.12 3.13 3.14
+      - run: bash .ci/run
