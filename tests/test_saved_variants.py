@@ -144,7 +144,11 @@ def in_a_fence(text: str) -> str:
         ("feeds.json", in_a_fence, "line 1 is not valid JSON: the line is a Markdown code fence"),
         ("feeds.json", lambda text: f"// of the desk\n{text}", "line 1 is not valid JSON: JSON has no comments"),
         ("feeds.json", lambda text: text.replace('"id"', "“id”", 1), "line 3 is not valid JSON: it has curly quotes"),
-        ("feeds.jsonl", lambda text: text.replace("}\n", ",}\n", 1), "line 1 is not valid JSON: the comma before }"),
+        (
+            "feeds.jsonl",
+            lambda text: text.replace("}\n", ",}\n", 1),
+            "line 1 is not valid JSON: trailing comma before }",
+        ),
         ("list.json", in_a_fence, "(line 1): the line is a Markdown code fence"),
         ("list.json", lambda text: text.replace(": 2\n", ": 2,\n"), "trailing comma in object (line 8)"),
         ("list.json", lambda text: "\n", "it is empty"),

@@ -81,7 +81,7 @@ def service(tmp_path: Path) -> Iterator[Service]:
 
 def test_the_service_follows_prices_through_any_of_its_workers(service: Service) -> None:
     service.wait("/drm/readyz", lambda answer: answer == "ok\n")
-    wait_until(lambda: "this one asks it: callbacks run only there" in service.log.read_text())
+    wait_until(lambda: "and its callbacks; forwarding calls to it" in service.log.read_text())
 
     assert service.ask("POST", "/symbols/btc") == {"holder": "a"}
     service.wait("/symbols", lambda rows: rows[0]["state"] == "open" and rows[0]["price"])

@@ -157,15 +157,15 @@ def test_a_node_without_a_majority_shows_that_what_it_knows_is_old(node: tuple[F
     manager, url = node
     manager.has_majority = False
     page.goto(url)
-    page.get_by_text("no majority answers a: this is what it knew last").wait_for()
-    page.get_by_role("row", name="a was alive not known").wait_for()
+    page.get_by_text("no quorum: showing the last state known to node a").wait_for()
+    page.get_by_role("row", name="a was alive unknown").wait_for()
 
 
 def test_a_node_that_ends_without_a_majority_is_seen_to_have_ended(page: Any) -> None:
     with served(FakeManager(has_majority=False)) as url:
         page.goto(url)
-        page.get_by_text("no majority answers a: this is what it knew last").wait_for()
-    page.get_by_text("a has not answered since").wait_for()
+        page.get_by_text("no quorum: showing the last state known to node a").wait_for()
+    page.get_by_text("a has not responded since").wait_for()
 
 
 def test_a_resource_is_found_by_its_detail_and_third_parties_show_who_is_held_back(
@@ -197,7 +197,7 @@ def test_a_third_party_that_is_held_back_is_resumed(node: tuple[FakeManager, str
     held_back = {"seconds": 29.2, "reason": "refused with 429"}
     manager.budgets.limits["quotes"] = {"connections_per_node": 2, "held_back": held_back}
     page.goto(url)
-    page.get_by_role("row", name="quotes 2 connections for each node").wait_for()
+    page.get_by_role("row", name="quotes 2 connections per node").wait_for()
     page.get_by_role("button", name="Resume quotes").click()
     page.locator("#confirmation").get_by_role("button", name="Resume").click()
     page.locator("#confirmation").wait_for(state="hidden")
@@ -228,7 +228,7 @@ def test_nothing_of_a_table_is_beside_the_window(
 def test_an_id_from_right_to_left_shows_its_beginning(node: tuple[FakeManager, str], page: Any) -> None:
     manager, url = node
     page.goto(url)
-    page.get_by_text("There is no resource yet.").wait_for()
+    page.get_by_text("No resources yet.").wait_for()
     id = "اشتراك أسعار العملات بورصة دبي"
     manager.kept = {id: Resource(id, kind="websocket")}
     cell = page.get_by_role("gridcell", name=id)
@@ -239,7 +239,7 @@ def test_messages_that_callbacks_did_not_get_are_counted(node: tuple[FakeManager
     """A resource is open although its callback fails."""
     page.goto(node[1])
     page.get_by_text(
-        "Messages at a since it started: 3 failed in a callback, 1 came when the lease was over"
+        "Messages at a since it started: 3 failed in a callback, 1 arrived after the lease expired"
     ).wait_for()
 
 
@@ -320,7 +320,7 @@ def test_a_token_is_asked_for_once(tmp_path: Path, page: Any) -> None:
         page.goto(url)
         page.get_by_role("textbox", name="Token").fill("wrong")
         page.keyboard.press("Enter")
-        page.get_by_text("has refused that token").wait_for()
+        page.get_by_text("rejected that token").wait_for()
         page.get_by_role("textbox", name="Token").fill("right")
         page.keyboard.press("Enter")
         page.get_by_role("row", name="btc").wait_for()

@@ -58,7 +58,7 @@ def test_a_drained_node_goes_on_without_its_resources(tmp_path: Path):
 
         said = told(scene, "drain", "b", "--timeout", "60")
 
-        assert "b holds nothing" in said
+        assert "b is drained and cordoned" in said
         assert has_loads(scene, {"a": 45, "b": 0, "c": 45})
         assert scene.cluster["b"].running
         with urlopen(f"{scene.cluster.admins['b']}/readyz", timeout=PATIENCE_S) as ready:
@@ -81,8 +81,8 @@ def test_a_drain_names_what_a_handler_does_not_let_go_of(tmp_path: Path):
         took_s = time.monotonic() - began_s
 
         assert answer.exit_code == Exit.TIMEOUT
-        assert "b still holds 1 resource; the drain goes on:\n  s" in answer.stderr
-        assert "b cannot close it: its handler does not end" in answer.stderr
+        assert "b still holds 1 resource; the drain continues:\n  s" in answer.stderr
+        assert "b cannot close it: the handler is still running" in answer.stderr
         assert 5 <= took_s < PATIENCE_S
         assert scene.held_by("b") == []
 
@@ -99,7 +99,7 @@ def test_a_stop_moves_what_the_plan_named(tmp_path: Path):
         assert has_loads(scene, {name: SHARE + count for name, count in plan["to"].items()})
         refused = scene.cluster["b"].cli("plan", "--without", "b")
         assert refused.exit_code == Exit.UNSAFE
-        assert "no majority would be left" in refused.stdout
+        assert "quorum would be lost" in refused.stdout
         scene.verify()
 
 

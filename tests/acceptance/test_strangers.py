@@ -21,7 +21,7 @@ def refusals(scene: Scene, name: str, other: str) -> list[str]:
     return [
         line
         for line in scene.cluster[name].log().splitlines()
-        if f"refused {other!r}" in line or f"{other} refuses this node" in line
+        if f"rejected {other!r}" in line or f"{other} rejected this node" in line
     ]
 
 

@@ -94,8 +94,8 @@ def test_a_certificate_that_expired_and_one_of_another_ca_do_not_get_in_until_th
             scene.settle("ab", killed_s)
             started_s = scene.cluster.start("c")
             for name in "ab":
-                wait_until(lambda name=name, found=found: lines(scene.cluster[name], f"refused 'c'.*{found}"))
-                wait_until(lambda name=name, told=told: lines(scene.cluster["c"], f"{name} refuses this node: {told}"))
+                wait_until(lambda name=name, found=found: lines(scene.cluster[name], f"rejected 'c'.*{found}"))
+                wait_until(lambda name=name, told=told: lines(scene.cluster["c"], f"{name} rejected this node: {told}"))
             scene.witness.watch(LEASE_TTL_S)
 
             assert scene.diary.stays(since_s=started_s, nodes="c") == []
@@ -103,8 +103,8 @@ def test_a_certificate_that_expired_and_one_of_another_ca_do_not_get_in_until_th
             assert "this node's certificate" in problem(scene.cluster["c"])
             for name in "ab":
                 assert found in problem(scene.cluster[name])
-                assert len(lines(scene.cluster[name], f"refused 'c'.*{found}")) == 1
-                assert len(lines(scene.cluster["c"], f"{name} refuses this node: {told}")) == 1
+                assert len(lines(scene.cluster[name], f"rejected 'c'.*{found}")) == 1
+                assert len(lines(scene.cluster["c"], f"{name} rejected this node: {told}")) == 1
 
             make("node", "c", "--force", at=certificates)
             scene.settle("abc", started_s)
@@ -120,11 +120,11 @@ def test_certificates_are_renewed_under_nodes_that_run(tmp_path: Path) -> None:
         settled_s = time.monotonic()
         old = {name: serial(certificates / f"{name}.pem") for name in "abc"}
         for name in "abc":
-            wait_until(lambda name=name: lines(scene.cluster[name], f"this node shows certificate {old[name]}"))
+            wait_until(lambda name=name: lines(scene.cluster[name], f"this node uses certificate {old[name]}"))
             make("node", name, "--force", at=certificates)
         new = {name: serial(certificates / f"{name}.pem") for name in "abc"}
         for name in "abc":
-            wait_until(lambda name=name: lines(scene.cluster[name], f"this node shows certificate {new[name]}"))
+            wait_until(lambda name=name: lines(scene.cluster[name], f"this node uses certificate {new[name]}"))
         scene.witness.watch(LEASE_TTL_S)
         assert scene.diary.ended(settled_s) == []
 
@@ -135,8 +135,8 @@ def test_certificates_are_renewed_under_nodes_that_run(tmp_path: Path) -> None:
 
         # It is settled once the leader has it; it may be linked with the other one a moment later.
         for name in "ab":
-            wait_until(lambda name=name: lines(scene.cluster[name], f"c shows certificate {new['c']}"))
-            wait_until(lambda name=name: lines(scene.cluster["c"], f"{name} shows certificate {new[name]}"))
+            wait_until(lambda name=name: lines(scene.cluster[name], f"c presented certificate {new['c']}"))
+            wait_until(lambda name=name: lines(scene.cluster["c"], f"{name} presented certificate {new[name]}"))
         scene.verify()
 
 

@@ -81,7 +81,7 @@ def test_a_cluster_of_a_release_is_upgraded_goes_back_and_is_upgraded_for_good(r
         upgrade.start("b", old=True)
         upgrade.start("b", "c")
         upgrade.wait_told(
-            "a", f"protocol {old} is in force\nprotocol {PROTOCOL} waits: all nodes must have been able to apply it"
+            "a", f"protocol {old} is active\nprotocol {PROTOCOL} is pending: all nodes must have supported it"
         )
         upgrade.start("a", "b", "c", old=True)
         upgrade.start("a", "b", "c")
@@ -92,7 +92,7 @@ def test_a_cluster_of_a_release_is_upgraded_goes_back_and_is_upgraded_for_good(r
 
         assert too_early.exit_code == 5
         assert f"c speaks protocol {old}: install a newer pydrm there" in too_early.stderr
-        assert (finished.exit_code, finished.stdout) == (0, f"protocol {PROTOCOL} is in force\n")
+        assert (finished.exit_code, finished.stdout) == (0, f"protocol {PROTOCOL} is active\n")
         assert scene.diary.ended(finished_s) == []
         scene.verify()
 

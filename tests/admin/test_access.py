@@ -114,7 +114,7 @@ def test_with_tls_a_certificate_of_the_cluster_will_do_and_so_will_a_token(
             Client(url, tls_ca=ca).status()
         with pytest.raises(Unavailable, match="PYDRM_TLS_CA must name"):
             Client(url, token_file=tokens).status()
-        with pytest.raises(Unavailable, match="if it expects TLS, write https://"):
+        with pytest.raises(Unavailable, match="if it expects TLS, use https://"):
             Client(url.replace("https", "http"), token_file=tokens).status()
 
 
@@ -125,7 +125,7 @@ def test_a_certificate_of_another_cluster_is_none(certificates: Certificates, tm
     certificates.make("foreign", of="a", by=Authority.make("orders", days=5))
 
     with served(FakeManager(), **tls(certificates, "a")) as url:
-        with pytest.raises(ConfigurationError, match="does not know this client"):
+        with pytest.raises(ConfigurationError, match="rejected this client's credentials"):
             Client(url, **tls(certificates, "staging")).status()
         with pytest.raises(Unavailable):
             Client(url, **tls(certificates, "foreign")).status()

@@ -222,7 +222,7 @@ def test_a_second_node_on_a_data_directory_in_use_names_the_first(node: Node) ->
     )
 
     assert second.returncode == Exit.INVALID
-    assert f"data is in use by process {first.pid}; give each node a directory of its own" in second.stderr
+    assert f"data is in use by process {first.pid}; give each node its own directory" in second.stderr
     assert "Traceback" not in second.stderr
     assert [shown["state"] for shown in node.ask("resources")] == ["open"]
 

@@ -70,7 +70,7 @@ DAMAGE: dict[str, tuple[Callable[[State], Any], str]] = {
     "under another key": (lambda s: s.assignments.put(("r9", 0), s.assignments["r1", 0]), "under another key"),
     "following without removal": (
         lambda s: s.records.put("r1", replace(s.records["r1"], following=s.records["r1"].definition)),
-        "has a following definition and is held",
+        "has a pending definition and is held",
     ),
     "a digest that missed a record": (lambda s: dict.pop(s.nodes, "b"), "the digest of nodes"),
     "an index that missed a change": (lambda s: s.index.moving.clear(), "index.moving is {}"),
@@ -80,7 +80,7 @@ DAMAGE: dict[str, tuple[Callable[[State], Any], str]] = {
     ),
     "an end that was not noted": (
         lambda s: s.nodes.put("a", replace(s.nodes["a"], state=NodeState.LEFT)),
-        "has ended and is not noted as dead",
+        "has ended and is not marked as dead",
     ),
     "a living one that is noted as dead": (lambda s: s.index.ended(("a", 1)), "index.dead has ('a', 1)"),
     "a permit that was not counted": (lambda s: s.index.permits.clear(), "index.permits is {}, should be {'g': 1}"),
@@ -89,7 +89,7 @@ DAMAGE: dict[str, tuple[Callable[[State], Any], str]] = {
     "a budget of nothing": (lambda s: s.budgets.put("g", Budget("g")), "has a budget without limits and holdbacks"),
     "a holdback that others outlast": (
         lambda s: s.budgets.put("g", Budget("g", holdbacks=(Holdback(1, 1000), Holdback(2, 1000)))),
-        "some of which end before others for certain",
+        "has redundant cooldowns",
     ),
     "a holdback to come": (
         lambda s: s.budgets.put("g", Budget("g", holdbacks=(Holdback(999, 1000),))),

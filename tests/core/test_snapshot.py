@@ -128,11 +128,11 @@ def test_a_restored_state_takes_resources_from_dead_incarnations_too():
 WRONG: dict[str, tuple[Callable[[Chunks], object], str]] = {
     "a record missing": (lambda c: c[Section.RECORDS].pop(), "is assigned and not defined"),
     "an answer missing": (lambda c: c[Section.ANSWERS].pop(), "answers were read"),
-    "a node twice": (lambda c: c[Section.NODES].append(c[Section.NODES][0]), "node a is there twice"),
-    "a record twice": (lambda c: c[Section.RECORDS].append(c[Section.RECORDS][0]), "is there twice"),
-    "an assignment twice": (lambda c: c[Section.ASSIGNMENTS].append(c[Section.ASSIGNMENTS][0]), "is there twice"),
+    "a node twice": (lambda c: c[Section.NODES].append(c[Section.NODES][0]), "node a occurs twice"),
+    "a record twice": (lambda c: c[Section.RECORDS].append(c[Section.RECORDS][0]), "occurs twice"),
+    "an assignment twice": (lambda c: c[Section.ASSIGNMENTS].append(c[Section.ASSIGNMENTS][0]), "occurs twice"),
     "a floor twice": (lambda c: c[Section.FLOORS].append(c[Section.FLOORS][0]), "the floor of"),
-    "an answer twice": (lambda c: c[Section.ANSWERS].append(c[Section.ANSWERS][0]), "the answer to request"),
+    "an answer twice": (lambda c: c[Section.ANSWERS].append(c[Section.ANSWERS][0]), "the result of request"),
     "an audit entry twice": (lambda c: c[Section.AUDIT].append(c[Section.AUDIT][0]), "audit entry 1"),
     "a budget twice": (lambda c: c[Section.BUDGETS].append(c[Section.BUDGETS][0]), "the budget of"),
     "an assignment of nothing": (
@@ -141,7 +141,7 @@ WRONG: dict[str, tuple[Callable[[Chunks], object], str]] = {
     ),
     "another node": (
         lambda c: c[Section.NODES].insert(0, replace(c[Section.NODES].pop(0), nonce="x")),
-        "the nodes are not those",
+        "the nodes do not match their digest",
     ),
 }
 
@@ -166,7 +166,7 @@ def test_a_token_that_is_there_twice_is_refused():
 
     items[Section.ASSIGNMENTS] = [one, replace(other, holder=one.holder)]
 
-    with pytest.raises(ValueError, match="token or ticket is there twice"):
+    with pytest.raises(ValueError, match="token or ticket occurs twice"):
         restore(head, items)
 
 
@@ -175,7 +175,7 @@ def test_a_holder_that_never_joined_is_refused():
     head, items = sections(cluster("a", resources=["r1"]).state)
     items[Section.NODES].clear()
 
-    with pytest.raises(ValueError, match="r1 is held by a, which is not there"):
+    with pytest.raises(ValueError, match="r1 is held by a, which does not exist"):
         restore(head, items)
 
 
@@ -188,7 +188,7 @@ def test_damage_that_restoring_does_not_look_for_is_found_by_verify():
 
     state = restore(head, items | {Section.ASSIGNMENTS: [one, other]})
 
-    assert verify(state) == ["the digest of assignments does not follow from its records"]
+    assert verify(state) == ["the digest of assignments does not match its records"]
     assert verify(restore(replace(head, next_number=1), items)) != []
 
 

@@ -117,7 +117,7 @@ def test_what_an_app_registers_as_a_handler_is_a_kind_too() -> None:
     ("hold_it", "broken"),
     [
         (never_closing, "released"),
-        (never_noticing, "still says that it is open"),
+        (never_noticing, "still reported open"),
         (too_sure, "does not see it"),
     ],
 )

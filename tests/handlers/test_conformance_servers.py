@@ -130,7 +130,7 @@ def test_a_kind_that_goes_on_delivering_is_found_out(monkeypatch: pytest.MonkeyP
     with Ports() as ports:
         counterpart = Polled(ports.reserve())
         kind = Careless(counterpart.port)
-        with pytest.raises(AssertionError, match="it was released, and the counterpart still has it"):
+        with pytest.raises(AssertionError, match="the resource was released, but is still open on the server"):
             asyncio.run(check_kind(kind, Resource("r", kind="careless"), counterpart))
 
 

@@ -252,7 +252,7 @@ def test_resources_whose_url_is_the_same_secret_wait_together(monkeypatch: pytes
             await until(lambda: held_back(drm) == {"{env:FEED_URL}"})
 
             await drm.add(polled(at, "second", url="{env:FEED_URL}?page=2"))
-            await until(lambda: "held back" in drm.resources()[1]["detail"])
+            await until(lambda: "cooldown" in drm.resources()[1]["detail"])
 
             assert len(at.asked) == 1
 

@@ -57,7 +57,7 @@ def test_an_admin_port_that_is_in_use_is_an_error_of_the_start():
     async def program(port: int) -> None:
         address = f"127.0.0.1:{port}"
         async with ResourceManager.load(cluster="orders", node="a", admin=address):
-            with pytest.raises(ConfigurationError, match=f"cannot listen at {address}"):
+            with pytest.raises(ConfigurationError, match=f"cannot listen on {address}"):
                 await ResourceManager.load(cluster="orders", node="b", admin=address).start()
 
     with Ports() as ports:

@@ -434,7 +434,7 @@ def test_an_invalid_handler_is_refused_when_it_is_registered() -> None:
 
     with pytest.raises(ConfigurationError, match="must be async"):
         drm.handler("mqtt", lambda hold: None)
-    with pytest.raises(ConfigurationError, match="has a handler already"):
+    with pytest.raises(ConfigurationError, match="already has a handler"):
         drm.handler("websocket", idle_function)
 
 

@@ -214,7 +214,7 @@ def test_a_full_disk_turns_livez_red_and_is_one_line_without_logging(tmp_path: P
 
     assert "File too large" in ran.stdout
     [line] = ran.stderr.splitlines()
-    assert line.startswith("node a stops: writing to data failed: [Errno 27] File too large")
+    assert line.startswith("node a is stopping: writing to data failed: [Errno 27] File too large")
 
 
 IDLE = """

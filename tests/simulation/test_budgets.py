@@ -194,7 +194,7 @@ def test_what_does_not_fit_into_drain_timeout_is_named(caplog: pytest.LogCapture
     cluster.run(25.0)
 
     [line] = [record.getMessage() for record in caplog.records if "are not handed over" in record.getMessage()]
-    assert re.search(r"drain_timeout is over, and the rest would take \d+ s more: r\d+, r\d+", line)
+    assert re.search(r"drain_timeout elapsed, and the rest would take \d+ s more: r\d+, r\d+", line)
 
 
 def test_webhooks_of_a_group_are_called_no_more_often_than_its_rate_allows_whoever_is_cut_off() -> None:

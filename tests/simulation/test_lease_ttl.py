@@ -88,5 +88,5 @@ def test_a_node_whose_file_has_another_length_joins_with_that_of_the_cluster(cap
     cluster.run(10 * TTL_S)
 
     assert len(cluster.third_party.held()) == 8
-    assert "lease_ttl is 2 s in this cluster; the 20 s in the configuration of w1 do not count" in caplog.text
+    assert "lease_ttl is 2 s in this cluster; ignoring the 20 s in the configuration of w1" in caplog.text
     assert cluster.verify() == []

@@ -94,8 +94,8 @@ def test_a_node_that_has_what_the_majority_has_lost_stops_and_says_what_happened
     cluster.run(2.0)
 
     failure = str(cluster.nodes["a"].failure)
-    assert "the voters that have a majority now lack what this node has acknowledged" in failure
-    assert "To go on with their data, stop a, empty its directory, start it, and run: pydrm nodes replace a" in failure
+    assert "the current quorum lacks entries that this node has acknowledged" in failure
+    assert "To keep their data, stop a, empty its directory, start it, and run: pydrm nodes replace a" in failure
 
 
 def test_the_named_way_out_gives_the_voter_its_vote_back():

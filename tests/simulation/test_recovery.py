@@ -119,7 +119,7 @@ def test_while_nothing_is_assigned_the_status_says_so_and_what_ends_it(cluster: 
     cluster.run(TTL_S)
 
     assert problems["c"].startswith(
-        "recovered as a new cluster: no resource gets a holder or is moved until c has led for 2 s; that ends by itself"
+        "recovered as a new cluster: no resource gets a holder or is moved until c has led for 2 s; no action is needed"
     )
     assert "recovered as a new cluster" in problems["a"]
     assert held_on(cluster, "c") + held_on(cluster, "a") == RESOURCES

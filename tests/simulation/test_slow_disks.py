@@ -63,10 +63,10 @@ def test_a_sync_that_does_not_end_is_warned_of(caplog: pytest.LogCaptureFixture)
     cluster.run(30.0)
 
     [warning] = [text for text in caplog.messages if "is slow" in text]
-    assert "a sync has not ended for 1." in warning
+    assert "a sync has been running for 1." in warning
     manager = cluster.nodes[slow].manager
     assert manager is not None
-    assert "a sync has not ended" in manager.status()["problem"]
+    assert "a sync has been running" in manager.status()["problem"]
     assert cluster.verify() == []
 
 

@@ -29,11 +29,11 @@ def test_the_other_nodes_tell_the_move_log_of_a_kill(caplog: pytest.LogCaptureFi
     cluster.kill(killed)
     cluster.run(TTL_S + 1)
 
-    assert f"the lease of {killed} ended without renewal" in caplog.text
+    assert f"the lease of {killed} expired" in caplog.text
     others = [record for record in caplog.records if getattr(record, "node", "") not in ("", killed)]
     taken = [record for record in others if record.event_name == "resource.taken_over"]  # type: ignore[attr-defined]
     opened = [record for record in others if record.event_name == "resource.opened"]  # type: ignore[attr-defined]
-    assert all(f"from {killed}, whose lease was over" in record.getMessage() for record in taken)
+    assert all(f"from {killed}, whose lease expired" in record.getMessage() for record in taken)
     assert sum(getattr(record, "count", 1) for record in taken) == 3
     assert sum(getattr(record, "count", 1) for record in opened) == 3
     # One line on each node, however many resources it has taken over.
@@ -50,7 +50,7 @@ def test_a_node_that_stops_tells_who_has_its_resources(caplog: pytest.LogCapture
 
     [(_, text)] = [line for line in told(caplog.records, "b") if line[0] == "resource.handed_over"]
     [record] = [it for it in caplog.records if getattr(it, "event_name", "") == "resource.handed_over"]
-    assert text.startswith(f"handed {resource} over to {holder(cluster, resource)}, because this node stops")
+    assert text.startswith(f"handed {resource} over to {holder(cluster, resource)}, because this node is stopping")
     assert record.resource == resource  # type: ignore[attr-defined]
 
 

@@ -66,7 +66,7 @@ def test_a_resource_that_ends_its_holders_is_named_until_it_is_paused(caplog: py
         cluster.run_supervised(25)
 
         named = [record.getMessage() for record in caplog.records if "right after" in record.getMessage()]
-        assert "each time right after they were given report. If that ends the processes" in named[-1]
+        assert "each time right after they were given report. If that crashes the processes" in named[-1]
         assert "pydrm pause report" in problem(cluster)
         pause(cluster, "report")
         cluster.run_supervised(10)

@@ -115,8 +115,8 @@ def test_it_objects_to_a_late_answer_to_somebody_who_is_not_the_holder_any_more(
     stage.run(5.0)
 
     assert len(stage.third_party.violations) == 2
-    assert "a opens r under token 1 after b did so under 2" in stage.third_party.violations[0]
-    assert "r is held by b under 2 and a under 1" in stage.third_party.violations[1]
+    assert "a opens r with token 1 after b used token 2" in stage.third_party.violations[0]
+    assert "r is held by b (token 2) and a (token 1)" in stage.third_party.violations[1]
 
 
 def test_it_excuses_a_process_that_was_stopped_meanwhile_until_it_has_had_a_moment():

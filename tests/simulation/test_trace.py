@@ -61,10 +61,10 @@ def test_it_does_not_matter_what_time_it_is(monkeypatch: pytest.MonkeyPatch):
         ("slow", ("a", "b", 0.5), "slow a -> b: 0.500 s"),
         ("reset", "ab", "reset a - b"),
         ("heal", "", "heal"),
-        ("third_party_refuses", "", "the third party refuses"),
+        ("third_party_refuses", "", "the third party refuses connections"),
         ("third_party_stalls", "", "the third party stalls"),
         ("third_party_answers_late", (3.0,), "the third party is up to 3.000 s late"),
-        ("third_party_works", "", "the third party works"),
+        ("third_party_works", "", "the third party recovers"),
     ],
 )
 def test_the_trace_tells_what_was_done(verb: str, arguments: tuple[object, ...], line: str):

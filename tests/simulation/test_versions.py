@@ -296,7 +296,7 @@ def test_an_old_node_that_is_started_after_the_raise_stops_and_says_what_to_do()
     cluster.start("c", OLD)
     cluster.run(3.0)
 
-    stopped_as_outdated(cluster, "c", "and this pydrm can apply no more than protocol 3; start a newer pydrm here")
+    stopped_as_outdated(cluster, "c", "and this pydrm supports only up to protocol 3; start a newer pydrm here")
     assert opened_by(cluster, "c") == opened
     cluster.start("c", new())
     cluster.settle()
@@ -325,7 +325,7 @@ def test_an_old_node_learns_of_the_raise(how: str):
     cluster.start("c", OLD)
     cluster.run(3.0)
 
-    words = "protocol 4 is in force" if how == "by the log" else "is of protocol 4"
+    words = "protocol 4 is active" if how == "by the log" else "uses protocol 4"
     stopped_as_outdated(cluster, "c", words)
     assert cluster.verify() == []
 
@@ -353,7 +353,7 @@ def test_were_it_to_take_effect_the_old_nodes_would_stop_and_say_so(monkeypatch:
     cluster.run(4.0 + WAIT_S)
 
     assert protocols(cluster) == {4}
-    stopped_as_outdated(cluster, "c", "protocol 4 is in force, and this pydrm can apply no more than protocol 3")
+    stopped_as_outdated(cluster, "c", "protocol 4 is active, and this pydrm supports only up to protocol 3")
     assert len(cluster.third_party.held()) == 9
     assert cluster.verify() == []
     cluster.start("c", new())

@@ -190,11 +190,11 @@ def test_a_plugin_that_does_as_it_should_passes() -> None:
 @pytest.mark.parametrize(
     ("plugin", "broken"),
     [
-        (Ashamed, "the counterpart is away, and what came from it is removed"),
-        (Frugal, "the list has changed, and that is not brought"),
-        (Untidy, "it was released, and something of it is still open"),
-        (Careless, "not all of the list is brought"),
-        (Brave, "the counterpart is away, and it still says that it is open"),
+        (Ashamed, "resources were removed while the server was down"),
+        (Frugal, "a change to the list was not applied"),
+        (Untidy, "the source was released, but still has an open connection"),
+        (Careless, "the resources do not match the list"),
+        (Brave, "the server is down, but the source is still reported open"),
     ],
 )
 def test_a_plugin_that_breaks_a_promise_is_found_out(

@@ -308,9 +308,9 @@ def test_a_name_is_given_once() -> None:
     drm = manager()
     drm.source("customers", Customers)
 
-    with pytest.raises(ConfigurationError, match="has a handler already"):
+    with pytest.raises(ConfigurationError, match="already has a handler"):
         drm.source("customers", Customers)
-    with pytest.raises(ConfigurationError, match="has a handler already"):
+    with pytest.raises(ConfigurationError, match="already has a handler"):
         drm.source("http", Customers)
 
 

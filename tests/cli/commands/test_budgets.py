@@ -67,7 +67,7 @@ def test_json_is_the_answer_of_the_node_and_nothing_else(capsys: pytest.CaptureF
 @pytest.mark.parametrize(
     ("arguments", "code", "words"),
     [
-        (["set", "g"], Exit.INVALID, "a budget needs a limit"),
+        (["set", "g"], Exit.INVALID, "a budget needs at least one limit"),
         (["set", "g", "--connections", "0"], Exit.INVALID, "connections: must be a whole number from 1"),
         (["set", "g", "--requests-per-second", "-1"], Exit.INVALID, "requests_per_second: must be a number above 0"),
         (["remove", "g"], Exit.CONFLICT, "'g' has no budget"),

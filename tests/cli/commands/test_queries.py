@@ -228,7 +228,7 @@ def test_ids_that_look_alike_are_pointed_out(tmp_path: Path, capsys: pytest.Capt
 
     shown = capsys.readouterr()
     assert shown.out == "added 3 resources\n"
-    assert "'r1 ' and 'r1' look alike, and are two resources\n" in shown.err
+    assert "'r1 ' and 'r1' look alike but are different resources\n" in shown.err
 
 
 def test_a_big_file_is_checked_as_a_whole_and_added_in_parts(
@@ -285,7 +285,7 @@ def test_a_node_that_is_not_there_is_unreachable(unanswered: str, capsys: pytest
     assert main(["status", "--admin", unanswered]) == Exit.UNREACHABLE
     error = capsys.readouterr().err
     assert unanswered in error
-    assert "if it runs and its setting `admin` has this address" in error
+    assert "that its `admin` setting has this address" in error
 
 
 def test_a_node_that_hangs_is_a_timeout(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:

@@ -78,7 +78,7 @@ def test_the_directory_of_a_running_node_is_refused(directory: Path, capsys: pyt
 def test_a_missing_directory_is_refused_and_not_made(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["recover", "--force-new-cluster", str(tmp_path / "nothing")]) == Exit.INVALID
 
-    assert capsys.readouterr().err == f"pydrm recover: there is no node's data in {tmp_path / 'nothing'}\n"
+    assert capsys.readouterr().err == f"pydrm recover: there is no node data in {tmp_path / 'nothing'}\n"
     assert list(tmp_path.iterdir()) == []
 
 

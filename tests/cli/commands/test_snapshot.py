@@ -126,7 +126,7 @@ def test_a_snapshot_with_a_wrong_digest_is_not_good(
     if what == "records":
         house.state.records.digest += 1
         bad = write(directory, house.state, 10)
-        problem = f"the digest of {Section.RECORDS.value} does not follow from its records"
+        problem = f"the digest of {Section.RECORDS.value} does not match its records"
     else:
         bad = write(directory, house.state, 10, digest="0" * 32)
         problem = "state digest mismatch"

@@ -166,7 +166,7 @@ def test_a_connection_is_replaced_before_the_third_party_would_end_it() -> None:
         await until(lambda: len(closes) == 2)
         assert [detail for _, detail in held.told[:2]] == [
             "",
-            "another connection: the previous connection was open for 0 s",
+            "reconnecting: the previous connection was open for 0 s",
         ]
 
     asyncio.run(held_at(behave, scene, max_age=0.1))

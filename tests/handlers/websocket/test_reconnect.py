@@ -81,7 +81,7 @@ def test_a_callback_that_raises_reconnect_has_the_connection_closed_and_another_
         assert feed.connects == 2
         assert held.told[:3] == [
             (Condition.OPEN, ""),
-            (Condition.OPENING, "another connection: listen key expired"),
+            (Condition.OPENING, "reconnecting: listen key expired"),
             (Condition.OPEN, ""),
         ]
 

@@ -68,7 +68,7 @@ def test_a_node_that_does_not_run_gets_no_vote(cluster: SimulatedCluster):
     """The error tells how to start it."""
     answer = ask(cluster, "a", lambda drm: drm.voters.add("d"))
 
-    assert answer.startswith("not-found: d is not linked with a: start it, with the same cluster")
+    assert answer.startswith("not-found: d is not connected to a: start it, with the same cluster")
 
 
 def test_a_worker_gets_no_vote(cluster: SimulatedCluster):
@@ -81,7 +81,7 @@ def test_a_worker_gets_no_vote(cluster: SimulatedCluster):
 def test_a_node_without_a_vote_cannot_lose_one(cluster: SimulatedCluster):
     answer = ask(cluster, "a", lambda drm: drm.voters.remove("w1"))
 
-    assert answer == "not-found: w1 is no voter; the voters are a, b, c"
+    assert answer == "not-found: w1 is not a voter; the voters are a, b, c"
 
 
 def test_a_worker_that_has_left_is_forgotten_rather_than_removed(cluster: SimulatedCluster):
@@ -99,7 +99,7 @@ def test_the_last_vote_cannot_be_taken():
 
         answer = ask(cluster, "a", lambda drm: drm.voters.remove("a"))
 
-    assert answer == "invalid: the cluster refused: a is the last voter"
+    assert answer == "invalid: the cluster rejected the request: a is the last voter"
 
 
 def test_without_a_majority_nothing_is_changed(cluster: SimulatedCluster):

@@ -73,7 +73,7 @@ def test_a_feared_resource_waits_while_a_majority_depends_on_its_holder():
 
     waits = built.state.assignments["deadly", 0]
     assert waits.holder is None
-    assert "ended 5 times right after they were given it. It waits for more voters" in Unassigned(built.state).why(
+    assert "went down 5 times right after receiving it. It waits for more voters" in Unassigned(built.state).why(
         "deadly"
     )
     built.settle()
