@@ -12,7 +12,7 @@ from pydrm.admin.bodies import PART_MAX, Ids, Pause, Reconnection, Release, Send
 from pydrm.core.state.records.resource import Resource, changed_fields
 from pydrm.errors import ClusterRefused, ConfigurationError
 from pydrm.system.incremental_free import free_in_parts
-from pydrm.text.confusables import remark_on_id
+from pydrm.text.confusables import lookalike_warning
 
 __all__ = ["ROUTES"]
 
@@ -142,7 +142,7 @@ async def _added(request: web.Request, resources: Sequence[Resource]) -> dict[st
     for number, resource in enumerate(resources, 1):
         if number % PART_MAX == 0:
             await asyncio.sleep(0)
-        if remark := remark_on_id(resource.id, lambda id: request.app[MANAGER].get(id) is not None):
+        if remark := lookalike_warning(resource.id, lambda id: request.app[MANAGER].get(id) is not None):
             remarks.append(remark)
     return {"added": len(resources), "remarks": remarks} if remarks else {"added": len(resources)}
 

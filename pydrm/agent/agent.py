@@ -216,7 +216,7 @@ class Agent:
         self._may_open = False
         self._cut_all()
 
-    def cut_what_is_over(self) -> None:
+    def cut_expired(self) -> None:
         """
         Force-close the handles whose lease has expired. The watchdog calls this without waiting for the supervisor.
         """

@@ -19,7 +19,7 @@ from pydrm.cli.output.progress import Progress
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource
 from pydrm.text.escaping import one_line
-from pydrm.text.parsing import as_utf8, typed_oddity
+from pydrm.text.parsing import as_utf8, typo_hint
 
 _decoder = json.JSONDecoder()
 _WHITE_SPACE = " \t\n"
@@ -152,7 +152,7 @@ def _cause(text: str, error: json.JSONDecodeError) -> str:
     if before.endswith(",") and text[error.pos : error.pos + 1] in ("}", "]"):
         return f"trailing comma before {text[error.pos]}"
     line = text[text.rfind("\n", 0, error.pos) + 1 :].partition("\n")[0]
-    return typed_oddity(line, is_json=True) or error.msg
+    return typo_hint(line, is_json=True) or error.msg
 
 
 def _invalid(name: str, line: int, why: str) -> Failed:

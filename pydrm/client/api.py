@@ -184,15 +184,19 @@ class Webhooks:
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
 
-    def failed(self, resource: str | None = None) -> list[FailedDelivery]:
+    def failed(self, resource: str | Resource | None = None) -> list[FailedDelivery]:
         """Return the failed deliveries of the webhook *resource*, or of all webhooks, oldest first."""
         from pydrm.results import FailedDelivery
 
-        query = f"?resource={quote(resource, safe='')}" if resource is not None else ""
+        query = f"?resource={quote(id_of(resource), safe='')}" if resource is not None else ""
         return [FailedDelivery(**row) for row in self._nodes.get(f"/v1/webhooks/failed{query}")]
 
     def replay(
-        self, resource: str | None = None, *, event_ids: Sequence[str] | None = None, timeout: Timeout = OF_CLIENT
+        self,
+        resource: str | Resource | None = None,
+        *,
+        event_ids: Sequence[str] | None = None,
+        timeout: Timeout = OF_CLIENT,
     ) -> int:
         """
         Retry the failed deliveries of the webhook *resource*, or of all webhooks, and return how many there are.
@@ -203,7 +207,8 @@ class Webhooks:
         Raises:
             Unavailable: No quorum before the timeout. Some deliveries may still be replayed; retry the call.
         """
-        body = {"resource": resource, "event_ids": None if event_ids is None else list(event_ids)}
+        id = None if resource is None else id_of(resource)
+        body = {"resource": id, "event_ids": None if event_ids is None else list(event_ids)}
         response = self._nodes.post("/v1/webhooks/replay", body, timeout, may_repeat=False)
         return int(response.value["replayed"])
 

@@ -127,7 +127,7 @@ def is_confirmation(request: bytes) -> bool:
     return request[:2] == _CONFIRMATION
 
 
-def is_participants(request: bytes) -> bool:
+def has_no_id(request: bytes) -> bool:
     """Return whether an encoded request has no id. Such requests are internal, and the lease may depend on them."""
     return request[2:3] == b"\xc0"
 

@@ -10,7 +10,7 @@ from shlex import quote
 
 import msgspec
 
-from pydrm.core.decide.placement.isolation import is_feared, suspected
+from pydrm.core.decide.placement.isolation import is_confirmed_suspect, suspected
 from pydrm.core.state.state import State
 
 
@@ -39,7 +39,7 @@ class Suspicion(msgspec.Struct, frozen=True):
 
 def suspicion(state: State) -> Suspicion | None:
     """Return the resources that are a more likely cause of crashes than their holders, if any. Thread-safe."""
-    feared = [one for one in suspected(state) if is_feared(one)]
+    feared = [one for one in suspected(state) if is_confirmed_suspect(one)]
     if not feared:
         return None
     nodes = tuple(sorted({name for one in feared for name in one.nodes}))

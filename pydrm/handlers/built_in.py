@@ -54,7 +54,7 @@ class BuiltIn:
         kinds.offer("redis_stream", self._redis_stream)
         kinds.offer("webhook", lambda: self.webhook)
 
-    def count_anew(self) -> None:
+    def reset_counts(self) -> None:
         """Reset all counters."""
         self.counts.reset()
 

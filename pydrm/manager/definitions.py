@@ -22,7 +22,7 @@ from pydrm.handlers.fields.reader import COMMON_FIELDS
 from pydrm.handlers.fields.template import names_in
 from pydrm.kinds.described import DescribedResource
 from pydrm.system.log import event, get_logger
-from pydrm.text.confusables import remark_on_id
+from pydrm.text.confusables import lookalike_warning
 from pydrm.text.doc_pages import see
 from pydrm.text.parsing import duration_s, whole
 
@@ -102,7 +102,7 @@ class DefinitionBuilder:
             message = "has characters that older nodes reject; `pydrm upgrade` shows when all nodes support them"
             raise InvalidResource(message, resource=resource.id, field="id")
         if resource.id not in state.records:
-            self._warn_of(remark_on_id(resource.id, state.records.__contains__), resource)
+            self._warn_of(lookalike_warning(resource.id, state.records.__contains__), resource)
 
     def _warn_of(self, remark: str, resource: Resource) -> None:
         """Log the warning *remark* only once, since it may apply to thousands of resources."""
@@ -146,7 +146,7 @@ class DefinitionBuilder:
             definition = self.definition(resource)
             if resource.id in made:
                 raise InvalidResource("is given twice in one call", resource=resource.id, field="id")
-            self._warn_of(remark_on_id(resource.id, made.__contains__), resource)
+            self._warn_of(lookalike_warning(resource.id, made.__contains__), resource)
             made[resource.id] = definition
             # Validating 10,000 resources takes hundreds of milliseconds; let the loop deliver messages meanwhile.
             if number % TURN_DEFINITIONS_MAX == 0:

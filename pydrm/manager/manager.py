@@ -427,7 +427,7 @@ class ResourceManager:
                 self._worker_port.open()
             if self._admin is not None:
                 self._admin.open()
-            self._built_in.count_anew()
+            self._built_in.reset_counts()
             self._process_stops = False
             self._node = RunningNode(config, self._kinds, self._host, self._hold_hooks, self._abilities())
             self._node.start()

@@ -55,7 +55,7 @@ class FileOrigin:
         if options.poll_s == 0:
             raise read.wrong("poll", "must be above 0 for a file source")
         _FileFetcher(read, self._clock, self._readable)
-        read.refuse_others()
+        read.reject_unknown()
         return options
 
     def fetcher(self, hold: Hold) -> Fetcher:

@@ -51,7 +51,7 @@ class PluginOrigin:
         read = FieldReader(resource)
         options = SourceOptions.read(read, poll_s=POLL_S)
         read.field("config", table)
-        read.refuse_others()
+        read.reject_unknown()
         return options
 
     def fetcher(self, hold: Hold) -> Fetcher:

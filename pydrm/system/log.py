@@ -234,7 +234,7 @@ def is_log_written() -> bool:
     return _writer.drained()
 
 
-def write_last_words(message: str, *, timeout_s: float) -> None:
+def log_fatal(message: str, *, timeout_s: float) -> None:
     """
     Write *message* to stderr and log it as CRITICAL, waiting at most *timeout_s*.
 

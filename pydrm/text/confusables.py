@@ -8,7 +8,7 @@ from unicodedata import normalize
 _JOINERS = str.maketrans("", "", "\u200c\u200d")
 
 
-def remark_on_id(id: str, exists: Callable[[str], bool]) -> str:
+def lookalike_warning(id: str, exists: Callable[[str], bool]) -> str:
     """Return a warning if an id that looks like *id* exists, otherwise ""."""
     other = next(filter(exists, _lookalikes(id)), None)
     return "" if other is None else f"{id!r} and {other!r} look alike but are different resources"

@@ -77,13 +77,13 @@ def parse_problem(error: Exception, data: bytes) -> str:
     else:
         return message
     line = "".join(data.decode(errors="replace").splitlines()[number - 1 : number])
-    oddity = typed_oddity(line, is_json=is_json)
+    oddity = typo_hint(line, is_json=is_json)
     if "cannot start any token" in message and line.lstrip(" ").startswith("\t"):
         oddity = "it is indented with a tab, but YAML requires spaces"
     return f"{message}: {oddity}" if oddity else message
 
 
-def typed_oddity(line: str, *, is_json: bool) -> str:
+def typo_hint(line: str, *, is_json: bool) -> str:
     """Return a hint about a hard-to-spot syntax error in *line*, or ""."""
     bare = _QUOTED.sub("", line)
     if bare.lstrip().startswith("```"):

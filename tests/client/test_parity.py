@@ -163,6 +163,12 @@ def test_an_id_of_another_type_is_rejected(api: Any, method: str) -> None:
         getattr(api, method)(7)
 
 
+def test_webhook_methods_read_their_argument_as_an_id(api: Any, resource: Resource) -> None:
+    assert (api.webhooks.failed(resource), api.webhooks.replay(resource)) == ([], 0)
+    with pytest.raises(ConfigurationError, match="must be the id of a resource, not 7"):
+        api.webhooks.failed(7)
+
+
 def test_unknown_resources_and_nodes_are_not_found(api: Any) -> None:
     assert (api.get("missing"), api.history("missing")) == (None, [])
     assert {

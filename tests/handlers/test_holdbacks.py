@@ -407,7 +407,7 @@ def test_a_service_that_works_is_asked_before_others_behind_the_same_gateway_are
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """While nothing is open there, a 503 holds back the whole host, for up to a minute before each that asks."""
-    monkeypatch.setattr(holdbacks, "UNTOLD_FIRST_S", 0.5)
+    monkeypatch.setattr(holdbacks, "DEFAULT_BACKOFF_FIRST_S", 0.5)
 
     async def scene() -> None:
         async with exchange() as at, ResourceManager(cluster="orders", node="a") as drm:

@@ -160,7 +160,7 @@ def token_counter_restarts(patch: pytest.MonkeyPatch) -> None:
 
 def holder_goes_on_after_the_lease(patch: pytest.MonkeyPatch) -> None:
     """Cut nothing on a node whose lease is over."""
-    patch.setattr(Supervisor, "_cut", lambda self, reason: None)
+    patch.setattr(Supervisor, "_cut", lambda self, reason, held=0: None)
     patch.setattr(Watchdog, "look", lambda self: 1.0)
 
 

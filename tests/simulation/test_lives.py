@@ -7,6 +7,7 @@ A few random lives under all faults at once, and the proof that the simulator fi
 from __future__ import annotations
 
 import os
+import re
 
 import pytest
 
@@ -67,8 +68,13 @@ HUNT_FROM = {
     "unusable_entry_counts_as_missing": 1,
     "what_waits_is_overtaken": 3,
 }
+FOUND_AS = {
+    "core_stands_by_its_own_timer": "under an outdated list of voters",
+    "links_outlive_a_snapshot": "with the votes of",
+    "pre_votes_tell_no_commit": "elect no leader",
+}
 HUNT_SEEDS = 120
-IN_TOX = {"everything", "sources", "webhooks"}  # `tox -e simulation` has these
+IN_TOX = {"everything", "growth", "sources", "webhooks"}  # `tox -e simulation` has these
 
 
 @pytest.mark.parametrize("seed", range(FIRST, LAST + 1))
@@ -98,9 +104,13 @@ def test_a_planted_fault_is_found(plant: Plant, monkeypatch: pytest.MonkeyPatch)
     plant(monkeypatch)
 
     profile, first = HUNTED_IN[plant.__name__], HUNT_FROM.get(plant.__name__, 0)
-    found = next((seed for seed in range(first, first + HUNT_SEEDS) if live(seed, profile=profile).violations), None)
+    lives = (live(seed, profile=profile) for seed in range(first, first + HUNT_SEEDS))
+    found = next((life for life in lives if life.violations), None)
 
     assert found is not None
+    # A plant that no longer fits the code would be found, too.
+    assert [line for line in found.violations + found.trace if re.search("TypeError|AttributeError", line)] == []
+    assert any(FOUND_AS.get(plant.__name__, "") in violation for violation in found.violations)
 
 
 def test_a_delay_before_an_expire_is_harmless_as_long_as_it_is_compared(monkeypatch: pytest.MonkeyPatch):

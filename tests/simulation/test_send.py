@@ -137,7 +137,7 @@ def test_a_node_that_has_lost_all_others_says_that_nothing_was_sent(cluster: Sim
 
 @pytest.mark.parametrize("cluster", range(1, 9), indirect=True)
 def test_whatever_happens_delivered_is_written_and_refused_is_not(cluster: SimulatedCluster, lines: Lines):
-    dice = random.Random(cluster.trace[-1])
+    dice = random.Random(cluster.seed)
     names = list(cluster.nodes)
     for step in range(60):
         for _ in range(5):

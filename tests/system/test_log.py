@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from pydrm.system import log
-from pydrm.system.log import begin_queueing, end_queueing, event, get_logger, is_log_written, write_last_words
+from pydrm.system.log import begin_queueing, end_queueing, event, get_logger, is_log_written, log_fatal
 from tests.waiting import PATIENCE_S, wait_until
 
 
@@ -138,7 +138,7 @@ def test_last_words_wait_for_no_handler_that_hangs(
     logging.getLogger("pydrm.log").addHandler(handler)
     handler.free.clear()
     try:
-        write_last_words("this process exits", timeout_s=0.05)
+        log_fatal("this process exits", timeout_s=0.05)
         assert handler.hangs.wait(PATIENCE_S)
         # Before it goes on: then the log's other handlers may write to stderr, too.
         written = capfd.readouterr().err

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from pydrm.text.confusables import remark_on_id
+from pydrm.text.confusables import lookalike_warning
 
 
 @pytest.mark.parametrize(
@@ -17,8 +17,8 @@ from pydrm.text.confusables import remark_on_id
     ],
 )
 def test_ids_that_people_cannot_tell_apart_get_a_remark(id: str, other: str) -> None:
-    assert remark_on_id(id, {other}.__contains__) == f"{id!r} and {other!r} look alike but are different resources"
+    assert lookalike_warning(id, {other}.__contains__) == f"{id!r} and {other!r} look alike but are different resources"
 
 
 def test_other_ids_get_none() -> None:
-    assert remark_on_id("btc", {"btc", "BTC", "btc2"}.__contains__) == ""
+    assert lookalike_warning("btc", {"btc", "BTC", "btc2"}.__contains__) == ""

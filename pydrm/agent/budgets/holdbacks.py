@@ -4,7 +4,7 @@ Cooldowns (holdbacks): periods in which a third party has asked not to be contac
 A cooldown applies on this node immediately, and on the others once they apply the command. The command is retried until
 the cooldown ends.
 
-If the third party doesn't specify a delay, the cooldown lasts `UNTOLD_FIRST_S` and doubles if the rate limit is hit
+If the third party doesn't specify a delay, the cooldown lasts `DEFAULT_BACKOFF_FIRST_S` and doubles if the rate limit is hit
 again soon afterwards. Each node bases this on the latest cooldown, whichever node started it.
 """
 
@@ -30,7 +30,7 @@ from pydrm.system.log import event, get_logger
 logger = get_logger("pydrm.agent.holdbacks")
 
 
-UNTOLD_FIRST_S = 2.0
+DEFAULT_BACKOFF_FIRST_S = 2.0
 DEFAULT_BACKOFF_MAX_S = 60.0
 
 # The maximum jitter, as a fraction of the delay.
@@ -42,7 +42,9 @@ _FORGET_AT = 1000
 
 def default_backoff_s(refusals: int, random: Random) -> float:
     """Return the cooldown to use when no delay was specified, after *refusals* consecutive earlier cooldowns."""
-    return min(UNTOLD_FIRST_S * 2.0 ** min(refusals, 32), DEFAULT_BACKOFF_MAX_S) * (1 + _SPREAD * random.random())
+    return min(DEFAULT_BACKOFF_FIRST_S * 2.0 ** min(refusals, 32), DEFAULT_BACKOFF_MAX_S) * (
+        1 + _SPREAD * random.random()
+    )
 
 
 class _Holdback(msgspec.Struct, frozen=True):
@@ -128,7 +130,7 @@ class Holdbacks:
         if known is not None and 0 < number <= known.number:
             return
         refusals = 0
-        while UNTOLD_FIRST_S * 2.0 ** (refusals + 1) <= min(seconds, DEFAULT_BACKOFF_MAX_S):
+        while DEFAULT_BACKOFF_FIRST_S * 2.0 ** (refusals + 1) <= min(seconds, DEFAULT_BACKOFF_MAX_S):
             refusals += 1
         number = max(number, known.number if known is not None else 0)
         last = _Last(refusals, self._clock.now() + seconds, number)

@@ -22,8 +22,8 @@ from collections.abc import Iterable
 from pydrm.core.codec import (
     encode_entry,
     encode_request,
+    has_no_id,
     is_confirmation,
-    is_participants,
     is_renewal,
     is_voters_change,
     split_entry,
@@ -118,7 +118,7 @@ class Batches:
     def add_forwarded(self, requests: Iterable[bytes]) -> None:
         """Add requests that another node sent to this one, the leader."""
         for request in requests:
-            if is_participants(request):
+            if has_no_id(request):
                 self._urgent.append(request)
             else:
                 self.add((request,))

@@ -26,7 +26,7 @@ from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.engine.runtime.interpreter import GilYield, restore_gc, tune_gc
 from pydrm.system.clock import Clock, Random, SystemClock
 from pydrm.system.debuggers import hide_from_debugger
-from pydrm.system.log import begin_queueing, end_queueing, never_wait, write_last_words
+from pydrm.system.log import begin_queueing, end_queueing, log_fatal, never_wait
 
 # The table takes 8 bytes per descriptor.
 DESCRIPTORS = 16_384
@@ -113,7 +113,7 @@ class SystemHost:
             if next(self._exits):
                 time.sleep(2 * LAST_WORDS_S)
             elif why:
-                write_last_words(why, timeout_s=LAST_WORDS_S)
+                log_fatal(why, timeout_s=LAST_WORDS_S)
         finally:
             os._exit(code)
 

@@ -100,7 +100,7 @@ class FieldReader:
         """Return an InvalidResource error for the field *name*."""
         return InvalidResource(message, resource=self.resource.id, field=name)
 
-    def refuse_others(self) -> None:
+    def reject_unknown(self) -> None:
         """Raise InvalidResource if the definition has a field that was not read."""
         known = [*COMMON_FIELDS, *self.names]
         for name in self.resource.fields:

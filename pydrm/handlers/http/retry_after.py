@@ -53,7 +53,7 @@ OVERLOADED = (503, 529)
 _TRANSIENT_STATUSES = (408, 425)
 
 
-def asked_wait_s(
+def requested_delay_s(
     status: int, header: Callable[[str], str], *, wall: float, most_s: float = RETRY_AFTER_S_MAX
 ) -> float | None:
     """
@@ -90,9 +90,9 @@ def _used_up(limits: str) -> str:
     return max(used_up, key=lambda policy: max(map(int, _RESET_IN_ONE.findall(policy)), default=0), default=limits)
 
 
-def may_soon_pass(status: int) -> bool:
+def is_transient(status: int) -> bool:
     """
-    Return whether *status* indicates a transient failure, given that `asked_wait_s` returned None.
+    Return whether *status* indicates a transient failure, given that `requested_delay_s` returned None.
 
     Transient failures are retried early. After any other error, the next request is sent at the usual time.
     """

@@ -38,7 +38,7 @@ from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.decoding import decoded
 from pydrm.handlers.delivery.log_fields import log_fields
 from pydrm.handlers.http.response import BodyTooLong, HttpResponse, RequestFailed
-from pydrm.handlers.http.retry_after import OVERLOADED, asked_wait_s, may_soon_pass
+from pydrm.handlers.http.retry_after import OVERLOADED, is_transient, requested_delay_s
 from pydrm.handlers.http_poll.circuit_breakers import CircuitBreakers
 from pydrm.handlers.http_poll.plan import TIMEOUT_S, PollPlan
 from pydrm.handlers.http_poll.position import Following, PollPosition, following, url_of
@@ -340,13 +340,13 @@ class Poller:
         if 300 <= fetched.status < 400 and "Location" in fetched.headers:
             detail += ", a redirect, which is not followed"
         interval_s, most_s = self._plan.interval_s, self._plan.wait_max_s
-        asked_s = asked_wait_s(
+        asked_s = requested_delay_s(
             fetched.status, lambda name: fetched.headers.get(name, ""), wall=self._clock.wall(), most_s=most_s
         )
         # An error response must not make the next request earlier than usual.
         usual_s = max(interval_s, self._regular_due_s - self._clock.wall())
         if asked_s is None:
-            return self._failed(detail, wait_s=None if may_soon_pass(fetched.status) else usual_s)
+            return self._failed(detail, wait_s=None if is_transient(fetched.status) else usual_s)
         # Rate limits rarely apply to a single URL or client address, so all resources using this server wait.
         if asked_s:
             self._hold.hold_back(max(asked_s, self._least_wait_s), detail)

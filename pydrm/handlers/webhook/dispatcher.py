@@ -34,7 +34,7 @@ from pydrm.core.decide.ledger import UNKNOWN
 from pydrm.core.state.records.events import DeliveryState, Event
 from pydrm.errors import Fenced
 from pydrm.handlers.fields.route import DIRECT, Route
-from pydrm.handlers.http.retry_after import OVERLOADED, asked_wait_s
+from pydrm.handlers.http.retry_after import OVERLOADED, requested_delay_s
 from pydrm.handlers.webhook.poster import NotSent, OutcomeUnknown, Post, Poster, Reply
 from pydrm.handlers.webhook.schedule import delay_s
 from pydrm.handlers.webhook.subscription import WebhookSubscription, signature
@@ -341,7 +341,9 @@ class Dispatcher:
 
     def _with_cooldown(self, outcome: _Outcome, refusal: Reply) -> _Outcome:
         """Return *outcome* with the cooldown that the response *refusal* requests, if any."""
-        hold_back_s = asked_wait_s(refusal.status, lambda name: refusal.headers.get(name, ""), wall=self._clock.wall())
+        hold_back_s = requested_delay_s(
+            refusal.status, lambda name: refusal.headers.get(name, ""), wall=self._clock.wall()
+        )
         if hold_back_s is None and refusal.status in _OVERLOADED:
             hold_back_s = 0.0
         return attrs.evolve(outcome, hold_back_s=hold_back_s, spares_others=refusal.status in _OVERLOADED)

@@ -25,7 +25,7 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.frames import Close, CloseCode
 
 from pydrm.errors import HandlerError, Permanent, Temporary
-from pydrm.handlers.http.retry_after import OVERLOADED, asked_wait_s
+from pydrm.handlers.http.retry_after import OVERLOADED, requested_delay_s
 from pydrm.handlers.net.connect import ProxyRefused
 from pydrm.system.clock import Clock, Random
 
@@ -82,7 +82,7 @@ def _refused(error: InvalidStatus, clock: Clock, random: Random) -> HandlerError
 
 def _temporary(message: str, status: int, header: Callable[[str], str], clock: Clock, random: Random) -> Temporary:
     """Return the error for a response that did not upgrade the connection, by its status and headers."""
-    delay = asked_wait_s(status, header, wall=clock.wall())
+    delay = requested_delay_s(status, header, wall=clock.wall())
     if delay is None:
         return Temporary(message)
     if not delay:

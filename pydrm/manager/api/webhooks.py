@@ -6,7 +6,9 @@ from collections.abc import Callable, Sequence
 
 from pydrm.core.commands.ledger import ReplayDeliveries
 from pydrm.core.state.records.events import DeliveryKey
+from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.state import State
+from pydrm.manager.definitions import checked_id
 from pydrm.manager.dispatch import Timeout, on_node_loop, seconds_of
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.proposer import Proposer
@@ -29,13 +31,14 @@ class Webhooks:
         self._clock = clock
 
     @on_node_loop
-    async def failed(self, resource: str | None = None) -> list[FailedDelivery]:
+    async def failed(self, resource: str | Resource | None = None) -> list[FailedDelivery]:
         """Return the failed deliveries of the webhook *resource*, or of all webhooks, oldest first."""
-        return await self._running().engine.read(lambda state: _failed(state, resource))
+        id = None if resource is None else checked_id(resource)
+        return await self._running().engine.read(lambda state: _failed(state, id))
 
     @on_node_loop
     async def replay(
-        self, resource: str | None = None, *, event_ids: Sequence[str] | None = None, timeout: Timeout = 10
+        self, resource: str | Resource | None = None, *, event_ids: Sequence[str] | None = None, timeout: Timeout = 10
     ) -> int:
         """
         Retry the failed deliveries of the webhook *resource*, or of all webhooks, and return how many there are.

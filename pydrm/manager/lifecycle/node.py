@@ -341,7 +341,7 @@ class RunningNode:
     def _cut_what_is_over(self, loop: asyncio.AbstractEventLoop) -> None:
         # Bypass the mailbox, which takes a lock. A closed loop runs no handlers, so that error can be ignored.
         with contextlib.suppress(RuntimeError):
-            loop.call_soon_threadsafe(self.agent.cut_what_is_over)
+            loop.call_soon_threadsafe(self.agent.cut_expired)
 
     # --- the supervisor's listener, called on the app's loop ---------------------------------------------------------
 

@@ -6,7 +6,7 @@ import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from pydrm.core.decide.placement.stop_plan import Objections, StopPlan, departure
+from pydrm.core.decide.placement.stop_plan import Blockers, StopPlan, departure
 from pydrm.core.state.records.assignments import Assignment, Condition, Phase
 from pydrm.core.state.records.budgets import Budget
 from pydrm.core.state.state import State
@@ -58,7 +58,7 @@ def _without_takers(state: State, node: str, unheld: Sequence[Assignment]) -> It
     if unheld:
         first = min(unheld, key=lambda assignment: assignment.resource)
         more = f" (and {len(unheld) - 1} more)" if len(unheld) > 1 else ""
-        yield f"{first.resource}{more} would have no holder: {Objections(state, node).to(first)}"
+        yield f"{first.resource}{more} would have no holder: {Blockers(state, node).to(first)}"
 
 
 def _sessions_missing(budgets: dict[str, Budget], groups: Counter[str]) -> Iterator[str]:
@@ -96,7 +96,7 @@ def left_at(state: State, node: str) -> list[LeftRow]:
     there = [assignment for key in keys if (assignment := state.assignments.get(key)) is not None]
     cordon = state.cordons.get(node)
     departures = {one.assignment.key: one for one in departure(state, node)}
-    objections = Objections(state, node)
+    objections = Blockers(state, node)
     rows: list[LeftRow] = []
     for assignment in sorted(there, key=lambda one: one.key):
         if assignment.phase is not Phase.HELD:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cached_property
 
 from pydrm.core.decide.placement.candidates import Candidates
-from pydrm.core.decide.placement.isolation import kept_from, suspected
+from pydrm.core.decide.placement.isolation import protected_voters, suspected
 from pydrm.core.state.records.requirements import Requirements, requirements_of
 from pydrm.core.state.state import State
 from pydrm.core.suspects import listed
@@ -40,7 +40,7 @@ class Unassigned:
             suspect.resource: f"{listed(suspect.nodes)} went down {suspect.times} times right after receiving it. "
             "It waits for more voters or for a few minutes, because another crash would lose the quorum"
             for suspect in suspected(self._state)
-            if kept_from(self._state, suspect)
+            if protected_voters(self._state, suspect)
         }
 
     def _why(self, needs: Requirements) -> str:

@@ -25,7 +25,7 @@ from pydrm.handlers.fields.route import DIRECT, Route
 from pydrm.handlers.fields.secrets import SecretMissing, Secrets, reading
 from pydrm.handlers.http.conditional import validators
 from pydrm.handlers.http.response import BodyTooLong, HttpResponse, RequestFailed, all_lines
-from pydrm.handlers.http.retry_after import OVERLOADED, asked_wait_s, may_soon_pass
+from pydrm.handlers.http.retry_after import OVERLOADED, is_transient, requested_delay_s
 from pydrm.sources.entries import list_at
 from pydrm.sources.fetching import Api, FetchedList, Fetcher, FetchFailed
 from pydrm.sources.formats.chunked_json import AT_ONCE_BYTES_MAX, decode_json
@@ -54,7 +54,7 @@ class HttpOrigin:
         options = SourceOptions.read(read, poll_s=POLL_S)
         HttpRequest.read(read)
         Route.read(read)
-        read.refuse_others()
+        read.reject_unknown()
         return options
 
     def fetcher(self, hold: Hold) -> Fetcher:
@@ -187,8 +187,10 @@ class _HttpFetcher:
 
     def _refused(self, response: HttpResponse, problem: str) -> FetchFailed:
         """Return the error for an unsuccessful status, and start a cooldown if the server requested one."""
-        asked_s = asked_wait_s(response.status, lambda name: response.headers.get(name, ""), wall=self._clock.wall())
-        refused = asked_s is not None or not may_soon_pass(response.status)
+        asked_s = requested_delay_s(
+            response.status, lambda name: response.headers.get(name, ""), wall=self._clock.wall()
+        )
+        refused = asked_s is not None or not is_transient(response.status)
         # Omit the URL, whose path may contain a secret.
         reason = f"answered with status {response.status}"
         if asked_s:

@@ -112,7 +112,7 @@ class SimOrigin:
     def check(self, resource: Resource) -> SourceOptions:
         read = FieldReader(resource)
         options = SourceOptions.read(read, poll_s=0.3)
-        read.refuse_others()
+        read.reject_unknown()
         return options
 
     def fetcher(self, hold: Hold) -> _SimFetcher:

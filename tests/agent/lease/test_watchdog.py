@@ -318,7 +318,7 @@ def test_the_process_ends_although_its_reason_cannot_be_logged(exits: list[int],
     def fail(why: str, *, timeout_s: float) -> None:
         raise RuntimeError("can't start new thread")
 
-    monkeypatch.setattr("pydrm.engine.runtime.host.write_last_words", fail)
+    monkeypatch.setattr("pydrm.engine.runtime.host.log_fatal", fail)
 
     with pytest.raises(Exited):
         SystemHost().exit(70, "why")
@@ -336,7 +336,7 @@ def test_the_second_thread_ends_the_process_if_the_first_one_is_blocked(
         blocked.set()
         free.wait(30)
 
-    monkeypatch.setattr("pydrm.engine.runtime.host.write_last_words", block)
+    monkeypatch.setattr("pydrm.engine.runtime.host.log_fatal", block)
     host = SystemHost()
 
     def first() -> None:

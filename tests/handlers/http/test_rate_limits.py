@@ -115,7 +115,7 @@ async def refuse(exchange: Exchange, told: str, transport: Any, least_s: float) 
 def test_whatever_the_words_and_whoever_is_told_everything_waits(
     told: str, refusal: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(holdbacks, "UNTOLD_FIRST_S", 60.0)
+    monkeypatch.setattr(holdbacks, "DEFAULT_BACKOFF_FIRST_S", 60.0)
     words, seconds = REFUSALS[refusal]
 
     asyncio.run(refuse(Exchange(words), *kind_and_transport(told), seconds or 60))
@@ -123,7 +123,7 @@ def test_whatever_the_words_and_whoever_is_told_everything_waits(
 
 @pytest.mark.parametrize("transport", ["websockets", "picows"])
 def test_after_the_close_code_1013_everything_waits(transport: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(holdbacks, "UNTOLD_FIRST_S", 60.0)
+    monkeypatch.setattr(holdbacks, "DEFAULT_BACKOFF_FIRST_S", 60.0)
     pytest.importorskip(transport)
 
     asyncio.run(refuse(Exchange(code=1013), "websocket", transport, 60))

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pydrm.handlers.http.retry_after import RETRY_AFTER_S_MAX, asked_wait_s, retry_after_s
+from pydrm.handlers.http.retry_after import RETRY_AFTER_S_MAX, requested_delay_s, retry_after_s
 
 WALL = 1_445_412_480.0  # Wed, 21 Oct 2015 07:28:00 GMT
 
@@ -101,7 +101,7 @@ def test_unix_time_is_read_too(value: str):
 )
 def test_a_refusal_that_means_not_now_is_recognised_in_all_its_spellings(status: int, headers: dict, seconds: float):
     """0 is "not now" without a time; None is a refusal for another reason."""
-    assert asked_wait_s(status, lambda name: headers.get(name, ""), wall=WALL) == seconds
+    assert requested_delay_s(status, lambda name: headers.get(name, ""), wall=WALL) == seconds
 
 
 def test_a_moment_is_counted_from_the_servers_own_clock():

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Sequence
 from copy import copy
 from functools import cached_property
 
-from pydrm.core.decide.placement.isolation import is_feared, isolated, kept_from, suspected
+from pydrm.core.decide.placement.isolation import is_confirmed_suspect, isolated, protected_voters, suspected
 from pydrm.core.decide.placement.loads import Loads
 from pydrm.core.decide.placement.rebalance_delay import impaired, passed_over, silent, unsteady
 from pydrm.core.decide.protocol import in_force
@@ -112,8 +112,8 @@ class Candidates:
         """
         unwanted = self._or_passed_over(assignment.group, barred)
         suspect = self.suspects[assignment.resource]
-        if is_feared(suspect):
-            barred = (*barred, *kept_from(self._state, suspect))
+        if is_confirmed_suspect(suspect):
+            barred = (*barred, *protected_voters(self._state, suspect))
             unwanted = (*barred, *self._isolated)
         name = self._least(loads, assignment, previous, unwanted) or self._least(loads, assignment, previous, barred)
         if name is not None:

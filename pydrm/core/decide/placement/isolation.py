@@ -76,19 +76,19 @@ def isolated(state: State) -> tuple[str, ...]:
     return tuple(sorted({holder[0] for holder in holders if holder is not None}))
 
 
-def is_feared(suspect: Suspect) -> bool:
+def is_confirmed_suspect(suspect: Suspect) -> bool:
     """Return whether the resource is at fault rather than its holders (rule 4)."""
     return suspect.times >= _FEARED_TIMES_MIN and len(suspect.nodes) > 1
 
 
-def kept_from(state: State, suspect: Suspect) -> tuple[str, ...]:
+def protected_voters(state: State, suspect: Suspect) -> tuple[str, ...]:
     """
     Return the nodes that must not be assigned a confirmed suspect for now. Thread-safe.
 
     These are the live voters, if one more crash would lose quorum. With one or two voters that is always the case, so
     no node is protected.
     """
-    if state.settings is None or not is_feared(suspect):
+    if state.settings is None or not is_confirmed_suspect(suspect):
         return ()
     waits_ms = min(_WAITS_MS * 2 ** min(suspect.times - _FEARED_TIMES_MIN, 10), _WAITS_MS_MAX)
     if abs(state.wall_ms - suspect.at_ms) >= waits_ms:

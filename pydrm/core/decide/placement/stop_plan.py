@@ -63,7 +63,7 @@ def goes_on(state: State, node: str) -> bool:
     return is_moving or (drains and any(not candidates.is_left_to_cordoned(needs) for _, needs in lots))
 
 
-class Objections:
+class Blockers:
     """Explains why no other node can hold a resource of *node*. Usable from any thread."""
 
     def __init__(self, state: State, node: str) -> None:
