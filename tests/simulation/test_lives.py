@@ -69,9 +69,9 @@ HUNT_FROM = {
     "what_waits_is_overtaken": 3,
 }
 FOUND_AS = {
-    "core_stands_by_its_own_timer": "under an outdated list of voters",
+    "core_stands_by_its_own_timer": "with an outdated voter list",
     "links_outlive_a_snapshot": "with the votes of",
-    "pre_votes_tell_no_commit": "elect no leader",
+    "pre_votes_tell_no_commit": "elected no leader",
 }
 HUNT_SEEDS = 120
 IN_TOX = {"everything", "growth", "sources", "webhooks"}  # `tox -e simulation` has these

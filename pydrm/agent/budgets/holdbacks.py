@@ -4,8 +4,8 @@ Cooldowns (holdbacks): periods in which a third party has asked not to be contac
 A cooldown applies on this node immediately, and on the others once they apply the command. The command is retried until
 the cooldown ends.
 
-If the third party doesn't specify a delay, the cooldown lasts `DEFAULT_BACKOFF_FIRST_S` and doubles if the rate limit is hit
-again soon afterwards. Each node bases this on the latest cooldown, whichever node started it.
+If the third party doesn't specify a delay, the cooldown lasts `DEFAULT_BACKOFF_FIRST_S` and doubles if the rate
+limit is hit again soon afterwards. Each node bases this on the latest cooldown, whichever node started it.
 """
 
 from __future__ import annotations
