@@ -532,7 +532,7 @@ def test_a_node_that_is_alone_says_for_whom_it_waits(
         drm = manager(bind=f"127.0.0.1:{ports.reserve()}", advertise="127.0.0.1:1", peers=peers, data_dir=tmp_path)
         starting = asyncio.create_task(drm.start())
         await asyncio.sleep(0.2)
-        with pytest.raises(Unavailable, match=r"no majority .* \(b, c cannot be reached\)"):
+        with pytest.raises(Unavailable, match=r"no quorum .* \(b, c cannot be reached\)"):
             await drm.add(idle("r1"), timeout=0.2)
         await drm.stop()
         with pytest.raises(Unavailable):

@@ -36,7 +36,7 @@ def test_what_is_connected_before_it_is_guarded_and_in_a_try_is_found_held_twice
     careless = f"        {connect}\n        {guard}\n        {attempt}\n"
     assert EXAMPLES[1].count(careful) == 1
 
-    with pytest.raises(AssertionError, match=r"r1 is held by . under . and . under ."):
+    with pytest.raises(AssertionError, match=r"r1 is held by . \(token .\) and . \(token .\)"):
         run(in_words(EXAMPLES[1].replace(careful, careless)))
 
 
@@ -49,7 +49,7 @@ def test_a_source_that_gives_an_empty_list_for_whatever_goes_wrong_is_found_out(
     """The page says so."""
     ashamed = EXAMPLES[2].replace('raise ConnectionError("the database is away")', "return []")
 
-    with pytest.raises(AssertionError, match="what came from it is removed"):
+    with pytest.raises(AssertionError, match="resources were removed while the server was down"):
         run(ashamed)
 
 

@@ -119,10 +119,10 @@ def test_handlers_see_the_context_of_the_caller(handler: Handler):
 def test_an_app_that_has_not_set_up_logging_sees_warnings_once():
     """Otherwise the error of a callback is seen by nobody."""
     program = """
-from pydrm.system.log import get_logger, write_last_words
+from pydrm.system.log import get_logger, log_fatal
 get_logger("pydrm.agent").info("opened")
 get_logger("pydrm.agent").warning("a callback failed")
-write_last_words("this process exits", timeout_s=5)
+log_fatal("this process exits", timeout_s=5)
 """
 
     said = subprocess.run([sys.executable, "-c", program], stderr=subprocess.PIPE, text=True, check=True)
