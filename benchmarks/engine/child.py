@@ -1,7 +1,7 @@
 """
 A node in a process of its own, which executes orders, measures them, and answers.
 
-    engine   engine and warden, wired as in `pydrm.manager.lifecycle.node`: it renews its lease and opens none of its
+    engine   engine and supervisor, wired as in `pydrm.manager.lifecycle.node`: it renews its lease and opens none of its
     resources
     manager  a whole `ResourceManager`, with a kind that is open at once
     workers  many of the first in one process, as workers
@@ -27,8 +27,10 @@ from pydrm import Resource, ResourceManager
 from pydrm.agent.budgets.shares import Shares
 from pydrm.agent.events.due import DueDeliveries
 from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.kind import Kinds
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
+from pydrm.agent.move_log import MoveLog
 from pydrm.agent.supervisor import Supervisor
 from pydrm.core.commands.request import Request
 from pydrm.core.commands.resources import AddResources, RemoveResources
@@ -127,7 +129,7 @@ class Client:
 
 
 class EngineNode(Client):
-    """A node without an agent. It is the warden's listener too, and ignores its calls."""
+    """A node without an agent. It is the supervisor's listener too, and ignores its calls."""
 
     def __init__(self, settings: dict[str, Any], host: Probe) -> None:
         self._name: str = settings["node"]
@@ -139,16 +141,19 @@ class EngineNode(Client):
             Lease(),
             Fence(),
             lease_ttl_s=settings["lease_ttl_s"],
+            even_after_s=0.0,
             stall_timeout_s=settings["lease_ttl_s"],
             address=address,
             role=Role(settings.get("votes", "voter")),
             app=Mailbox(asyncio.get_running_loop()),
             listener=self,
+            kinds=Kinds(),
             on_failure=_die,
             clock=host.clock,
             new_nonce=host.new_id,
             deliveries=DueDeliveries(),
             shares=Shares(self._name),
+            move_log=MoveLog(self._name),
         )
         config = EngineConfig(
             cluster="benchmark",

@@ -280,7 +280,7 @@ class Company:
         keys = []
         for change in outcome.changes:
             if isinstance(change, AssignmentChanged):
-                # As the warden does, which tells nobody of what a node has said itself.
+                # As the supervisor does, which tells nobody of what a node has said itself.
                 if change.cause is not Cause.REPORTED:
                     keys.append(change.assignment.key)
             elif isinstance(change, AssignmentDropped):

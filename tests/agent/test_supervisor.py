@@ -100,10 +100,10 @@ class App:
 
 class Scene:
     """
-    Node a's warden; it is its engine's `Port` as well, and the log.
+    Node a's supervisor; it is its engine's `Port` as well, and the log.
 
     Attributes:
-        submitted: What the warden has put into the log and what `commit` has not applied yet.
+        submitted: What the supervisor has put into the log and what `commit` has not applied yet.
     """
 
     def __init__(self, built: Cluster | None = None, *, fence: Fence | None = None) -> None:
@@ -206,7 +206,7 @@ class Scene:
         self.tick()
 
     def wait(self, seconds: float, *, step_s: float = 0.01, up_to_date: bool = True) -> None:
-        """Nothing is applied for a while; the warden ticks on."""
+        """Nothing is applied for a while; the supervisor ticks on."""
         end = self.now + seconds
         while self.now < end - step_s / 2:
             self.tick(step_s, up_to_date=up_to_date)

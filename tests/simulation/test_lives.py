@@ -55,17 +55,20 @@ HUNTED_IN = {
 }
 # The seed at which to begin, for those that few lives bring to light.
 HUNT_FROM = {
+    "acknowledgement_overtakes_the_disk": 7,
     "checkpoint_is_acknowledged_too_early": 5,
-    "core_stands_by_its_own_timer": 1,
+    "core_stands_by_its_own_timer": 16,
     "expire_without_compare": 1,
-    "handle_is_noted_once_it_is_open": 2,
-    "leader_counts_what_it_still_writes": 10,
-    "links_outlive_a_snapshot": 7,
-    "lease_from_the_time_of_apply": 14,
-    "release_is_cancelled": 5,
-    "token_counter_restarts": 2,
-    "unchanged_list_is_taken_for_done": 77,
+    "handle_is_noted_once_it_is_open": 4,
+    "leader_counts_what_it_still_writes": 39,
+    "lease_from_the_time_of_apply": 17,
+    "links_outlive_a_snapshot": 9,
+    "release_is_cancelled": 8,
+    "requests_are_not_deduplicated": 1,
+    "token_counter_restarts": 7,
+    "unchanged_list_is_taken_for_done": 78,
     "unusable_entry_counts_as_missing": 1,
+    "what_fails_is_forgotten": 1,
     "what_waits_is_overtaken": 3,
 }
 FOUND_AS = {
