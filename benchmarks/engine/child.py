@@ -1,7 +1,7 @@
 """
 A node in a process of its own, which executes orders, measures them, and answers.
 
-    engine   engine and supervisor, wired as in `pydrm.manager.lifecycle.node`: it renews its lease and opens none of its
+    engine   engine and supervisor, wired as in `manager.lifecycle.node`: it renews its lease and opens none of its
     resources
     manager  a whole `ResourceManager`, with a kind that is open at once
     workers  many of the first in one process, as workers
@@ -194,6 +194,9 @@ class EngineNode(Client):
         pass
 
     def unfenced(self) -> None:
+        pass
+
+    def settings_changed(self) -> None:
         pass
 
 
