@@ -40,7 +40,7 @@ def print_status(seen: Mapping[str, Any]) -> None:
     print(f"leader     {seen['leader'] or 'none'} in term {seen['term']}, {seen['applied']} entries applied")
     # Older nodes do not send this field.
     if seen["has_majority"] and (tolerated := seen.get("tolerated_voter_failures")) is not None:
-        print(f"voters     {', '.join(seen['voters'])}: the quorum survives the failure of {tolerated or 'none'}")
+        print(f"voters     {', '.join(seen['voters'])}: {tolerated or 'no'} more may fail without losing quorum")
     print(
         f"resources  {counts['total']}: {counts['held']} held ({counts['open']} open, {counts['failing']} failing), "
         f"{counts['unheld']} unheld, {counts['moving']} moving, "
