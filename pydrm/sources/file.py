@@ -21,6 +21,7 @@ from pydrm.agent.handles.secret_policy import SecretPolicy
 from pydrm.core.codec import UNREADABLE
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.handlers.fields.reader import FieldReader, anything, text, whole_number
+from pydrm.handlers.fields.table import FieldTable, strict
 from pydrm.sources.entries import list_at, member_path
 from pydrm.sources.fetching import Api, FetchedList, Fetcher, FetchFailed
 from pydrm.sources.formats.chunked_json import decode_json
@@ -37,6 +38,14 @@ UNFOLDED_MAX = 100_000
 # The state of a file at one check: the time of its last change, its size and its inode.
 _FileStamp = tuple[int, int, int]
 _GONE: _FileStamp = (0, 0, 0)
+
+# Besides these, a file source has the fields of `SourceOptions`.
+FIELDS = FieldTable(
+    path=strict(text()),
+    list=strict(member_path("data")),
+    max_bytes=strict(whole_number(64 * 1024 * 1024, 1, 1024**3)),
+    format=strict(anything),
+)
 
 
 class FileOrigin:
@@ -66,13 +75,12 @@ class _FileFetcher:
     def __init__(self, read: FieldReader, clock: Clock, readable: SecretPolicy) -> None:
         self._clock = clock
         self._readable = readable
-        self._path = Path(read.field("path", text()))
-        self._list = read.field("list", member_path("data"))
-        self._bytes_max = read.field("max_bytes", whole_number(64 * 1024 * 1024, 1, 1024**3))
+        values = FIELDS.read(read)
+        self._path, self._list, self._bytes_max = Path(values["path"]), values["list"], values["max_bytes"]
         self._read: _FileStamp | None = None
         if not self._path.is_absolute() or "\0" in str(self._path):
             raise read.wrong("path", f"must be absolute, not {str(self._path)!r}")
-        format = read.field("format", anything)
+        format = values["format"]
         if format is None:
             format = self._path.suffix.removeprefix(".").lower()
         parse = _PARSERS.get(format) if isinstance(format, str) else None

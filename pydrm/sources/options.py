@@ -5,14 +5,25 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Literal, cast
+from typing import Literal
 
 import attrs
 
 from pydrm.core.state.records.resource import Json
 from pydrm.handlers.fields.reader import FieldReader, choice, flag, number, table
+from pydrm.handlers.fields.table import FieldTable, strict
 
 DAY_S = 86_400.0
+
+FIELDS = FieldTable(
+    defaults=strict(table),
+    poll=strict(number(0.0, 0, 30 * DAY_S), "poll_s"),  # the default depends on the kind of source
+    max_retry=strict(number(60.0, 0, DAY_S), "max_retry_s"),
+    on_missing=strict(choice("remove", "keep")),
+    max_shrink=strict(number(0.5, 0, 1)),
+    allow_empty=strict(flag),
+    allow_secrets=strict(flag),
+)
 
 
 @attrs.frozen
@@ -51,15 +62,7 @@ class SourceOptions:
         """
         if read.resource.overlap:
             raise read.wrong("overlap", "must be false: a source is fetched by exactly one node")
-        defaults = read.field("defaults", table)
-        if "id" in defaults:
+        options = cls(**FIELDS.read(read))
+        if "id" in options.defaults:
             raise read.wrong("defaults", "must not have an id")
-        return cls(
-            defaults=defaults,
-            poll_s=read.field("poll", number(poll_s, 0, 30 * DAY_S)),
-            max_retry_s=read.field("max_retry", number(60.0, 0, DAY_S)),
-            on_missing=cast(Literal["remove", "keep"], read.field("on_missing", choice("remove", "keep"))),
-            max_shrink=read.field("max_shrink", number(0.5, 0, 1)),
-            allow_empty=read.field("allow_empty", flag),
-            allow_secrets=read.field("allow_secrets", flag),
-        )
+        return options if read.resource.get("poll") is not None else attrs.evolve(options, poll_s=poll_s)

@@ -23,6 +23,7 @@ from pydrm.handlers.fields.reader import (
     text,
     whole_number,
 )
+from pydrm.handlers.fields.table import FieldTable, strict
 from pydrm.handlers.net.urls import linked_url, server_of, with_parameters
 from pydrm.sources.entries import member_path
 from pydrm.sources.http.secret import names_secret
@@ -65,18 +66,8 @@ class HttpRequest:
         Raises:
             InvalidResource: A field is invalid; the error names it.
         """
-        request = cls(
-            url=read.field("url", _url),
-            method=read.field("method", text("GET")).upper(),
-            headers=read.field("headers", plain_headers),
-            body=read.field("body", anything),
-            list=read.field("list", member_path("data")),
-            next=read.field("next", member_path("")),
-            cursor=read.field("cursor", text("")),
-            pages_max=read.field("max_pages", whole_number(100, 1, 100_000)),
-            bytes_max=read.field("max_bytes", whole_number(16 * 1024 * 1024, 1, 1024**3)),
-            timeout_s=read.field("timeout", number(10.0, 0.01, 300.0)),
-        )
+        values = FIELDS.read(read)
+        request = cls(**values | {"method": values["method"].upper()})
         if not TOKEN.fullmatch(request.method):
             raise read.wrong("method", f"is not a valid HTTP method: {request.method!r}")
         if request.cursor and not request.next:
@@ -200,3 +191,18 @@ def _unquoted(value: str) -> str:
     if value[:1] == '"':
         return re.sub(r"\\(.)", r"\1", value[1:-1])
     return value[1:-1] if value[:1] == "'" and value[-1:] == "'" and len(value) > 1 else value.strip()
+
+
+# Besides these, an HTTP source has the fields of `SourceOptions` and of `Route`.
+FIELDS = FieldTable(
+    url=strict(_url),
+    method=strict(text("GET")),
+    headers=strict(plain_headers),
+    body=strict(anything),
+    list=strict(member_path("data")),
+    next=strict(member_path("")),
+    cursor=strict(text("")),
+    max_pages=strict(whole_number(100, 1, 100_000), "pages_max"),
+    max_bytes=strict(whole_number(16 * 1024 * 1024, 1, 1024**3), "bytes_max"),
+    timeout=strict(number(10.0, 0.01, 300.0), "timeout_s"),
+)
