@@ -196,7 +196,7 @@ def test_a_long_list_is_freed_in_parts() -> None:
     """All at once, 100,000 entries would keep the event loop busy for many milliseconds."""
 
     async def scene() -> None:
-        _, _, script, held = fed(entries(*(f"r{number}" for number in range(2 * PART_MAX + 1))), poll=0)
+        _, _, script, held = fed(entries(*(f"r{number}" for number in range(2 * PART_MAX + 1))), poll=3600)
         sizes = []
 
         async def watch() -> None:

@@ -437,7 +437,7 @@ def deep(levels: int) -> Any:
         ({"payload": "half \ud800"}, "payload"),
         ({"payload": {"half": ["\ud800"]}}, "payload"),
         ({"payload": {"\ud800": 1}}, "payload"),
-        ({"payload": deep(10_000)}, "payload"),
+        ({"payload": deep(150_000)}, "payload"),
         ({"topic": "half.\ud800"}, "topic"),
         ({"event_id": "half\ud800"}, "event_id"),
         ({"event_id": "a.b"}, "event_id"),
