@@ -20,7 +20,7 @@ from pydrm.errors import ConfigurationError, InvalidResource
 from pydrm.handlers.built_in import BUILT_IN
 from pydrm.handlers.fields.reader import COMMON_FIELDS
 from pydrm.handlers.fields.template import names_in
-from pydrm.kinds.described import DescribedResource
+from pydrm.kinds.described import typed_like
 from pydrm.system.log import event, get_logger
 from pydrm.text.confusables import lookalike_warning
 from pydrm.text.doc_pages import see
@@ -187,8 +187,7 @@ def _validated(resource: Resource, kind: Kind) -> Resource:
             before = error
         plain = Resource.from_dict({**resource.to_dict(), before.field: converted})
         # Keep a typed class, because new fields are strict only there.
-        cls = type(resource) if isinstance(resource, DescribedResource) else Resource
-        resource = cls.as_kept(plain.id, plain.kind, plain.weight, plain.overlap, dict(plain.fields))
+        resource = typed_like(resource, plain)
 
 
 def _seconds(text: str) -> float | str:

@@ -9,6 +9,8 @@ may already use that name for something else, and it must keep working.
     strict(...)     rejected                            rejected                 fields that a kind had from the start
     lenient(...)    ignored with a warning              ignored with a warning   fields that were released like this
 
+A new field in the `values` of a typed class is treated as in a plain `Resource`.
+
 A field that is not strict is also ignored, silently, if a template of the resource uses it. Warnings are logged when
 the resource is added, and shown in its detail while it is open.
 """
@@ -26,7 +28,7 @@ import attrs
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.handlers.fields.reader import COMMON_FIELDS, FieldReader, InvalidField, Read
 from pydrm.handlers.fields.template import TemplateError, is_in_template
-from pydrm.kinds.described import DescribedResource, fields_of
+from pydrm.kinds.described import DescribedResource, fields_of, is_argument
 from pydrm.kinds.http_poll import HttpPoll
 from pydrm.kinds.redis import RedisPubsub, RedisStream
 from pydrm.kinds.webhook import Webhook
@@ -111,7 +113,7 @@ class FieldTable:
             if field.lenient == "never":
                 values[field.attribute or name] = reader.field(name, field.read)
                 continue
-            if field.lenient == "plain" and isinstance(resource, DescribedResource) and name in resource.fields:
+            if field.lenient == "plain" and is_argument(resource, name):
                 if is_in_template(resource, name):
                     raise reader.wrong(name, "cannot be both an option and a template value")
                 if problem := field.problem(resource, name):
