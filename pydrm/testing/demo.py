@@ -24,7 +24,6 @@ import attrs
 
 from pydrm.cli.options import add_demo_options as add_arguments
 from pydrm.cli.output.tables import print_table
-from pydrm.config.config import LEASE_TTL_DEFAULT
 from pydrm.testing.demo_view import Picture, PlainView, View, rich_view
 from pydrm.testing.diary import Diary
 from pydrm.testing.processes import ProcessCluster
@@ -32,6 +31,7 @@ from pydrm.testing.witness import Witness
 
 __all__ = ["add_arguments", "run"]
 
+LEASE_TTL_S = 1.5  # half the default: these nodes share their processes with no app
 SETTLE_TIMEOUT_S = 30.0
 LINGER_S = 2.0  # after each step, so that viewers can follow and any overlap has time to appear
 
@@ -53,7 +53,7 @@ def run(arguments: argparse.Namespace) -> int:
             resources = witness.resources(arguments.resources)
             names = "abcdefghi"[: arguments.nodes]
             cluster = closing.enter_context(
-                ProcessCluster(names, resources=resources, lease_ttl_s=LEASE_TTL_DEFAULT, directory=directory)
+                ProcessCluster(names, resources=resources, lease_ttl_s=LEASE_TTL_S, directory=directory)
             )
             view = closing.enter_context(_view(len(names), len(resources)))
             demo = _Demo(cluster, witness, view, [str(resource["id"]) for resource in resources], interruption, result)

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
+from pathlib import Path
+
 import pytest
 
-from pydrm import Resource
+from pydrm import Resource, ResourceManager
 from pydrm.config.config import LEASE_TTL_DEFAULT
 from pydrm.testing.simulation import SimulatedCluster
 from tests.simulation.build import TTL_S, holding, leader
@@ -19,9 +22,10 @@ def change(cluster: SimulatedCluster, ttl_s: float) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_the_default_outlasts_an_election_on_disks_that_take_45_ms(seed: int):
+@pytest.mark.parametrize("ttl_s", [1.5, LEASE_TTL_DEFAULT])
+def test_the_default_and_half_of_it_outlast_an_election_on_disks_that_take_45_ms(ttl_s: float, seed: int):
     """A lease of 1 s does not: then the death of the leader costs the other nodes their connections, too."""
-    with SimulatedCluster(seed, lease_ttl=LEASE_TTL_DEFAULT) as cluster:
+    with SimulatedCluster(seed, lease_ttl=ttl_s) as cluster:
         cluster.run(2.0)
         for number in range(9):
             cluster.add(Resource(f"r{number}", kind="held"), via="a")
@@ -32,7 +36,7 @@ def test_the_default_outlasts_an_election_on_disks_that_take_45_ms(seed: int):
         kept = {id: held[0] for id, held in cluster.third_party.held().items() if held[0].host is not dead.host}
 
         cluster.power_cut(dead.name)
-        cluster.run(4.0)
+        cluster.run(ttl_s + 2.5)
 
         after = cluster.third_party.held()
         assert (len(kept), len(after)) == (6, 9)
@@ -90,3 +94,14 @@ def test_a_node_whose_file_has_another_length_joins_with_that_of_the_cluster(cap
     assert len(cluster.third_party.held()) == 8
     assert "lease_ttl is 2 s in this cluster; ignoring the 20 s in the configuration of w1" in caplog.text
     assert cluster.verify() == []
+
+
+def test_a_cluster_keeps_its_length_when_the_default_differs(tmp_path: Path, caplog: pytest.LogCaptureFixture):
+    """A node that leaves the setting unset has nothing to warn about."""
+
+    async def length(**settings: float) -> float | None:
+        async with ResourceManager(cluster="c", node="a", data_dir=tmp_path / "a", **settings) as drm:
+            return drm.settings.get()["lease_ttl"]
+
+    assert asyncio.run(length(lease_ttl=1.5)) == asyncio.run(length()) == 1.5 != LEASE_TTL_DEFAULT
+    assert "in the configuration of" not in caplog.text

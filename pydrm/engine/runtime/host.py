@@ -23,7 +23,7 @@ from typing import Any, Protocol
 
 from pydrm.engine.disk.disk import Disk
 from pydrm.engine.disk.local_disk import LocalDisk
-from pydrm.engine.runtime.interpreter import GilYield, restore_gc, tune_gc
+from pydrm.engine.runtime.interpreter import GilYield, switch_interval
 from pydrm.system.clock import Clock, Random, SystemClock
 from pydrm.system.debuggers import hide_from_debugger
 from pydrm.system.log import begin_queueing, end_queueing, log_fatal, never_wait
@@ -125,7 +125,7 @@ class _Thread:
         self._thread = threading.Thread(target=self._run, args=(main,), name=name, daemon=True)
         hide_from_debugger(self._thread)
         begin_queueing()
-        tune_gc()
+        switch_interval.shorten()
         self._thread.start()
 
     def _run(self, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -138,7 +138,7 @@ class _Thread:
 
     def _join(self) -> None:
         self._thread.join()
-        restore_gc()
+        switch_interval.restore()
         end_queueing()
 
 

@@ -1,20 +1,11 @@
 """
 Keeps CPython from pausing the engine's thread for long while a node runs in this process.
 
-A node that cannot renew its lease in time loses it. Two CPython mechanisms stall a mostly idle thread when the app's
-threads are busy:
+A node that cannot renew its lease in time loses it. A thread returning from a system call waits a whole switch interval
+for the GIL, so the interval is reduced to `SWITCH_INTERVAL_S`. It must not be raised even briefly, since the engine may
+lose the GIL just then. The interval is process-wide, and is restored when the last node stops.
 
-    The GIL                  A thread returning from a system call waits a whole switch interval for the GIL, so the
-                             interval is reduced to `SWITCH_INTERVAL_S`. It must not be raised even briefly, since the
-                             engine may lose the GIL just then. `GilYield` handles the cases that no interval fixes.
-    The collector            A full collection scans every object and stops all threads, for half a second or more with
-                             thousands of connections. Survivors of a full collection are therefore frozen (`gc.freeze`)
-                             for `UNFREEZE_EVERY_S`. Full collections run more often (`FULL_RUN_AFTER`), while there are
-                             few new objects: one takes about 30 ms while tens of thousands of resources are being
-                             added. Young collections run less often (`RUN_AFTER`), because most objects created while a
-                             connection opens are freed without them.
-
-Both settings are process-wide. They are restored when the last node stops.
+The garbage collector is left alone: `gc.freeze` would also keep the app's objects, and so leak its cyclic garbage.
 
 `GilYield` makes a busy app's loop yield the GIL to the node's threads.
 
@@ -33,26 +24,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import gc
 import selectors
 import sys
 import threading
 import time
 from queue import Empty, SimpleQueue
-from typing import Any
 
 SWITCH_INTERVAL_S = 0.0005
-UNFREEZE_EVERY_S = 600.0
-
-# The GC thresholds, by default 700, 10 and 10: allocations per young collection, young collections per middle one, and
-# middle collections per full one.
-RUN_AFTER = 5000
-MIDDLE_RUN_AFTER = 1
-FULL_RUN_AFTER = 1
-
-# Python 3.12 freezes some hundred objects by itself; an app that calls `gc.freeze` has thousands.
-FROZEN_BY_PYTHON_MAX = 1000
-
 
 EVERY_S = 0.01
 # Long enough for another core to wake up.
@@ -65,76 +43,34 @@ BUSY_PART = 0.2
 BUSY_FOR_S = 0.05
 
 
-class _Tuning:
+class _SwitchInterval:
+    """The process's switch interval, shared by all its nodes."""
+
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._nodes = 0
-        self._switch_interval_s = 0.0
-        self._freezes = False
-        self._thresholds = self._own_thresholds = gc.get_threshold()
-        self._unfrozen_at = 0.0
+        self._before_s = self._own_s = 0.0
 
-    def tune_gc(self) -> None:
+    def shorten(self) -> None:
+        """Limit the interval to `SWITCH_INTERVAL_S`, until a matching call to `restore`."""
         with self._lock:
             self._nodes += 1
             if self._nodes > 1:
                 return
-            self._switch_interval_s = sys.getswitchinterval()
-            if self._switch_interval_s > SWITCH_INTERVAL_S:
+            self._before_s = sys.getswitchinterval()
+            if self._before_s > SWITCH_INTERVAL_S:
                 sys.setswitchinterval(SWITCH_INTERVAL_S)
-            # Leave the collector alone if the app freezes objects itself, for example before forking.
-            self._freezes = gc.get_freeze_count() <= FROZEN_BY_PYTHON_MAX
-            if self._freezes:
-                self._unfrozen_at = time.monotonic()
-                gc.callbacks.append(self._on_collection)
-                self._thresholds = gc.get_threshold()
-                self._own_thresholds = _rarer(*self._thresholds)
-                gc.set_threshold(*self._own_thresholds)
+            self._own_s = sys.getswitchinterval()
 
-    def restore_gc(self) -> None:
+    def restore(self) -> None:
+        """Undo one `shorten`. The last one restores the interval, unless the app has changed it in the meantime."""
         with self._lock:
             self._nodes -= 1
-            if self._nodes:
-                return
-            if self._switch_interval_s > SWITCH_INTERVAL_S:
-                sys.setswitchinterval(self._switch_interval_s)
-            if self._freezes:
-                gc.callbacks.remove(self._on_collection)
-                # Keep any thresholds that the app has changed in the meantime.
-                now = zip(gc.get_threshold(), self._own_thresholds, self._thresholds, strict=True)
-                gc.set_threshold(*[before if is_now == own else is_now for is_now, own, before in now])
-                gc.unfreeze()
-
-    def _on_collection(self, phase: str, info: dict[str, Any]) -> None:
-        if info["generation"] != 2:
-            return
-        if phase == "stop":
-            # All remaining objects are live now.
-            gc.freeze()
-        elif time.monotonic() - self._unfrozen_at >= UNFREEZE_EVERY_S:
-            self._unfrozen_at = time.monotonic()
-            gc.unfreeze()
+            if not self._nodes and self._before_s > self._own_s == sys.getswitchinterval():
+                sys.setswitchinterval(self._before_s)
 
 
-def _rarer(youngest: int, middle: int, full: int) -> tuple[int, int, int]:
-    """Return the GC thresholds to use while a node runs, given the app's."""
-    # 0 switches the collector off.
-    youngest = max(youngest, RUN_AFTER) if youngest else 0
-    # Python 3.14 has no third one, and its second one means something else.
-    return (youngest, min(middle, MIDDLE_RUN_AFTER), min(full, FULL_RUN_AFTER)) if full else (youngest, middle, full)
-
-
-_tuning = _Tuning()
-
-
-def tune_gc() -> None:
-    """Tune the interpreter for short pauses, until a matching call to `restore_gc`."""
-    _tuning.tune_gc()
-
-
-def restore_gc() -> None:
-    """Undo one `tune_gc`; the last one restores the settings that the process had."""
-    _tuning.restore_gc()
+switch_interval = _SwitchInterval()
 
 
 class GilYield(selectors.DefaultSelector):

@@ -15,19 +15,10 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from pydrm import ResourceManager
 from pydrm.engine.runtime import interpreter
 from pydrm.engine.runtime.host import SystemHost
-from pydrm.engine.runtime.interpreter import (
-    BUSY_FOR_S,
-    FROZEN_BY_PYTHON_MAX,
-    FULL_RUN_AFTER,
-    MIDDLE_RUN_AFTER,
-    RUN_AFTER,
-    SWITCH_INTERVAL_S,
-    GilYield,
-    restore_gc,
-    tune_gc,
-)
+from pydrm.engine.runtime.interpreter import BUSY_FOR_S, SWITCH_INTERVAL_S, GilYield, switch_interval
 from tests.engine.loops import on_a_loop
 from tests.waiting import PATIENCE_S, until
 
@@ -48,12 +39,12 @@ def _as_before() -> Iterator[None]:
 
 
 def test_threads_wait_less_for_the_interpreter_until_the_last_node_has_stopped():
-    tune_gc()
-    tune_gc()
+    switch_interval.shorten()
+    switch_interval.shorten()
     during = sys.getswitchinterval()
-    restore_gc()
+    switch_interval.restore()
     still = sys.getswitchinterval()
-    restore_gc()
+    switch_interval.restore()
 
     assert during == still == pytest.approx(SWITCH_INTERVAL_S)
     assert sys.getswitchinterval() == pytest.approx(0.005)
@@ -61,99 +52,34 @@ def test_threads_wait_less_for_the_interpreter_until_the_last_node_has_stopped()
 
 def test_an_interval_that_is_shorter_already_stays():
     sys.setswitchinterval(0.0001)
-    tune_gc()
+    switch_interval.shorten()
     during = sys.getswitchinterval()
-    restore_gc()
+    switch_interval.restore()
 
     assert during == sys.getswitchinterval() == pytest.approx(0.0001, rel=0.02)
 
 
-def test_what_survives_a_full_run_of_the_collector_is_left_out_of_the_next_one():
-    """Until it is time to look at everything, or the last node has stopped."""
-    tune_gc()
-    ring = Ring()
-    seen = weakref.ref(ring)
-    gc.collect()
-    del ring
-    gc.collect()
-    left_out = seen() is not None
-    restore_gc()
-    gc.collect()
+def test_an_interval_that_the_app_sets_while_a_node_runs_stays():
+    switch_interval.shorten()
+    sys.setswitchinterval(0.002)
+    switch_interval.restore()
 
-    assert left_out
-    assert seen() is None
-    assert gc.get_freeze_count() <= FROZEN_BY_PYTHON_MAX
+    assert sys.getswitchinterval() == pytest.approx(0.002)
 
 
-def test_now_and_then_the_collector_looks_at_everything(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(interpreter, "UNFREEZE_EVERY_S", 0.0)
-    tune_gc()
-    ring = Ring()
-    seen = weakref.ref(ring)
-    gc.collect()
-    del ring
-    gc.collect()
-    gone = seen() is None
-    restore_gc()
+@on_a_loop
+async def test_a_node_leaves_the_garbage_collector_alone():
+    """An object that survives one full collection, like that of a request in progress, is freed by the next."""
+    before = (gc.get_threshold(), gc.get_freeze_count(), list(gc.callbacks))
+    async with ResourceManager(cluster="c", node="a", lease_ttl=60):
+        ring = Ring()
+        seen = weakref.ref(ring)
+        gc.collect()
+        del ring
+        gc.collect()
 
-    assert gone
-
-
-def test_an_app_that_freezes_objects_itself_is_left_alone():
-    gc.freeze()
-    callbacks = len(gc.callbacks)
-    tune_gc()
-    during = len(gc.callbacks)
-    restore_gc()
-    frozen = gc.get_freeze_count()
-    gc.unfreeze()
-
-    assert during == callbacks
-    assert frozen > 0
-
-
-def test_the_collector_runs_less_often_and_full_runs_come_sooner_so_that_each_is_short():
-    before = gc.get_threshold()
-    tune_gc()
-    during = gc.get_threshold()
-    restore_gc()
-
-    assert during == (RUN_AFTER, MIDDLE_RUN_AFTER, FULL_RUN_AFTER)
-    assert gc.get_threshold() == before
-
-
-@pytest.mark.parametrize(
-    ("the_apps", "during"),
-    [
-        ((50_000, 1, 1), (50_000, 1, 1)),  # rarer already
-        ((0, 10, 10), (0, MIDDLE_RUN_AFTER, FULL_RUN_AFTER)),  # switched off
-        ((2000, 10, 0), (RUN_AFTER, 10, 0)),  # as in Python 3.14
-    ],
-)
-def test_thresholds_of_the_app_that_mean_something_else_stay(
-    the_apps: tuple[int, int, int], during: tuple[int, int, int]
-):
-    before = gc.get_threshold()
-    gc.set_threshold(*the_apps)
-    tune_gc()
-    found = gc.get_threshold()
-    restore_gc()
-    after = gc.get_threshold()
-    gc.set_threshold(*before)
-
-    assert found == during
-    assert after == the_apps
-
-
-def test_a_threshold_that_the_app_changes_while_a_node_runs_stays():
-    before = gc.get_threshold()
-    tune_gc()
-    gc.set_threshold(9000, *gc.get_threshold()[1:])
-    restore_gc()
-    after = gc.get_threshold()
-    gc.set_threshold(*before)
-
-    assert after == (9000, *before[1:])
+        assert seen() is None
+        assert (gc.get_threshold(), gc.get_freeze_count(), gc.callbacks) == before
 
 
 class Process:
