@@ -30,7 +30,7 @@ logger = get_logger("pydrm.config")
 CLOSE_TIMEOUT_DEFAULT = 2.0
 
 # See "Choosing lease_ttl" in docs/configuration.md for the rationale.
-LEASE_TTL_DEFAULT = 1.5
+LEASE_TTL_DEFAULT = 3.0
 
 
 @attrs.frozen

@@ -35,7 +35,7 @@ DOCS = Path(__file__).parents[2] / "docs"
 REQUIRED = "required"
 
 # Defaults that are others today, on purpose. This one counts only for clusters that are formed from now on.
-CHANGED = {"pydrm.config.Config(lease_ttl=)": "1.5", "the setting lease_ttl left out": "1.5"}
+CHANGED = {"pydrm.config.Config(lease_ttl=)": "3.0", "the setting lease_ttl left out": "3.0"}
 
 
 def collected() -> dict[str, str]:
