@@ -44,7 +44,8 @@ logging.basicConfig(level=logging.INFO)
 EXCHANGE = os.environ.get("EXCHANGE", "ws://127.0.0.1:8000/exchange/{id}")
 PRICES = os.environ.get("PRICES", "prices.db")
 
-drm = ResourceManager.load(cluster="prices", node=os.environ.get("PYDRM_NODE", "a"))
+# The database outlives the cluster, so a new cluster must start with higher fencing tokens than the stored ones.
+drm = ResourceManager.load(cluster="prices", node=os.environ.get("PYDRM_NODE", "a"), first_token="clock")
 
 
 def prices() -> sqlite3.Connection:

@@ -30,7 +30,7 @@ async def exchange(connection: ServerConnection) -> None:
 
 
 async def main(prices: int) -> None:
-    drm = ResourceManager(cluster="ticker", node="a", bind="127.0.0.1:0")
+    drm = ResourceManager(cluster="ticker", node="a", bind="127.0.0.1:0", first_token="clock")
     seen = 0
     enough = asyncio.Event()
 
@@ -38,6 +38,7 @@ async def main(prices: int) -> None:
     async def on_price(message: Message) -> None:
         nonlocal seen
         # A store of prices can refuse one whose token is lower than the last: its sender is a former holder.
+        # With first_token, that also holds after this program is restarted.
         print(f"{message.resource.id} {message.data} under token {message.token}", flush=True)
         seen += 1
         if seen == prices:

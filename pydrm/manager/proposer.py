@@ -43,6 +43,8 @@ class Proposer:
         while True:
             node = self._running()
             try:
+                if node.first_token.is_pending:
+                    await node.first_token.apply(deadline - self._clock.now())
                 answer = await node.engine.propose(command, timeout=max(deadline - self._clock.now(), 0.0))
             except Unavailable as error:
                 if error.stopped or node.engine.status().has_majority:

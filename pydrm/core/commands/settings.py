@@ -69,6 +69,12 @@ class ChangeSettings(Command, frozen=True):
     lease_ttl_ms: int = 0
 
 
+class StartTokens(Command, frozen=True):
+    """Make *number* the next fencing token. Does nothing if the cluster has already used its counter."""
+
+    number: int
+
+
 class EndRecovery(Command, frozen=True):
     """Resume assigning resources. Proposed once every lease that the lost log may have granted has expired."""
 

@@ -1,5 +1,5 @@
 """
-Decisions about cluster-wide settings: bootstrap, voters, the active protocol, and lease_ttl.
+Decisions about cluster-wide settings: bootstrap, voters, the active protocol, lease_ttl and first_token.
 
 Voters are changed one at a time, by compare-and-set on their revision. The engine ensures that every quorum before a
 change overlaps every quorum after it. The state only records the voters.
@@ -11,16 +11,27 @@ import re
 
 from msgspec.structs import replace
 
-from pydrm.core.commands.settings import AddVoter, ChangeSettings, ConfirmLog, Form, RaiseProtocol, RemoveVoter
+from pydrm.core.commands.settings import (
+    AddVoter,
+    ChangeSettings,
+    ConfirmLog,
+    Form,
+    RaiseProtocol,
+    RemoveVoter,
+    StartTokens,
+)
 from pydrm.core.decide.decision import Decision, refused
 from pydrm.core.decide.protocol import seen_since
 from pydrm.core.state.answers import Done, Reason, Refused
-from pydrm.core.state.changes import Formed, SettingsChanged, VotersChanged
+from pydrm.core.state.changes import Formed, SettingsChanged, TokensStarted, VotersChanged
 from pydrm.core.state.records.settings import Settings, Voter
 from pydrm.core.state.state import State
 
 LEASE_TTL_MIN_MS = 500
 LEASE_TTL_MAX_MS = 600_000
+
+# The largest integer that JavaScript and other JSON parsers represent exactly.
+FIRST_TOKEN_MAX = 2**53 - 1
 
 # ASCII only: Unicode classes such as \w differ between Python versions, so replicas could reach different decisions.
 _NAME = re.compile(r"[A-Za-z0-9._-]{1,64}")
@@ -122,6 +133,14 @@ def decide_change_settings(state: State, command: ChangeSettings) -> Decision:
             return refused(Reason.INVALID, f"lease_ttl must be from {LEASE_TTL_MIN_MS} to {LEASE_TTL_MAX_MS} ms")
         return Decision(Done(), (SettingsChanged(replace(settings, lease_ttl_ms=command.lease_ttl_ms)),))
     return Decision(Done())
+
+
+def decide_start_tokens(state: State, command: StartTokens) -> Decision:
+    if not 1 <= command.number <= FIRST_TOKEN_MAX:
+        return refused(Reason.INVALID, f"first_token must be from 1 to {FIRST_TOKEN_MAX}")
+    if state.next_number > 1:
+        return Decision(Done(unchanged=1))
+    return Decision(Done(updated=1), (TokensStarted(command.number),))
 
 
 def _at_revision(state: State, revision: int) -> Settings | Refused:

@@ -69,6 +69,12 @@ class SettingsChanged(msgspec.Struct, frozen=True, gc=False):
     was_older: bool = False
 
 
+class TokensStarted(msgspec.Struct, frozen=True, gc=False):
+    """The counter of a new cluster was raised to `first_token`."""
+
+    next_number: int
+
+
 class RecoveryBegun(msgspec.Struct, frozen=True, gc=False):
     """
     The state was converted into that of a new cluster with a single voter. No Raft log command does this.
@@ -229,6 +235,7 @@ Change = (
     Formed
     | VotersChanged
     | SettingsChanged
+    | TokensStarted
     | RecoveryBegun
     | RecoveryEnded
     | NodeChanged

@@ -39,6 +39,7 @@ from pydrm.core.state.changes import (
     SessionEnded,
     SettingsChanged,
     TimeMarked,
+    TokensStarted,
     Uncordoned,
     Undefined,
     VotersChanged,
@@ -364,6 +365,8 @@ def evolve(state: State, change: Change) -> None:
             state.traits.was_older |= was_older
         case Formed(settings=settings) | VotersChanged(settings=settings):
             state.set_settings(settings)
+        case TokensStarted(next_number=next_number):
+            state.next_number = next_number
         case RecoveryBegun() as begun:
             state.set_settings(begun.settings)
             state.next_number = begun.next_number

@@ -57,6 +57,8 @@ async def add_configured(
         InvalidResource: A definition is invalid.
         Unavailable: The node was stopped.
     """
+    while node.first_token.is_pending and not await _try(node.first_token.apply(PEERS_TIMEOUT_S), running):
+        await clock.sleep(POLL_S)
     # Only consider missing resources, so that a restart doesn't wait.
     needs_labels = any(
         "requires" in item.fields and item.id not in node.engine.state.records for item in config.resources

@@ -21,6 +21,7 @@ class Leaving:
 
     def __init__(self) -> None:
         self.engine = SimpleNamespace(state=State())
+        self.first_token = SimpleNamespace(is_pending=False)
         self.tries = 0
         self._ended = asyncio.create_task(asyncio.sleep(0))
 

@@ -1,0 +1,85 @@
+"""
+Applies the setting `first_token` to a new cluster.
+
+The command for it needs protocol 3, which a new cluster activates once its last voter has joined. Until then, this node
+delays its start and its changes, so that none of them is given a low number.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from pydrm.agent.leader.upgrade import UpgradeWait
+from pydrm.config.config import Config
+from pydrm.core.command_table import COMMANDS, speaks
+from pydrm.core.commands.settings import StartTokens
+from pydrm.core.decide.settings import FIRST_TOKEN_MAX
+from pydrm.core.state.state import State
+from pydrm.engine import Engine
+from pydrm.errors import Unavailable
+from pydrm.system.clock import Clock
+from pydrm.system.log import event, get_logger
+
+logger = get_logger("pydrm.node")
+
+_POLL_S = 0.02
+
+# Microseconds stay below 2**53 until the year 2255, and pass faster than a cluster uses up numbers.
+_TOKENS_PER_S = 1_000_000
+
+# A counter below this value was not started from the clock: that would have been in January 1970.
+_CLOCK_TOKEN_MIN = 10**12
+
+
+class FirstToken:
+    """Raises the counter of a cluster that has not used it yet. Each node tries, and the first one succeeds."""
+
+    def __init__(self, config: Config, engine: Engine, upgrade_wait: UpgradeWait, clock: Clock) -> None:
+        self._node = config.node
+        self._setting = config.first_token
+        self._engine = engine
+        self._upgrade_wait = upgrade_wait
+        self._clock = clock
+        self.is_pending = self._setting != 1
+
+    async def apply(self, timeout: float) -> None:
+        """
+        Return once the setting has been applied, or once it is clear that it doesn't apply to this cluster.
+
+        Raises:
+            Unavailable: That took longer than *timeout* seconds, or the node has stopped.
+        """
+        deadline = self._clock.now() + timeout
+        while (state := self._engine.state).next_number == 1 and not self._has_older_nodes(state):
+            left_s = deadline - self._clock.now()
+            if speaks(state.settings, StartTokens):
+                await self._engine.propose(StartTokens(self._number()), timeout=max(left_s, 0.0))
+                break
+            if left_s <= 0:
+                raise Unavailable("first_token delays all changes to a new cluster until every voter has joined")
+            await self._clock.sleep(_POLL_S)
+        if self.is_pending:
+            self.is_pending = False
+            self._log_if_ignored(self._engine.state.next_number)
+
+    def _number(self) -> int:
+        if self._setting == "clock":
+            return min(max(int(self._clock.wall() * _TOKENS_PER_S), 1), FIRST_TOKEN_MAX)
+        return self._setting
+
+    def _has_older_nodes(self, state: State) -> bool:
+        """Return whether an older version of pydrm runs, or ran recently, and so delays the protocol upgrade."""
+        if speaks(state.settings, StartTokens):
+            return False
+        needed = COMMANDS[StartTokens].protocol
+        return not self._upgrade_wait.is_over or any(node.protocol < needed for node in dict(state.nodes).values())
+
+    def _log_if_ignored(self, next_number: int) -> None:
+        if next_number < (_CLOCK_TOKEN_MIN if self._setting == "clock" else self._setting):
+            logger.log(
+                # An existing cluster may keep the setting for the day when it has to be created again.
+                logging.INFO if next_number > 1 else logging.WARNING,
+                "first_token only applies to a new cluster without older nodes; fencing tokens continue at %d",
+                next_number,
+                extra=event("config.differs", node=self._node),
+            )
