@@ -60,6 +60,8 @@ class Config:
         insecure: Allows non-loopback addresses without TLS. Only use it in a trusted network.
         lease_ttl: The duration of a node's lease. The resources of a killed node fail over after about this long. Only
             used when the cluster is formed; afterwards, change it for all nodes with `drm.settings`.
+        first_token: Where the fencing tokens of a new cluster start: a number, or "clock" for the current time in
+            microseconds. Set it if stored tokens may outlive the cluster. An existing cluster ignores it.
         even_after: How long to wait after the last node has joined before rebalancing; 0 rebalances immediately. The
             delay minimizes moves during a deploy. The leader's value applies.
         labels: Node labels that resources can require, such as {"region": "eu"}. If nodes have a "zone" label,
@@ -116,6 +118,7 @@ class Config:
     sources: tuple[Resource, ...] = ()
     budgets: tuple[SetBudget, ...] = ()
     even_after: float = attrs.field(default=60.0, kw_only=True)
+    first_token: int | Literal["clock"] = attrs.field(default=1, kw_only=True)
     labels: Mapping[str, str] = attrs.field(default=MappingProxyType({}), kw_only=True)
     capacity: float = attrs.field(default=1.0, kw_only=True)
     # Not a setting: the names of the settings that were set explicitly.

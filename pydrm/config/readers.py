@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from types import MappingProxyType
@@ -13,7 +14,7 @@ from typing import Any
 from pydrm.config.budget_limits import budget_of
 from pydrm.config.values import RawSettings, checked_name
 from pydrm.core.commands.budgets import SetBudget
-from pydrm.core.decide.settings import LEASE_TTL_MAX_MS, LEASE_TTL_MIN_MS
+from pydrm.core.decide.settings import FIRST_TOKEN_MAX, LEASE_TTL_MAX_MS, LEASE_TTL_MIN_MS
 from pydrm.core.state.records.definitions import SOURCE_PREFIX
 from pydrm.core.state.records.requirements import LABELS_MAX, labels_of
 from pydrm.core.state.records.resource import Resource
@@ -48,6 +49,15 @@ def _admin(raw: RawSettings, field: str) -> str:
     if isinstance(value, (str, int)) and re.fullmatch("[0-9]{1,5}", str(value)):
         value = f"127.0.0.1:{value}"
     return checked_address(value, field, port_0=True, wildcard=True)
+
+
+def _first_token(raw: RawSettings, field: str) -> int | str:
+    if raw[field] == "clock":
+        return "clock"
+    with suppress(ConfigurationError):
+        if number := raw.count(field, most=FIRST_TOKEN_MAX):
+            return number
+    raise ConfigurationError(f'must be "clock" or a whole number from 1 to 2**53 - 1, not {raw[field]!r}', field=field)
 
 
 def _directories(raw: RawSettings, field: str) -> tuple[Path, ...]:
@@ -125,6 +135,7 @@ READERS: Mapping[str, Callable[[RawSettings, str], Any]] = {
     "insecure": RawSettings.switch,
     "even_after": partial(RawSettings.seconds, least=0.0, most=86_400.0),
     "lease_ttl": partial(RawSettings.seconds, least=LEASE_TTL_MIN_MS / 1000, most=LEASE_TTL_MAX_MS / 1000),
+    "first_token": _first_token,
     "drain_timeout": partial(RawSettings.seconds, least=0.0, most=3600.0),
     "close_timeout": RawSettings.seconds_above_0,
     "stall_timeout": partial(RawSettings.seconds, least=0.1, most=3600.0),

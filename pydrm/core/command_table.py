@@ -49,6 +49,7 @@ from pydrm.core.decide.settings import (
     decide_form,
     decide_raise_protocol,
     decide_remove_voter,
+    decide_start_tokens,
 )
 from pydrm.core.state.answers import Reason, Refused
 from pydrm.core.state.records.settings import Settings
@@ -127,6 +128,7 @@ COMMANDS: dict[type[Command], Row] = {
     resources.Move: Row(43, decide_move, 2, Moves.FEW),
     nodes.Describe: Row(44, decide_describe, 2, Moves.MANY),
     nodes.Assess: Row(50, decide_assess, 3, Moves.MANY),
+    settings.StartTokens: Row(55, decide_start_tokens, 3, Moves.NONE),
 }
 
 

@@ -143,6 +143,7 @@ class ResourceManager:
         sources: Iterable[Resource | Mapping[str, Any]] = (),
         budgets: Mapping[str, Mapping[str, float]] | None = None,
         even_after: float | None = None,
+        first_token: int | Literal["clock"] | None = None,
         labels: Mapping[str, str] | None = None,
         capacity: float | None = None,
         host: Host | None = None,

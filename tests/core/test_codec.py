@@ -91,6 +91,7 @@ from pydrm.core.commands.settings import (
     Form,
     RaiseProtocol,
     RemoveVoter,
+    StartTokens,
 )
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.definitions import Definition
@@ -169,6 +170,7 @@ COMMANDS: list[Command] = [
     Cordon("a", drains=True),
     Uncordon("a"),
     Move("r", "a"),
+    StartTokens(2**50),
     Assess("a", 4, "r", "refused", 3, "s"),
     Describe("a", 4, ("websocket",), ("on_trade",), ("login",), {"region": "eu"}, 2000),
 ]
@@ -218,6 +220,7 @@ NUMBERS = {
     Move: 43,
     Describe: 44,
     Assess: 50,
+    StartTokens: 55,
 }
 
 FRAMES: list[Frame] = [

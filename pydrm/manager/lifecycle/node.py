@@ -43,6 +43,7 @@ from pydrm.core.state.records.events import Delivery
 from pydrm.core.state.records.nodes import Role
 from pydrm.engine import Engine, EngineConfig, Host, Mailbox, Security, TlsFiles
 from pydrm.errors import ConfigurationError, DrmError, Unavailable
+from pydrm.manager.lifecycle.first_token import FirstToken
 from pydrm.manager.lifecycle.handover import Handover
 from pydrm.manager.lifecycle.upgrade_file import UpgradeFile
 from pydrm.manager.views.quorum import Quorum, missing_votes
@@ -123,6 +124,7 @@ class RunningNode:
             host=host,
             on_failure=lambda error: app.post(self.fail, error),
         )
+        self.first_token = FirstToken(config, self.engine, self.supervisor.upgrade_wait, self._clock)
         self.publishing = Publishing(self.engine, host.new_id)
         self.deliveries = Deliveries(
             config.node,
