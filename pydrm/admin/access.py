@@ -18,6 +18,7 @@ from typing import Any
 
 from pydrm.errors import ConfigurationError
 from pydrm.system.log import event, get_logger
+from pydrm.system.private_files import protect
 from pydrm.system.tls_context import client_named_in, context_of, stamp
 from pydrm.system.token_file import tokens_in
 
@@ -53,6 +54,7 @@ class Access:
             raise ConfigurationError(
                 "is missing: tls_cert, tls_key and tls_ca must be set together", field=f"tls_{missing}"
             )
+        protect(tls_key=key, admin_token_file=token_file)
         self._token_file = token_file
         self._cluster = ""
         self._tokens: list[bytes] = []

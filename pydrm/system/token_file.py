@@ -10,7 +10,9 @@ from pydrm.text.parsing import as_utf8
 
 def tokens_in(path: Path, field: str) -> list[str]:
     """
-    Return the tokens in the file at *path*, one per line. Errors never include the file's content.
+    Return the tokens in the file at *path*, one per line. Lines that start with "#" are comments.
+
+    Errors never include the file's content.
 
     Raises:
         ConfigurationError: The file is unreadable or empty, or a line is not a valid header value.
@@ -19,12 +21,15 @@ def tokens_in(path: Path, field: str) -> list[str]:
         content = as_utf8(path.read_bytes())
     except OSError as error:
         raise ConfigurationError(f"{path} cannot be read: {error.strerror}", field=field) from error
-    lines = [line.strip() for line in content.splitlines()]
-    tokens = [line.decode("latin-1") for line in lines if line]
+    lines = {number: line.strip().decode("latin-1") for number, line in enumerate(content.splitlines(), 1)}
+    tokens = {number: line for number, line in lines.items() if line and not line.startswith("#")}
     if not tokens:
-        raise ConfigurationError(f"{path} is empty; it must contain one token per line", field=field)
-    for number, token in enumerate(tokens, 1):
+        found = 'has only comments (lines that start with "#")' if any(lines.values()) else "is empty"
+        raise ConfigurationError(f"{path} {found}; it must contain one token per line", field=field)
+    for number, token in tokens.items():
         if not (token.isascii() and token.isprintable()) or " " in token:
-            message = f"{path}: token {number} must be printable ASCII without spaces"
+            message = f"{path}, line {number}: a token must be printable ASCII without spaces"
+            if "#" in token:
+                message += "; put a comment on a line of its own"
             raise ConfigurationError(message, field=field)
-    return tokens
+    return list(tokens.values())

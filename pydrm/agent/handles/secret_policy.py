@@ -20,6 +20,7 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.kind import Kind, is_guarded
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Temporary
+from pydrm.system.private_files import private_problem
 
 # Secrets are read from environment variables or from files.
 SECRET_SOURCES = ("env", "file")
@@ -33,7 +34,8 @@ class SecretPolicy(msgspec.Struct, frozen=True):
     """
     Attributes:
         variables: The prefixes of the variables that may be read; None: any variable.
-        directories: The directories whose files may be read, after links are followed; None: any file.
+        directories: The directories whose files may be read, after links are followed; None: any file but the
+            node's own, see `pydrm.system.private_files`.
     """
 
     variables: Sequence[str] | None = None
@@ -65,11 +67,11 @@ class SecretPolicy(msgspec.Struct, frozen=True):
         Symlinks can change, so call this right before opening the file.
         """
         if self.directories is None:
-            return ""
+            return private_problem(path)
         try:
             real = Path(os.path.realpath(path))
             if any(real.is_relative_to(os.path.realpath(directory)) for directory in self.directories):
-                return ""
+                return private_problem(path)
         except (OSError, ValueError) as error:
             return f"cannot be checked: {error}"
         return "may not be read here: readable_directories does not allow it"

@@ -27,6 +27,7 @@ from pydrm.agent.handles.secret_policy import REFERENCE, SECRET_SOURCES
 from pydrm.core.state.records.resource import Json
 from pydrm.errors import HandlerError, Temporary
 from pydrm.handlers.fields.template import TemplateError, as_parameter, names_in
+from pydrm.system.private_files import private_problem
 from pydrm.text.parsing import as_utf8
 
 SECRET_BYTES_MAX = 64 * 1024
@@ -235,6 +236,8 @@ def _content(path: str) -> str:
         with open(path, "rb", opener=_open_nonblocking) as file:
             if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
                 raise SecretMissing(f"{{file:{path}}} is not a regular file")
+            if problem := private_problem(path, file.fileno()):
+                raise SecretMissing(f"{{file:{path}}} {problem}")
             data = file.read(SECRET_BYTES_MAX + 1)
     except OSError as error:
         raise SecretMissing(f"{{file:{path}}} cannot be read: {error.strerror}") from None

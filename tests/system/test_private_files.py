@@ -1,0 +1,102 @@
+"""No definition makes a node read its own key, tokens, Raft state or environment."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from pathlib import Path
+
+import pytest
+
+from pydrm import Resource, ResourceManager
+from pydrm.admin import AdminServer
+from pydrm.config import Config
+from pydrm.handlers.fields.secrets import SecretMissing, read_reference
+from pydrm.system.private_files import private_problem, protect, protect_data_dir
+from tests.certificates import Certificates
+from tests.handlers.webhook.receiver import Receiver
+from tests.waiting import PATIENCE_S, until
+
+NEVER = "may never be read"
+
+
+def written(path: Path, text: str = "content") -> Path:
+    path.write_text(text)
+    return path
+
+
+@pytest.mark.parametrize("is_limited", [False, True])
+def test_a_node_sends_none_of_its_own_files(tmp_path: Path, is_limited: bool) -> None:
+    """Not even if `readable_directories` allows them. The app's files in the same directories stay readable."""
+    certificates = Certificates(tmp_path)
+    certificates.make("a")
+    files, data = certificates.files("a"), tmp_path / "data"
+    config = Config.load(
+        cluster="orders",
+        node="a",
+        data_dir=data,
+        tls_cert=files.cert,
+        tls_key=files.key,
+        tls_ca=files.ca,
+        admin_token_file=written(tmp_path / "tokens"),
+        readable_directories=[tmp_path] if is_limited else None,
+    )
+    private = [files.key, written(files.ca.with_name("ca.key")), tmp_path / "tokens", written(tmp_path / "other")]
+
+    async def main() -> None:
+        async with asyncio.timeout(PATIENCE_S), ResourceManager.from_config(config) as drm, Receiver() as receiver:
+            AdminServer(drm, "127.0.0.1:0", token_file=tmp_path / "other")
+            private.extend(data.iterdir())
+            assert len(private) >= 7
+            poll = {"kind": "http_poll", "url": receiver.url, "interval": 600, "method": "POST"}
+            for path in private:
+                await drm.add(
+                    Resource(f"poll {path.name}", **poll, body=f"{{file:{path}}}"),
+                    Resource(f"http {path.name}", kind="source.http", url=f"{receiver.url}?k={{file:{path}}}"),
+                    Resource(f"file {path.name}", kind="source.file", path=str(path), format="json"),
+                )
+            await until(lambda: all(NEVER in row["detail"] for row in drm.resources()))
+            assert receiver.received == []
+
+            await drm.add(Resource("mine", **poll, body=f"{{file:{written(data / 'snapshot-key')}}}"))
+            await until(lambda: len(receiver.received) == 1)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("name", ["key", "identity.json", f"snapshot-{7:020}-2", f"journal-{7:020}.new"])
+def test_links_lead_nowhere(tmp_path: Path, name: str) -> None:
+    """The file may be created or replaced after the node has started."""
+    (data := tmp_path / "data").mkdir()
+    protect(tls_key=data / "key")
+    protect_data_dir(data)
+    file = written(data / name)
+    (tmp_path / "soft").symlink_to(file)
+    (tmp_path / "folder").symlink_to(data)
+    (tmp_path / "hard").hardlink_to(file)
+
+    with file.open() as opened:
+        by_descriptor = [f"/proc/self/fd/{opened.fileno()}"] if sys.platform == "linux" else []
+        for path in ("soft", "hard", f"folder/{name}", f"data/../data//{name}", *by_descriptor):
+            with pytest.raises(SecretMissing, match=NEVER):
+                read_reference(f"file:{os.path.join(tmp_path, path)}")
+    assert read_reference(f"file:{written(tmp_path / name)}") == "content"
+
+
+def test_the_open_file_counts_if_a_link_has_changed(tmp_path: Path) -> None:
+    protect(tls_key=written(tmp_path / "key"))
+
+    with (tmp_path / "key").open() as opened:
+        assert NEVER in private_problem(written(tmp_path / "harmless"), opened.fileno())
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has /proc")
+def test_the_environment_is_not_a_file(tmp_path: Path) -> None:
+    (tmp_path / "link").symlink_to("/proc/self/environ")
+    own = ("self", "thread-self", os.getpid(), "self/root/proc/self")
+
+    for path in (tmp_path / "link", *(f"/proc/{process}/environ" for process in own)):
+        with pytest.raises(SecretMissing, match=NEVER):
+            read_reference(f"file:{path}")
+    assert read_reference("file:/proc/sys/kernel/ostype") == "Linux"
