@@ -48,6 +48,7 @@ from pydrm.manager.lifecycle.handover import Handover
 from pydrm.manager.lifecycle.upgrade_file import UpgradeFile
 from pydrm.manager.views.quorum import Quorum, missing_votes
 from pydrm.system.log import event, get_logger
+from pydrm.system.private_files import protect, protect_data_dir
 
 logger = get_logger("pydrm.node")
 
@@ -78,6 +79,7 @@ class RunningNode:
         self._joined.add_done_callback(lambda joined: joined.cancelled() or joined.exception())
         self._run: asyncio.Task[None] | None = None
         self._process = os.getpid()
+        _protect_own_files(config)
         self._wire(kinds, host, hooks, abilities)
 
     def _wire(self, kinds: Kinds, host: Host, hooks: HoldHooks, abilities: Abilities) -> None:
@@ -385,6 +387,14 @@ class RunningNode:
 
     def settings_changed(self) -> None:
         self.describing.look()
+
+
+def _protect_own_files(config: Config) -> None:
+    # `pydrm certs` writes the key of the CA next to its certificate.
+    ca_key = config.tls_ca.parent / "ca.key" if config.tls_ca is not None else None
+    protect(tls_key=config.tls_key, admin_token_file=config.admin_token_file, **{"CA key": ca_key})
+    if config.data_dir is not None:
+        protect_data_dir(config.data_dir)
 
 
 def _engine_config(config: Config, nonce: str) -> EngineConfig:
