@@ -24,6 +24,7 @@ __all__ = [
     "Move",
     "Pause",
     "Reconnection",
+    "Refresh",
     "Release",
     "Replay",
     "Sending",
@@ -106,6 +107,11 @@ class Pause(msgspec.Struct, forbid_unknown_fields=True):
 class Reconnection(msgspec.Struct, forbid_unknown_fields=True):
     id: str
     reason: str = ""
+
+
+class Refresh(msgspec.Struct, forbid_unknown_fields=True):
+    id: str
+    force: bool = False
 
 
 class Release(msgspec.Struct, forbid_unknown_fields=True):

@@ -8,7 +8,18 @@ from collections.abc import Sequence
 from aiohttp import web
 
 from pydrm.admin.answers import MANAGER, answer, answer_of
-from pydrm.admin.bodies import PART_MAX, Ids, Pause, Reconnection, Release, Sending, body, resources_in, timeout_of
+from pydrm.admin.bodies import (
+    PART_MAX,
+    Ids,
+    Pause,
+    Reconnection,
+    Refresh,
+    Release,
+    Sending,
+    body,
+    resources_in,
+    timeout_of,
+)
 from pydrm.core.state.records.resource import Resource, changed_fields
 from pydrm.errors import ClusterRefused, ConfigurationError
 from pydrm.system.incremental_free import free_in_parts
@@ -119,6 +130,14 @@ async def _reconnect(request: web.Request) -> web.Response:
     params = await body(request, Reconnection, '{"id": "...", "reason": "..."}')
     await request.app[MANAGER].reconnect(params.id, reason=params.reason, timeout=timeout)
     return answer({"reconnected": params.id})
+
+
+@ROUTES.post("/v1/resources/refresh")
+async def _refresh(request: web.Request) -> web.Response:
+    timeout = timeout_of(request)
+    params = await body(request, Refresh, '{"id": "...", "force": false}')
+    result = await request.app[MANAGER].refresh(params.id, force=params.force, timeout=timeout)
+    return answer({"refreshed": params.id, "withheld": result.withheld, "detail": result.detail})
 
 
 @ROUTES.get("/v1/audit")

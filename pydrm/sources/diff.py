@@ -3,17 +3,22 @@
 
     Rule 1.  A source changes only resources that it owns, and adds only those whose ids are free.
     Rule 2.  Resources that are no longer in the list are removed, unless `on_missing` is "keep".
-    Rule 3.  The mass-deletion guard blocks an empty list, and a list that would remove more than the fraction
-             `max_shrink` of the source's resources. Such a list is usually a server error, and applying it would close
-             their connections.
+    Rule 3.  The mass-deletion guard withholds the removals of an empty list, and of a list that would remove more than
+             the fraction `max_shrink` of the source's resources. Such a list is usually a server error.
+    Rule 4.  The additions and changes of such a list still apply. Until a list passes the guard, `max_shrink` refers to
+             the resources from before (`Baseline`). Otherwise a wrong list would dilute them with its own entries and
+             pass at its second fetch, and the correct list could not remove those entries again.
+    Rule 5.  Before protocol 3, such a list changes nothing, because the next holder may not know about baselines.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import attrs
 
+from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.state import State
@@ -21,8 +26,19 @@ from pydrm.sources.entries import SourceEntries
 from pydrm.sources.options import SourceOptions
 
 
-class ImplausibleList(Exception):
-    """The mass-deletion guard (rule 3) blocked a list. The message names the field that would allow it."""
+class Baseline(NamedTuple):
+    """
+    Describes the resources that a source owned when the guard began to withhold removals.
+
+    A list of their ids wouldn't fit into the source's checkpoint.
+
+    Attributes:
+        owned: How many there were.
+        revision: Resources that were added or redefined since have this revision or a higher one.
+    """
+
+    owned: int
+    revision: int
 
 
 @attrs.frozen
@@ -35,36 +51,41 @@ class Comparison:
         remove: The ids to remove.
         foreign: Ids in the list that belong to the app or to another source.
         owned: The number of resources that the source will own after these changes, barring concurrent ones.
+        withheld, reason: The number of removals that the guard withholds, and why.
+        baseline: The baseline for the next comparison.
     """
 
     put: Sequence[Definition]
     remove: Sequence[str]
     foreign: Sequence[str]
     owned: int
+    withheld: int = 0
+    reason: str = ""
+    baseline: Baseline | None = None
 
 
-def compare(source: str, entries: SourceEntries, options: SourceOptions, state: State) -> Comparison:
+def compare(
+    source: str, entries: SourceEntries, options: SourceOptions, state: State, baseline: Baseline | None = None
+) -> Comparison:
     """
     Compare *entries* with the resources in *state*.
 
     Another thread may modify *state* concurrently. This is safe because only single records are read, and the cluster
     checks ownership again when it applies the changes.
-
-    Raises:
-        ImplausibleList: The mass-deletion guard (rule 3) blocked the list.
     """
     owned = state.ownership.owned_by(source)
     gone = [id for id in owned if id not in entries.definitions and id not in entries.spared]
     if options.on_missing == "keep" or entries.nameless:
         gone = []
-    if gone and not entries.definitions and not entries.spared and not options.allow_empty:
-        raise ImplausibleList(
-            f"the list is empty, but the source owns {len(owned)} resources; set allow_empty to accept it"
-        )
-    if len(gone) > options.max_shrink * len(owned) and (entries.definitions or entries.spared):
-        raise ImplausibleList(
-            f"the list would remove {len(gone)} of {len(owned)} resources; max_shrink allows {options.max_shrink:.0%}"
-        )
+    if entries.definitions or entries.spared:
+        counted, total = _shrinkage(gone, owned, baseline, state)
+        reason = f"the list would remove {counted} of {total} resources; max_shrink allows {options.max_shrink:.0%}"
+        is_blocked = counted > options.max_shrink * total
+    else:
+        reason = "the list is empty, and allow_empty is not set"
+        is_blocked = bool(gone) and not options.allow_empty
+    if is_blocked and not in_force(state.settings, 3):
+        return Comparison([], [], [], len(owned), len(gone), f"{reason}; before protocol 3, nothing else is applied")
     put, foreign = [], []
     for definition in entries.definitions.values():
         kept = kept_definition(state, definition.id)
@@ -72,7 +93,24 @@ def compare(source: str, entries: SourceEntries, options: SourceOptions, state: 
             foreign.append(definition.id)
         elif kept != definition:
             put.append(definition)
-    return Comparison(put, gone, foreign, len({*owned, *entries.definitions}.difference(gone, foreign)))
+    listed = {*owned, *entries.definitions}.difference(foreign)
+    if is_blocked:
+        baseline = baseline or Baseline(len(owned), state.next_number)
+        return Comparison(put, [], foreign, len(listed), len(gone), reason, baseline)
+    # A list with an unreadable id has not passed the guard: nothing counts as missing from it.
+    return Comparison(put, gone, foreign, len(listed.difference(gone)), baseline=baseline if entries.nameless else None)
+
+
+def _shrinkage(gone: Sequence[str], owned: Sequence[str], baseline: Baseline | None, state: State) -> tuple[int, int]:
+    """Return how many of the removals count towards `max_shrink`, and out of how many resources."""
+    if baseline is None:
+        return len(gone), len(owned)
+    records = (state.records.get(id) for id in owned)
+    unchanged = {record.definition.id for record in records if record and record.revision < baseline.revision}
+    certain = sum(id in unchanged for id in gone)
+    # A redefined resource of the baseline looks like a new one. Assume the worst: that all of those are missing.
+    redefined = max(baseline.owned - len(unchanged), 0)
+    return certain + min(redefined, len(gone) - certain), len(unchanged) + redefined
 
 
 def kept_definition(state: State, id: str) -> Definition | None:

@@ -1,8 +1,9 @@
 """
 `SourceKind` and its handler, `SourceSync`, which periodically fetches a list and syncs the cluster with it.
 
-A failed fetch, or a list blocked by the mass-deletion guard, changes nothing; the source shows as "retrying" with the
-reason. When fetches have failed for `max_retry`, the handler fails and the agent may move the source to another node.
+A failed fetch changes nothing, and the source shows as "retrying" with the reason. So it does while the mass-deletion
+guard withholds removals. When fetches have failed for `max_retry`, the handler fails and the agent may move the source
+to another node.
 
 All changes are proposed under the source's fencing token, so the cluster rejects changes from a former holder that
 resumes after a freeze or partition.
@@ -11,9 +12,12 @@ resumes after a freeze or partition.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Mapping, MutableSequence, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, MutableSequence, Sequence
 from hashlib import blake2b
+from shlex import quote
 from typing import Any, Protocol
+
+import attrs
 
 from pydrm.agent.cluster import Cluster
 from pydrm.agent.handles.hold import Hold
@@ -25,15 +29,16 @@ from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.engine import definition_of
-from pydrm.errors import Fenced, InvalidResource, Temporary, Unavailable
+from pydrm.errors import Fenced, InvalidResource, Permanent, Temporary, Unavailable
 from pydrm.handlers.delivery.log_fields import log_fields
 from pydrm.handlers.fields.rate_limit_key import held_back_as
-from pydrm.sources.diff import Comparison, ImplausibleList, compare, kept_definition
+from pydrm.results import Refreshed
+from pydrm.sources.diff import Baseline, Comparison, compare, kept_definition
 from pydrm.sources.entries import SourceEntries
 from pydrm.sources.fetching import FetchedList, Fetcher, FetchFailed, Origin
 from pydrm.sources.formats.yaml_loader import Readings
 from pydrm.sources.options import SourceOptions
-from pydrm.sources.plugin import PluginOrigin
+from pydrm.sources.refresh import PendingRefreshes
 from pydrm.system.clock import Clock, Random
 from pydrm.system.incremental_free import free_in_parts
 from pydrm.system.log import event, get_logger
@@ -85,6 +90,9 @@ class SourceSync:
         self._handle = HandleRef(hold.resource.id, 0, hold.token)
         self._fields_digest = blake2b(definition_of(hold.resource).fields, digest_size=8).hexdigest()
         self._known: Mapping[str, Any] = _mapping(_mapping(hold.last_checkpoint).get(self._fields_digest))
+        self._baseline = _baseline_in(hold.last_checkpoint)
+        self._result = Refreshed()
+        self.refreshes = PendingRefreshes()
         self._writing = asyncio.Lock()
         self._soon = asyncio.Event()
         self._last_report: tuple[bool, str] | None = None
@@ -96,6 +104,8 @@ class SourceSync:
         while True:
             try:
                 if not opened:
+                    # If this fails, it counts as a failed fetch for the waiting requests.
+                    self.refreshes.begin()
                     await self._fetcher.open(self)
                     opened = True
                 await self._agree()
@@ -103,6 +113,7 @@ class SourceSync:
                 now = self._clock.now()
                 failing_since = now if failing_since is None else failing_since
                 problem, delay_s = _problem(error)
+                self.refreshes.finish((Permanent if isinstance(error, FetchFailed) else Temporary)(problem))
                 refused = isinstance(error, FetchFailed) and error.refused
                 # After a rejection, wait at least the normal poll interval.
                 least_s = max(delay_s, self._options.poll_s if refused else 0.0)
@@ -113,26 +124,36 @@ class SourceSync:
                     # If the server gave a retry time, no node may fetch before it.
                     raise Temporary(problem, delay=least_s or None) from error
                 self._report(problem)
-                await self._clock.sleep(max(backoff.next_s(), least_s))
+                pause = self._clock.sleep(max(backoff.next_s(), least_s))
+                # A refresh cuts the backoff short, but not a delay that the server has caused.
+                await (pause if least_s else _first_of(pause, self.refreshes.wanted.wait()))
                 if gives_up:
                     # The server may accept another node, but only after the same delay.
                     raise Temporary(problem) from error
                 continue
-            except ImplausibleList as blocked:
-                self._hold.stays = True
-                self._report(f"no changes applied: {blocked}")
             failing_since = None
             backoff.reset()
-            await self._wait()
+            await _first_of(self._fetcher.wait(self._options.poll_s), self._soon.wait(), self.refreshes.wanted.wait())
 
     async def _agree(self) -> None:
-        """Fetch the list once and write the changes. Raises FetchFailed, Unavailable, ImplausibleList and Fenced."""
+        """Fetch the list once and write the changes. Raises FetchFailed, Unavailable and Fenced."""
         self._soon.clear()
+        if self.refreshes.begin():
+            # Catch up with the Raft log: the caller may just have removed a resource through another node.
+            await self._propose(RemoveResources((), self._handle))
         fetched = await self._fetcher.fetch(self._trusted())
-        if fetched is None or fetched.entries is None:
-            self._ready("")
+        if fetched is not None and fetched.entries is not None:
+            self._result = await self._synchronise(fetched, fetched.entries)
+        elif not self._result.withheld:
+            self._result = Refreshed()
+        if not self._hold.valid:
+            raise self._fenced()
+        if self._result.withheld:
+            self._hold.stays = True
+            self._report(self._result.detail)
         else:
-            await self._synchronise(fetched, fetched.entries)
+            self._ready(self._result.detail)
+        self.refreshes.finish(self._result)
 
     def _trusted(self) -> Mapping[str, Json]:
         """
@@ -146,21 +167,35 @@ class SourceSync:
     def _owned(self) -> int:
         return self._cluster.state.ownership.count(self._hold.resource.id)
 
-    async def _synchronise(self, fetched: FetchedList, list: MutableSequence[Any]) -> None:
+    async def _synchronise(self, fetched: FetchedList, list: MutableSequence[Any]) -> Refreshed:
         entries = await self._read(list)
         async with self._writing:
-            comparing = (self._hold.resource.id, entries, self._options, self._cluster.state)
+            options = self._options
+            if self.refreshes.is_forced:
+                options = attrs.evolve(options, max_shrink=1.0, allow_empty=True)
+            comparing = (self._hold.resource.id, entries, options, self._cluster.state, self._baseline)
             is_short = len(entries.definitions) + self._owned() <= COMPARE_ON_LOOP_MAX
             plan = compare(*comparing) if is_short else await asyncio.to_thread(compare, *comparing)
-            if self._known and (plan.put or plan.remove):
-                await self._forget()
-            foreign = [*plan.foreign, *await self._put(plan.put), *await self._remove(plan.remove)]
+            foreign = [*plan.foreign, *await self._write(plan)]
         self._log(plan, entries)
-        self._note(fetched.validators if not foreign and not entries.rejected else {}, plan.owned)
-        self._ready(_warnings(entries, foreign))
+        self._note(fetched.validators if not (foreign or entries.rejected or plan.withheld) else {}, plan.owned)
+        result = Refreshed(plan.withheld, _warnings(self._hold.resource.id, plan, entries, foreign))
         del plan
         await free_in_parts(entries.definitions)
         await free_in_parts(list)
+        return result
+
+    async def _write(self, plan: Comparison) -> Sequence[str]:
+        """Apply *plan*, in an order that is safe to interrupt. Return the ids that have another owner by now."""
+        if self._known and (plan.put or plan.remove):
+            await self._forget()
+        if plan.baseline == self._baseline:
+            return [*await self._put(plan.put), *await self._remove(plan.remove)]
+        # The next holder needs the old baseline to finish the removals, and the new one to judge the additions.
+        foreign = await self._remove(plan.remove)
+        self._baseline = plan.baseline
+        await self._forget()
+        return [*await self._put(plan.put), *foreign]
 
     async def _read(self, list: Sequence[Any]) -> SourceEntries:
         readings = Readings(list, self._held)
@@ -210,18 +245,6 @@ class SourceSync:
     def _fenced(self) -> Fenced:
         return Fenced(f"source {self._hold.resource.id!r} is no longer held under token {self._hold.token}")
 
-    async def _wait(self) -> None:
-        waits: list[asyncio.Task[object]] = [
-            asyncio.ensure_future(wait) for wait in (self._fetcher.wait(self._options.poll_s), self._soon.wait())
-        ]
-        try:
-            done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-            for wait in done:
-                wait.result()
-        finally:
-            for wait in waits:
-                wait.cancel()
-
     # --- the checkpoint and the reports
 
     def _note(self, validators: Mapping[str, Json], owned: int) -> None:
@@ -237,17 +260,22 @@ class SourceSync:
         known: dict[str, Json] = {"validators": dict(validators), "owned": owned} if validators else {}
         if known != self._known:
             self._known = known
-            self._hold.note_checkpoint({self._fields_digest: known})
+            self._hold.note_checkpoint(self._checkpoint(known))
 
     async def _forget(self) -> None:
         """
-        Delete the saved validators and wait for the commit.
+        Delete the saved validators, save the baseline, and wait for the commit.
 
         Called before changes are written. If only some were written and the server then reverted to the previous list,
         it would respond with 304, and the partial changes would remain.
         """
-        await self._hold.checkpoint({self._fields_digest: {}})
+        await self._hold.checkpoint(self._checkpoint({}))
         self._known = {}
+
+    def _checkpoint(self, known: dict[str, Json]) -> Json:
+        # Validators belong to one definition of the source. The baseline outlives it.
+        saved: dict[str, Json] = {self._fields_digest: known}
+        return saved if self._baseline is None else {**saved, "baseline": [*self._baseline]}
 
     def _ready(self, warnings: str) -> None:
         if self._is_new_report(True, warnings):
@@ -301,6 +329,18 @@ class SourceSync:
         self._soon.set()
 
 
+async def _first_of(*awaitables: Awaitable[object]) -> None:
+    """Wait until one of *awaitables* completes, and cancel the others."""
+    waits = [asyncio.ensure_future(awaitable) for awaitable in awaitables]
+    try:
+        done, _ = await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+        for wait in done:
+            wait.result()
+    finally:
+        for wait in waits:
+            wait.cancel()
+
+
 def _problem(error: FetchFailed | Unavailable) -> tuple[str, float]:
     """Return the message to report and the minimum retry delay in seconds."""
     if isinstance(error, FetchFailed):
@@ -308,8 +348,10 @@ def _problem(error: FetchFailed | Unavailable) -> tuple[str, float]:
     return f"was fetched but not applied yet: {error}", 0.0
 
 
-def _warnings(entries: SourceEntries, foreign: Sequence[str]) -> str:
+def _warnings(source: str, plan: Comparison, entries: SourceEntries, foreign: Sequence[str]) -> str:
     warnings = []
+    if plan.withheld:
+        warnings.append(f"removals withheld: {plan.reason}; to confirm them: pydrm refresh {quote(source)} --force")
     if kept := entries.readings.kept:
         more = f" and {len(kept) - 3} more" if kept[3:] else ""
         warnings.append(
@@ -320,6 +362,13 @@ def _warnings(entries: SourceEntries, foreign: Sequence[str]) -> str:
     if foreign:
         warnings.append(f"{len(foreign)} belong to the app or to another source: {foreign[0]!r}")
     return "; ".join(warnings)
+
+
+def _baseline_in(checkpoint: object) -> Baseline | None:
+    match _mapping(checkpoint).get("baseline"):
+        case [int(owned), int(revision)]:
+            return Baseline(owned, revision)
+    return None
 
 
 def _mapping(value: object) -> Mapping[str, Any]:
@@ -339,12 +388,14 @@ class SourceKind:
         cluster: Returns the cluster interface. Called only while a source is held.
     """
 
+    # A source writes through the Raft log, which rejects a stale fencing token. So a source that outlives its lease,
+    # on a blocked event loop or in its thread, is no reason to exit the process.
+    only_guarded_sockets = True
+
     def __init__(
         self, origin: Origin, intake: DefinitionMaker, cluster: Callable[[], Cluster], *, clock: Clock, random: Random
     ) -> None:
         self._origin = origin
-        # Lists are applied through the Raft log, which rejects stale tokens. A plugin may have other side effects.
-        self.only_guarded_sockets = not isinstance(origin, PluginOrigin)
         self._intake = intake
         self._cluster = cluster
         self._clock = clock
@@ -360,9 +411,12 @@ class SourceKind:
         options = self._origin.check(hold.resource)
         fetcher = self._origin.fetcher(hold)
         sync = SourceSync(hold, options, fetcher, self._intake, self._cluster(), self._clock)
+        hold.refresher = sync.refreshes.request
         try:
             await sync.run(self._backoff(options.poll_s))
         finally:
+            hold.refresher = None
+            sync.refreshes.close()
             await fetcher.close()
 
     def _backoff(self, poll_s: float) -> Backoff:

@@ -31,7 +31,7 @@ def test_the_kinds_of_pydrm_are_cut_and_those_of_the_app_only_if_they_say_so():
 
     cut = {name for name in manager._kinds if is_guarded(manager._kinds.here(name, "a"))}
 
-    assert cut == built_in | {"guarded"}
+    assert cut == built_in | {"guarded", "source.lists"}
     assert cut < set(manager._kinds)
 
 

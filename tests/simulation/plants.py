@@ -370,7 +370,7 @@ def list_that_shrinks_is_believed(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("pydrm.sources.sync.compare", _credulous)
 
 
-def _credulous(source, entries, options, state):
+def _credulous(source, entries, options, state, baseline):
     return compare(source, entries, evolve(options, max_shrink=1.0, allow_empty=True), state)
 
 

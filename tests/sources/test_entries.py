@@ -13,7 +13,7 @@ from pydrm.core.commands.resources import AddResources
 from pydrm.core.state.records.definitions import Definition
 from pydrm.engine import definition_of
 from pydrm.handlers.fields.reader import FieldReader
-from pydrm.sources.diff import Comparison, ImplausibleList, compare
+from pydrm.sources.diff import Comparison, compare
 from pydrm.sources.entries import SourceEntries, list_at
 from pydrm.sources.options import SourceOptions
 from tests.core.build import Cluster, add, cluster, numbered, remove
@@ -224,8 +224,7 @@ def test_nothing_is_missing_from_a_list_with_nameless_entries() -> None:
 
 
 def test_an_empty_list_is_doubtful_if_anything_came_from_it() -> None:
-    with pytest.raises(ImplausibleList, match="the list is empty, but the source owns 1 resources"):
-        plan(fed(idle("r1")))
+    assert plan(fed(idle("r1"))).reason.startswith("the list is empty")
     assert names(plan(fed(idle("r1")), allow_empty=True)) == ([], ["r1"], [])
     assert names(plan(fed())) == ([], [], [])
 
@@ -241,14 +240,17 @@ def test_as_much_may_go_as_max_shrink_allows(left: int, max_shrink: float) -> No
 def test_if_more_would_go_the_list_is_doubtful(left: int, max_shrink: float) -> None:
     house = fed(*map(idle, numbered(10)))
 
-    with pytest.raises(ImplausibleList):
-        plan(house, *map(idle, numbered(left)), max_shrink=max_shrink)
+    compared = plan(house, *map(idle, numbered(left)), max_shrink=max_shrink)
+
+    assert (compared.remove, compared.withheld) == ([], 10 - left)
 
 
 def test_a_list_of_other_names_is_as_doubtful_as_a_short_one() -> None:
     """The number of resources that would be closed counts, not the length of the list."""
-    with pytest.raises(ImplausibleList, match="would remove 10 of 10 resources; max_shrink allows 50%"):
-        plan(fed(*map(idle, numbered(10))), *map(idle, numbered(10, "other")))
+    compared = plan(fed(*map(idle, numbered(10))), *map(idle, numbered(10, "other")))
+
+    assert "would remove 10 of 10 resources; max_shrink allows 50%" in compared.reason
+    assert compared.put == [], "before protocol 3, the next holder may not know what was added meanwhile"
 
 
 def test_where_what_is_missing_is_kept_no_list_is_doubtful() -> None:

@@ -1,1 +1,1 @@
-"""Forwards `send` and `reconnect` to the node that holds the resource."""
+"""Forwards `send`, `reconnect` and `refresh` to the node that holds the resource."""

@@ -10,18 +10,22 @@ from typing import Literal
 
 import msgspec
 
+TIMEOUT_S_MAX = 600.0
+
 Outcome = Literal["delivered", "not-held", "not-open", "no-send", "no-reconnect", "refused", "unknown"]
 
 
 class Order(msgspec.Struct, frozen=True, array_like=True):
     """
-    A request to send data or to reconnect.
+    A request to send data, to reconnect or to refresh a source.
 
     Attributes:
-        token: The holder's fencing token, or 0 in a reconnect request. Version 0.1.0 treats every request as a send,
-            and never holds anything with token 0.
+        token: The holder's fencing token, or 0 unless this is a send request. Version 0.1.0 treats unknown requests as
+            sends, and never holds anything with token 0.
         content: The data, or the reason for reconnecting. Text is encoded as UTF-8.
-        reconnects: The token of the connection to replace, or 0 in a send request.
+        reconnects: The token of the connection to replace, or 0.
+        refreshes: The token of the source to refresh, or 0.
+        force: Whether the refresh confirms removals that the mass-deletion guard would withhold.
     """
 
     resource: str
@@ -30,6 +34,8 @@ class Order(msgspec.Struct, frozen=True, array_like=True):
     content: bytes
     timeout_s: float
     reconnects: int = 0
+    refreshes: int = 0
+    force: bool = False
 
     @property
     def data(self) -> str | bytes:
@@ -39,6 +45,7 @@ class Order(msgspec.Struct, frozen=True, array_like=True):
 class OrderAnswer(msgspec.Struct, frozen=True, array_like=True):
     outcome: Outcome
     detail: str = ""
+    withheld: int = 0
 
 
 encoded = msgspec.msgpack.Encoder().encode

@@ -17,7 +17,9 @@ from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from pydrm.agent.agent import Agent
-from pydrm.agent.relay.messages import Order, OrderAnswer, answer_of, encoded, order_of
+from pydrm.agent.cluster import Cluster
+from pydrm.agent.relay.messages import TIMEOUT_S_MAX, Order, OrderAnswer, answer_of, encoded, order_of
+from pydrm.agent.relay.refresh import Refreshes, refresh
 from pydrm.agent.relay.send_queue import SendQueues
 from pydrm.core.codec import UNREADABLE
 from pydrm.core.state.records.assignments import Condition, Holder, Phase
@@ -31,7 +33,6 @@ __all__ = ["DATA_BYTES_MAX", "Delivered", "Messenger", "Relay"]
 logger = get_logger("pydrm.agent.courier")
 
 DATA_BYTES_MAX = 1024 * 1024
-TIMEOUT_S_MAX = 600.0
 
 # The sender's retry delay, which doubles from the first value up to the second.
 _ASK_SOON_S = 0.005
@@ -43,11 +44,8 @@ _ANSWER_S = 0.25
 _ANSWER_SHARE = 0.1
 
 
-class Messenger(Protocol):
+class Messenger(Cluster, Protocol):
     """The relay's interface to the engine."""
-
-    @property
-    def state(self) -> State: ...
 
     async def ask(self, node: str, payload: bytes, *, timeout: float) -> bytes:
         """
@@ -64,6 +62,7 @@ class Relay:
 
     Attributes:
         reconnects: Sends reconnect requests to holders.
+        refreshes: Sends refresh requests to the holders of sources.
     """
 
     def __init__(self, node: str, messenger: Messenger, agent: Agent) -> None:
@@ -72,6 +71,7 @@ class Relay:
         self._agent = agent
         self._send_queues = SendQueues()
         self.reconnects = Reconnects(lambda: messenger.state, self._ask)
+        self.refreshes = Refreshes(messenger, self._ask)
 
     async def send(self, resource: str, data: str | bytes, *, timeout: float) -> Delivered:
         """See `ResourceManager.send`."""
@@ -203,6 +203,8 @@ class Relay:
     async def _deliver(self, order: Order) -> OrderAnswer:
         if order.reconnects:
             return reconnect(self._agent, order)
+        if order.refreshes:
+            return await refresh(self._agent, order)
         handle = self._agent.handle(order.resource, order.token)
         hold = handle.hold if handle is not None else None
         if handle is None or hold is None:
@@ -257,7 +259,7 @@ def _is_being_cancelled() -> bool:
 def _readable(answer: OrderAnswer) -> bytes:
     # The detail may come from a handler, and contain characters that cannot be encoded.
     detail = answer.detail.encode(errors="backslashreplace").decode()
-    return encoded(OrderAnswer(answer.outcome, detail))
+    return encoded(OrderAnswer(answer.outcome, detail, answer.withheld))
 
 
 def _content(data: object) -> bytes:

@@ -1,4 +1,4 @@
-"""Commands that manage resources: `add`, `resources`, `remove`, `pause` and `resume`."""
+"""Commands that manage resources: `add`, `resources`, `remove`, `pause`, `resume` and `refresh`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from fnmatch import fnmatchcase
 from typing import Any
 
 from pydrm.cli.client import client_of
-from pydrm.cli.exits import Exit
+from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.listing import listed
 from pydrm.cli.options import add_client_options
 from pydrm.cli.output.results import print_count, print_done, print_json
@@ -126,3 +126,20 @@ def configure_resume(parser: argparse.ArgumentParser) -> None:
 def run_resume(arguments: argparse.Namespace) -> Exit:
     print_done(arguments, "resumed", client_of(arguments).resume(*arguments.ids))
     return Exit.OK
+
+
+def configure_refresh(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("id", metavar="SOURCE")
+    parser.add_argument("--force", action="store_true", help="confirm removals that the mass-deletion guard withholds")
+    add_client_options(parser)
+
+
+def run_refresh(arguments: argparse.Namespace) -> Exit:
+    result = client_of(arguments).refresh(arguments.id, force=arguments.force)
+    if arguments.json:
+        print_json({"refreshed": arguments.id, "withheld": result.withheld, "detail": result.detail})
+    elif result.withheld:
+        raise Failed(result.detail, exit=Exit.CONFLICT)
+    else:
+        print(f"refreshed {arguments.id}" + (f"; {result.detail}" if result.detail else ""))
+    return Exit.CONFLICT if result.withheld else Exit.OK

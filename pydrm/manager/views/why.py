@@ -7,7 +7,7 @@ from shlex import quote
 
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
-from pydrm.core.state.records.definitions import ParkedCause, Record
+from pydrm.core.state.records.definitions import APPLIED, ParkedCause, Record
 from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused
 from pydrm.manager.views.history import history_of
@@ -108,9 +108,19 @@ def _held(state: State, assignment: Assignment, holder: Holder) -> tuple[str, st
             because = f"it fails at {holder.node}, which tries again: {holder.detail}"
             return because, _budget(state, assignment.group, holder)
         case Condition.FAILED:
-            return f"it has failed permanently at {holder.node}: {holder.detail}", "add it with another definition"
+            return f"it has failed permanently at {holder.node}: {holder.detail}", _redefine(state, assignment.resource)
         case Condition.STUCK:
             return f"{holder.node} cannot close it: {holder.detail}", f"stop {holder.node}"
+
+
+def _redefine(state: State, resource: str) -> str:
+    """Return how to change the definition of *resource*. `add` would take it away from its source."""
+    record = state.records.get(resource)
+    if record is None or not record.owner:
+        return "add it with another definition"
+    if record.owner == APPLIED:
+        return "change its definition, then: pydrm apply CONFIG"
+    return f"change its entry in the list of {record.owner}, then: pydrm refresh {quote(record.owner)}"
 
 
 def _budget(state: State, group: str, holder: Holder) -> str:

@@ -30,7 +30,8 @@ _QUERY_TIMEOUT_S = 1.0
 
 _RETRY_S = 0.1
 
-_QUERIES = ("history",)
+# These calls are retried even if the node may have received the request.
+_RETRIED = ("history", "refresh")
 
 
 class RemoteNode:
@@ -62,8 +63,7 @@ class RemoteNode:
             try:
                 return await asyncio.get_running_loop().run_in_executor(self._threads, call)
             except Unavailable as error:
-                # Read-only calls are safe to retry even if the node received the request.
-                if not (error.unsent or name in _QUERIES) or time.monotonic() >= deadline_s:
+                if not (error.unsent or name in _RETRIED) or time.monotonic() >= deadline_s:
                     raise
             await asyncio.sleep(_RETRY_S)
 

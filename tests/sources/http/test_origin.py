@@ -204,7 +204,8 @@ def test_a_list_that_shrinks_by_more_than_allowed_changes_nothing(max_shrink: fl
                     return
                 await until(lambda: state(drm) == "retrying")
                 assert detail(drm) == (
-                    "no changes applied: the list would remove 7 of 10 resources; max_shrink allows 50%"
+                    "removals withheld: the list would remove 7 of 10 resources; max_shrink allows 50%; "
+                    "to confirm them: pydrm refresh feed --force"
                 )
                 assert len(ids(drm)) == 10
 

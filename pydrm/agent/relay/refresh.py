@@ -1,0 +1,202 @@
+"""
+Implements `drm.refresh`: asks the holder of a source, from any node, to fetch its list now.
+
+    Rule 1.  The holder responds once it has applied a fetch that began after the request arrived.
+    Rule 2.  The request is idempotent, so it is repeated whenever the holder changes or doesn't respond.
+    Rule 3.  The caller's node then catches up with the Raft log, so that its own state shows the list.
+    Rule 4.  A call shares a request with other calls only if that request has not been sent yet.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from shlex import quote
+
+import attrs
+
+from pydrm.agent.agent import Agent
+from pydrm.agent.cluster import ANSWER_TIMEOUT_S, Cluster
+from pydrm.agent.relay.messages import TIMEOUT_S_MAX, Order, OrderAnswer
+from pydrm.core.commands.resources import RemoveResources
+from pydrm.core.state.answers import Refused
+from pydrm.core.state.records.assignments import Condition, Holder, Phase
+from pydrm.errors import ClusterRefused, Permanent, Temporary, Unavailable
+from pydrm.results import Refreshed
+
+# The first fetch after a database restart often fails on a stale connection, so a failed fetch is retried.
+_FETCH_DELAYS_S = (0.1, 0.5)
+
+# How often the caller checks for a new holder.
+_POLL_S = 0.05
+
+# How long a request waits for the response to the previous one, which may have been lost.
+_QUEUE_S = 5.0
+
+
+@attrs.define(eq=False)
+class _Request:
+    """One request to a holder, and the calls that share it."""
+
+    deadline: float
+    task: asyncio.Task[OrderAnswer] = attrs.field(init=False)
+    callers: int = 0
+    is_queued: bool = True
+
+
+class Refreshes:
+    """
+    The caller's side. Use it only on the application's event loop.
+
+    Args:
+        ask: Sends a request to a holder and returns the response.
+    """
+
+    def __init__(self, cluster: Cluster, ask: Callable[[Holder, Order], Awaitable[OrderAnswer]]) -> None:
+        self._cluster = cluster
+        self._ask = ask
+        self._latest: dict[tuple[str, bool], _Request] = {}
+
+    async def request(self, source: str, *, force: bool, timeout: float) -> Refreshed:
+        """See `ResourceManager.refresh`."""
+        deadline = asyncio.get_running_loop().time() + timeout
+        delays_s = list(_FETCH_DELAYS_S)
+        problem = ""
+        try:
+            async with asyncio.timeout_at(deadline):
+                while True:
+                    answer = await self._share(source, force, deadline)
+                    if answer.outcome == "delivered":
+                        return Refreshed(answer.withheld, answer.detail)
+                    if answer.outcome == "refused" and not delays_s:
+                        raise ClusterRefused(f"source {source!r} {answer.detail}", reason="not-open")
+                    problem = answer.detail or problem
+                    await asyncio.sleep(delays_s.pop(0) if answer.outcome == "refused" else _POLL_S)
+        except TimeoutError:
+            raise Unavailable(
+                f"source {source!r} was not refreshed within {timeout:g} s: {self._delay(source, problem)}"
+            ) from None
+
+    async def _share(self, source: str, force: bool, deadline: float) -> OrderAnswer:
+        """Join the queued request for *source*, or queue one (rule 4). The last call to leave cancels it."""
+        request = previous = self._latest.get((source, force))
+        if request is None or not request.is_queued:
+            request = self._latest[source, force] = _Request(deadline)
+            sending = self._send(source, force, request, after=previous and previous.task)
+            request.task = asyncio.create_task(sending, name=f"pydrm refresh {source}")
+        request.deadline = max(request.deadline, deadline)
+        request.callers += 1
+        try:
+            return await asyncio.shield(request.task)
+        finally:
+            request.callers -= 1
+            if not request.callers:
+                request.task.cancel()
+                if self._latest.get((source, force)) is request:
+                    del self._latest[source, force]
+
+    async def _send(
+        self, source: str, force: bool, request: _Request, after: asyncio.Task[OrderAnswer] | None
+    ) -> OrderAnswer:
+        if after is not None:
+            await asyncio.wait({after}, timeout=_QUEUE_S)
+        request.is_queued = False
+        try:
+            holder = self._holder(source)
+            if holder is None or self._rejection(source, holder):
+                # This node may not have heard yet that the source was added, changed or resumed.
+                await self._catch_up()
+                holder = self._holder(source)
+                if rejection := self._rejection(source, holder):
+                    raise rejection
+                if holder is None:
+                    return OrderAnswer("not-held")
+            left_s = min(request.deadline - asyncio.get_running_loop().time(), TIMEOUT_S_MAX)
+            answer = await self._ask_while_held(holder, Order(source, 0, False, b"", left_s, 0, holder.token, force))
+            if answer.outcome != "delivered":
+                return answer
+            await self._catch_up()
+        except Unavailable as error:
+            if error.stopped:
+                raise
+            return OrderAnswer("unknown", str(error))
+        record = self._cluster.state.records.get(source)
+        if record is None or record.revision != holder.revision:
+            return OrderAnswer("not-held", "its definition has changed")
+        return answer
+
+    async def _ask_while_held(self, holder: Holder, order: Order) -> OrderAnswer:
+        """Stop waiting when *holder* loses the source: a frozen or partitioned node never responds."""
+        asking = asyncio.ensure_future(self._ask(holder, order))
+        try:
+            while not (await asyncio.wait({asking}, timeout=_POLL_S))[0]:
+                current = self._holder(order.resource)
+                if current is None or current.token != holder.token:
+                    return OrderAnswer("not-held")
+            return asking.result()
+        finally:
+            asking.cancel()
+
+    async def _catch_up(self) -> None:
+        """Wait until this node has applied all committed entries, by proposing a command that changes nothing."""
+        answer = await self._cluster.propose(RemoveResources(()), timeout=ANSWER_TIMEOUT_S)
+        if isinstance(answer, Refused):
+            raise Unavailable(f"this node is rejoining the cluster: {answer.detail or answer.reason.value}")
+
+    def _holder(self, source: str) -> Holder | None:
+        assignment = self._cluster.state.assignments.get((source, 0))
+        return assignment.holder if assignment is not None else None
+
+    def _rejection(self, source: str, holder: Holder | None) -> ClusterRefused | None:
+        """Return the error to raise if waiting wouldn't help."""
+        state = self._cluster.state
+        record, assignment = state.records.get(source), state.assignments.get((source, 0))
+        if record is None or assignment is None or (assignment.phase is Phase.REMOVING and not record.following):
+            return ClusterRefused(f"there is no source {source!r}", reason="not-found")
+        if not (record.following or record.definition).is_source:
+            owner = f"; refresh its source, {record.owner!r}" if record.owner else ""
+            return ClusterRefused(f"resource {source!r} is not a source{owner}", reason="no-refresh")
+        if record.parked is not None:
+            return ClusterRefused(
+                f"source {source!r} is {record.parked.cause.value}; first: pydrm resume {quote(source)}",
+                reason="not-held",
+            )
+        if holder is None or assignment.phase is not Phase.HELD:
+            return None
+        if holder.condition is Condition.FAILED:
+            return ClusterRefused(f"source {source!r} has failed: {holder.detail}", reason="not-open")
+        node = state.nodes.get(holder.node)
+        if node is not None and node.protocol < 3:
+            return ClusterRefused(
+                f"source {source!r} is held by {holder.node}, whose version of pydrm cannot refresh it: upgrade that "
+                "node, or wait for the next poll",
+                reason="unsupported",
+            )
+        return None
+
+    def _delay(self, source: str, problem: str) -> str:
+        """Explain a timeout. *problem* is the last one that a request ran into."""
+        holder = self._holder(source)
+        if holder is None:
+            return problem or f"no node holds it; to see why: pydrm why {quote(source)}"
+        if holder.condition is not Condition.OPEN and holder.detail:
+            return f"it is {holder.condition.value} on {holder.node}: {holder.detail}"
+        return problem or f"{holder.node} has not finished fetching and applying its list"
+
+
+async def refresh(agent: Agent, order: Order) -> OrderAnswer:
+    """The holder's side: refresh the source that *order* identifies, and return the response."""
+    handle = agent.handle(order.resource, order.refreshes)
+    refresher = handle.hold.refresher if handle is not None and handle.hold is not None else None
+    if refresher is None:
+        return OrderAnswer("not-held")
+    try:
+        async with asyncio.timeout(min(order.timeout_s, TIMEOUT_S_MAX)):
+            result = await refresher(order.force)
+    except TimeoutError:
+        return OrderAnswer("unknown")
+    except Permanent as error:
+        return OrderAnswer("refused", str(error))
+    except Temporary as error:
+        return OrderAnswer("unknown", str(error))
+    return OrderAnswer("delivered", result.detail, result.withheld)

@@ -1,0 +1,237 @@
+"""`refresh` and the mass-deletion guard on one node. tests/simulation/test_refresh.py has failovers."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+
+from pydrm import Client, ClusterRefused, Hold, Permanent, Refreshed, Resource, ResourceManager, Unavailable
+from pydrm.admin import AdminServer
+from pydrm.cli.main import main
+from pydrm.sources.fetching import FetchFailed
+from tests.sources.build import entry, ids, manager, play, state
+from tests.waiting import PATIENCE_S, until
+
+
+class Table:
+    """The rows behind a source. A fetch reads them, and then waits for `gate`."""
+
+    def __init__(self, rows: str) -> None:
+        self.set(rows)
+        self.fetches = 0
+        self.errors: list[Exception] = []
+        self.gate = asyncio.Event()
+        self.gate.set()
+
+    def set(self, rows: str, *more: dict[str, Any]) -> None:
+        self.rows = [*map(entry, rows), *more]
+
+    async def fetch(self) -> list[dict[str, Any]]:
+        self.fetches += 1
+        if self.errors:
+            raise self.errors.pop()
+        rows = self.rows
+        await self.gate.wait()
+        return rows
+
+
+@asynccontextmanager
+async def synced(rows: str) -> AsyncIterator[tuple[ResourceManager, Table]]:
+    """A node whose source "feed" never polls, and has applied a table with a row for each letter of *rows*."""
+    drm, table = manager(sources=[Resource("feed", kind="source.table", poll=0)]), Table(rows)
+    drm.source("table", type("Rows", (), {"fetch_resources": staticmethod(table.fetch)}))
+    async with drm:
+        await until(lambda: state(drm) == "open")
+        yield drm, table
+
+
+def refresh(drm: ResourceManager, *, force: bool = False) -> Awaitable[Refreshed]:
+    return asyncio.create_task(drm.refresh("feed", force=force, timeout=PATIENCE_S))
+
+
+def scene(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
+    return lambda: play(test)
+
+
+@scene
+async def test_the_list_is_applied_when_refresh_returns() -> None:
+    async with synced("abc") as (drm, table):
+        table.set("bcd")
+
+        assert await refresh(drm) == Refreshed()
+        assert ids(drm) == [*"bcd"]
+
+
+@scene
+async def test_calls_during_a_fetch_share_the_next_one() -> None:
+    async with synced("a") as (drm, table):
+        table.gate.clear()
+        first = refresh(drm)
+        await until(lambda: table.fetches == 2)
+        table.set("ab")
+        later = [refresh(drm) for _ in range(500)]
+        await asyncio.sleep(0)
+        table.gate.set()
+
+        await later[0]
+        assert ids(drm) == [*"ab"]
+        await asyncio.gather(first, *later)
+        assert table.fetches == 3
+
+
+@scene
+async def test_a_failed_fetch_is_retried_and_three_are_an_error() -> None:
+    async with synced("a") as (drm, table):
+        table.set("ab")
+        table.errors = [OSError("stale connection")]
+        await refresh(drm)
+        assert ids(drm) == [*"ab"]
+
+        table.errors = [OSError("no database")] * 1000
+        with pytest.raises(ClusterRefused, match=r"'feed' cannot be fetched: .*no database") as caught:
+            await refresh(drm)
+        assert caught.value.reason == "not-open"
+
+
+@scene
+async def test_refresh_honours_the_delay_that_the_server_asked_for() -> None:
+    async with synced("a") as (drm, table):
+        table.errors = [FetchFailed("HTTP 429", delay_s=3600)]
+        waiting = refresh(drm)
+        await until(lambda: state(drm) == "retrying")
+
+        with pytest.raises(Unavailable, match="HTTP 429"):
+            await drm.refresh("feed", timeout=0.3)
+        assert table.fetches == 2
+        await drm.remove("feed")
+        with pytest.raises(ClusterRefused, match="there is no source 'feed'"):
+            await waiting
+
+
+@scene
+async def test_what_cannot_be_refreshed_is_rejected_with_the_remedy() -> None:
+    async with synced("a") as (drm, _):
+        await drm.pause("feed")
+        for id, text in [("x", "no source 'x'"), ("a", "refresh its source, 'feed'"), ("feed", "pydrm resume feed")]:
+            with pytest.raises(ClusterRefused, match=text):
+                await drm.refresh(id)
+
+
+@scene
+async def test_refresh_uses_the_latest_definition_of_the_source() -> None:
+    async with synced("a") as (drm, _):
+        await drm.add(Resource("feed", kind="source.table", poll=0, defaults={"color": "red"}))
+        await refresh(drm)
+
+        assert drm.get("a") == Resource("a", kind="idle", color="red")
+
+
+@scene
+async def test_the_guard_withholds_only_removals_until_they_are_confirmed() -> None:
+    async with synced("abcd") as (drm, table):
+        table.set("uvwxyz", entry("a", color="red"))
+
+        assert [(await refresh(drm)).withheld for _ in range(3)] == [3, 3, 3]
+        assert ids(drm) == [*"abcduvwxyz"]
+        assert drm.get("a") == Resource("a", kind="idle", color="red")
+
+        assert await refresh(drm, force=True) == Refreshed()
+        assert ids(drm) == [*"auvwxyz"]
+        table.set("a")
+        assert (await refresh(drm)).withheld == 6
+
+
+@scene
+async def test_the_correct_list_removes_what_a_wrong_one_added() -> None:
+    async with synced("ab") as (drm, table):
+        table.set("wxyz")
+        await refresh(drm)
+        table.set("ab")
+
+        assert await refresh(drm) == Refreshed()
+        assert ids(drm) == [*"ab"]
+
+
+@pytest.mark.parametrize("between", [[{"name": "no id"}], [entry("a", color="red"), entry("b", color="red")]])
+def test_other_wrong_lists_in_between_do_not_disarm_the_guard(between: list[dict[str, Any]]) -> None:
+    async def run() -> None:
+        async with synced("abcde") as (drm, table):
+            for more in ([], between, []):
+                table.set("tuvwxyz", *more)
+                await refresh(drm)
+            table.set("detuvwxyz")
+            await refresh(drm)
+
+            assert ids(drm) == [*"abcdetuvwxyz"]
+
+    play(run)
+
+
+@scene
+async def test_a_forced_refresh_that_timed_out_confirms_nothing_later() -> None:
+    async with synced("ab") as (drm, table):
+        table.gate.clear()
+        table.set("")
+        with pytest.raises(Unavailable):
+            await drm.refresh("feed", force=True, timeout=0.1)
+        later = refresh(drm)
+        await asyncio.sleep(0.05)
+        table.gate.set()
+
+        assert (await later).withheld == 2
+
+
+def test_add_warns_when_it_takes_a_resource_from_its_source(caplog: pytest.LogCaptureFixture) -> None:
+    async def run() -> None:
+        async with synced("ab") as (drm, table):
+            await drm.add(Resource("mine", kind="idle"))
+            await drm.add(Resource("a", kind="idle"))
+            table.set("b")
+            await refresh(drm)
+            assert ids(drm) == ["a", "b", "mine"]
+
+    play(run)
+
+    [warning] = [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
+    assert "add takes 'a' away from the source 'feed'" in warning
+
+
+@scene
+async def test_why_advises_refresh_for_a_failed_resource_of_a_source() -> None:
+    async with synced("") as (drm, table):
+
+        @drm.handler
+        async def revoked(hold: Hold) -> None:
+            raise Permanent("revoked")
+
+        await drm.add(Resource("mine", kind="revoked"))
+        table.set("", {"id": "a", "kind": "revoked"})
+        await refresh(drm)
+        await until(lambda: state(drm, "a") == "failed")
+
+        assert "pydrm refresh feed" in drm.why("a")["remedy"]
+        assert "add" not in drm.why("a")["remedy"]
+
+
+def test_the_client_and_the_command_line(capsys: pytest.CaptureFixture[str]) -> None:
+    async def run() -> None:
+        async with synced("ab") as (drm, table), AdminServer(drm, "127.0.0.1:0") as server:
+
+            async def pydrm(*arguments: str) -> int:
+                return await asyncio.to_thread(main, ["refresh", "feed", "--admin", server.url, *arguments])
+
+            table.set("")
+            assert (await asyncio.to_thread(Client(server.url).refresh, "feed")).withheld == 2
+            assert await pydrm() == 5
+            assert "to confirm them: pydrm refresh feed --force" in capsys.readouterr().err
+            assert await pydrm("--force", "--json") == 0
+            assert json.loads(capsys.readouterr().out) == {"refreshed": "feed", "withheld": 0, "detail": ""}
+            assert ids(drm) == []
+
+    play(run)
