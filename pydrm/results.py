@@ -26,6 +26,7 @@ __all__ = [
     "Plan",
     "ProtocolRow",
     "Publication",
+    "Refreshed",
     "ReleaseRow",
     "ResourceCounts",
     "ResourceRow",
@@ -71,6 +72,20 @@ class Delivered:
 
     node: str
     token: int
+
+
+@attrs.frozen
+class Refreshed:
+    """
+    The result of refreshing a source.
+
+    Attributes:
+        withheld: The number of removals that the mass-deletion guard has withheld.
+        detail: Why they were withheld and which entries were skipped, or "" if the whole list was applied.
+    """
+
+    withheld: int = 0
+    detail: str = ""
 
 
 @attrs.frozen

@@ -28,6 +28,7 @@ from pydrm.results import (
     HistoryEntry,
     LeftRow,
     Plan,
+    Refreshed,
     ReleaseRow,
     ResourceRow,
     SharedSettings,
@@ -148,6 +149,8 @@ class Manager(Protocol):
     async def force_release(self, id: str, *, reason: str, timeout: float) -> None: ...
 
     async def reconnect(self, id: str, *, reason: str, timeout: float) -> None: ...
+
+    async def refresh(self, id: str, *, force: bool, timeout: float) -> Refreshed: ...
 
     async def send(self, id: str, data: str | bytes, *, timeout: float) -> Delivered: ...
 

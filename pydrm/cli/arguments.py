@@ -35,6 +35,7 @@ COMMANDS = {
     "history": Command("history", "list or follow the history of resources"),
     "pause": Command("resources", "close resources and leave them unassigned until they are resumed"),
     "resume": Command("resources", "resume paused or quarantined resources"),
+    "refresh": Command("resources", "make a source fetch and apply its list now"),
     "reconnect": Command("connections", "make the holder of a resource reconnect"),
     "send": Command("connections", "send data over a resource's open connection"),
     "release": Command("connections", "force-release a resource from a holder that does not close it"),

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
         LeftRow,
         Plan,
         Publication,
+        Refreshed,
         ReleaseRow,
         ResourceRow,
     )
@@ -196,6 +197,22 @@ class Client:
         """
         body = {"id": id_of(id), "reason": reason}
         self._nodes.post("/v1/resources/reconnect", body, timeout, may_repeat=False)
+
+    def refresh(self, id: str | Resource, *, force: bool = False, timeout: Timeout = OF_CLIENT) -> Refreshed:
+        """
+        Make the source *id* fetch its list now, and wait until the list has been applied. Idempotent.
+
+        Args:
+            force: Confirm the removals that the mass-deletion guard would withhold, for this fetch only.
+
+        Raises:
+            ClusterRefused: The list was not applied; `ResourceManager.refresh` lists the reasons.
+            Unavailable: The list was not applied before the timeout. It may still be applied; retry the call.
+        """
+        from pydrm.results import Refreshed
+
+        response = self._nodes.post("/v1/resources/refresh", {"id": id_of(id), "force": force}, timeout).value
+        return Refreshed(response["withheld"], response["detail"])
 
     def publish(
         self, topic: str, payload: bytes | str | Json, *, event_id: str | None = None, timeout: Timeout = OF_CLIENT

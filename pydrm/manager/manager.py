@@ -55,7 +55,7 @@ from pydrm.manager.views.rows import AssignmentView, assignment_views, audit_row
 from pydrm.manager.views.status import health_of, status_of
 from pydrm.manager.views.why import why_of
 from pydrm.monitoring.probes import Probes
-from pydrm.results import ClusterStatus, Explanation, HistoryEntry, LeftRow, Plan, ReleaseRow, ResourceRow
+from pydrm.results import ClusterStatus, Explanation, HistoryEntry, LeftRow, Plan, Refreshed, ReleaseRow, ResourceRow
 from pydrm.sources.registry import Sources
 from pydrm.system.incremental_free import free_in_parts
 
@@ -592,8 +592,11 @@ class ResourceManager:
         """
         Add *resources* to the cluster and return their assignments.
 
-        This returns once the change is committed; the holders may not have opened the resources yet. Adding the same
-        definition again has no effect. A different definition with the same id replaces the old one.
+        This returns once the change is committed; the holders may not have opened the resources yet. A different
+        definition with the same id replaces the old one, and an identical one leaves the resource open.
+
+        Don't add a resource that a source lists; change the list and call `refresh`. Adding it, even with an identical
+        definition, takes it away from the source and logs a warning. The source then no longer updates or removes it.
 
         All definitions are validated first. More than a few hundred resources are then added in batches, each of which
         is atomic.
@@ -704,6 +707,28 @@ class ResourceManager:
         """
         why = checked_reason(reason)
         await self._running().relay.reconnects.request(checked_id(id), why, timeout=seconds_of(timeout))
+
+    @on_node_loop
+    async def refresh(self, id: str | Resource, *, force: bool = False, timeout: Timeout = 10) -> Refreshed:
+        """
+        Make the source *id* fetch its list now, and wait until the list has been applied. Idempotent.
+
+        You can call this on any node. The fetch begins after the call, so it sees what you have committed to your
+        database. Concurrent calls share fetches. If the source moves or its holder dies, the next holder fetches. As
+        with `add` and `remove`, the holders may still be opening or closing resources when this returns.
+
+        Args:
+            force: Confirm the removals that the mass-deletion guard would withhold, for this fetch only.
+
+        Raises:
+            ClusterRefused: There is no such source (reason "not-found"), the resource isn't a source ("no-refresh"),
+                it is paused or quarantined ("not-held"), three fetches have failed ("not-open"), or the holder's
+                version of pydrm is too old ("unsupported").
+            Unavailable: The list was not applied before the timeout. It may still be applied; retry the call.
+        """
+        if not isinstance(force, bool):
+            raise ConfigurationError(f"must be True or False, not {force!r}", field="force")
+        return await self._running().relay.refreshes.request(checked_id(id), force=force, timeout=seconds_of(timeout))
 
     # --- sending -----------------------------------------------------------------------------------------------------
 

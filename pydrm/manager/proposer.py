@@ -11,13 +11,17 @@ from pydrm.core.commands.settings import RaiseProtocol
 from pydrm.core.decide.protocol import PROTOCOL, raisable
 from pydrm.core.decide.settings import decide_raise_protocol
 from pydrm.core.state.answers import Answer, Done, Reason, Refused
-from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.definitions import APPLIED, Definition
 from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused, Unavailable
 from pydrm.manager.definitions import PART_DEFINITIONS_MAX, checked_id, parts
 from pydrm.manager.lifecycle.node import RunningNode
+from pydrm.sources.diff import kept_definition
 from pydrm.system.clock import Clock
+from pydrm.system.log import event, get_logger
+
+logger = get_logger(__name__)
 
 _RETRY_S = 0.05
 
@@ -69,6 +73,8 @@ class Proposer:
         # An app may register a handler and use it immediately, so advertise this node's kinds first.
         await self._running().describing.catch_up(timeout)
         for part in parts(definitions):
+            if not if_absent:
+                _warn_of_takeover(part, self._running().engine.state)
             await self.propose(AddResources(part, if_absent), deadline - self._clock.now())
 
     async def propose_for(
@@ -113,6 +119,26 @@ class Proposer:
         settings = node.engine.state.settings
         assert settings is not None
         return settings.protocol
+
+
+def _warn_of_takeover(definitions: Sequence[Definition], state: State) -> None:
+    """Warn if adding *definitions* takes resources away from a source, which then never removes them."""
+    records = (state.records.get(definition.id) for definition in definitions)
+    taken = [
+        (record.definition.id, record.owner)
+        for record in records
+        if record is not None and record.owner not in ("", APPLIED) and kept_definition(state, record.definition.id)
+    ]
+    if taken:
+        id, source = taken[0]
+        logger.warning(
+            "add takes %r%s away from the source %r, which will no longer update or remove it. Change the source's "
+            "list and call refresh instead. To give a resource back to its source, remove it and call refresh",
+            id,
+            f" (and {len(taken) - 1} more)" if taken[1:] else "",
+            source,
+            extra=event("resource.taken_from_source", resource=id),
+        )
 
 
 def _next_protocol(state: State) -> int | Refused:

@@ -147,6 +147,7 @@ def test_watch_accepts_a_resource_for_its_id(api: Any, resource: Resource) -> No
 def test_changes_accept_a_resource_for_its_id(api: Any, resource: Resource) -> None:
     assert api.move(resource, "a") is None
     assert refusal(api.send, resource, "x") == "no-send"
+    assert refusal(api.refresh, resource) == "no-refresh"
     assert api.applied.remove(resource) == []
     assert api.pause(resource, "missing", reason="maintenance") == [resource.id]
     wait_until(lambda: api.why(resource)["state"] == "paused")
@@ -157,7 +158,7 @@ def test_changes_accept_a_resource_for_its_id(api: Any, resource: Resource) -> N
     assert api.get(resource) is None
 
 
-@pytest.mark.parametrize("method", ["get", "history", "why", "remove", "pause", "resume", "reconnect"])
+@pytest.mark.parametrize("method", ["get", "history", "why", "remove", "pause", "resume", "reconnect", "refresh"])
 def test_an_id_of_another_type_is_rejected(api: Any, method: str) -> None:
     with pytest.raises(ConfigurationError, match="must be the id of a resource, not 7"):
         getattr(api, method)(7)

@@ -26,6 +26,7 @@ from pydrm.core.state.records.assignments import AssignmentKey, Condition
 from pydrm.core.state.records.checkpoints import CHECKPOINT_BYTES_MAX
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Fenced, InvalidResource, Permanent
+from pydrm.results import Refreshed
 from pydrm.system.clock import Clock
 
 Sender = Callable[[str | bytes], Awaitable[None]]
@@ -79,6 +80,7 @@ class Hold:
         "incarnation",
         "node",
         "probe",
+        "refresher",
         "resource",
         "stays",
         "token",
@@ -106,6 +108,8 @@ class Hold:
         self.stays = False
         # Internal. Repeats the last connection attempt, unless it succeeded.
         self.probe: Probe | None = None
+        # Internal. Set by a source: fetches and applies its list. The argument is `force`.
+        self.refresher: Callable[[bool], Awaitable[Refreshed]] | None = None
         # Internal. Whether `ready` was called before any response from the third party.
         self.untested = False
         self._lease = lease
