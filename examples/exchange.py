@@ -66,7 +66,7 @@ def set_up(drm: ResourceManager, exchange: str) -> None:
             yield
             renewal.cancel()
 
-    @drm.on_message("account")
+    @drm.on_message("account", on_error="retry")
     async def on_account(message: Message) -> None:
         match message.data:
             case {"order": number, "state": state}:

@@ -55,7 +55,8 @@ def prices() -> sqlite3.Connection:
     return database
 
 
-@drm.on_message("price")
+# If the database is locked or the event cannot be published, the price is retried instead of dropped.
+@drm.on_message("price", on_error="retry")
 async def on_price(message: Message) -> None:
     symbol, price = message.resource.id, message.data["price"]
     with closing(prices()) as database, database:

@@ -68,7 +68,7 @@ async def main(port: int, web_port: int) -> None:
     address = f"127.0.0.1:{port}"
     drm = ResourceManager(cluster="six", node="first", bind=address, peers={"first": address})
 
-    @drm.on_message("updates")
+    @drm.on_message("updates", on_error="retry")
     async def on_update(message: Message) -> None: ...  # here is the place for your code
 
     async with drm:

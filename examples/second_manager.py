@@ -20,7 +20,7 @@ from pydrm import Message, ResourceManager
 async def main(port: int) -> None:
     drm = ResourceManager(cluster="six", node="second", role="worker", peers={"first": f"127.0.0.1:{port}"})
 
-    @drm.on_message("updates")
+    @drm.on_message("updates", on_error="retry")
     async def on_update(message: Message) -> None: ...  # here is the place for your code
 
     async with drm:

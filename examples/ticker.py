@@ -34,7 +34,7 @@ async def main(prices: int) -> None:
     seen = 0
     enough = asyncio.Event()
 
-    @drm.on_message("prices")
+    @drm.on_message("prices", on_error="retry")
     async def on_price(message: Message) -> None:
         nonlocal seen
         # A store of prices can refuse one whose token is lower than the last: its sender is a former holder.

@@ -148,7 +148,11 @@ class Elsewhere(Temporary):
 
 
 class Permanent(HandlerError):
-    """Raise this when the resource can't be opened as defined. It isn't retried until its definition changes."""
+    """
+    Raise this when the resource can't be opened as defined. It isn't retried until it is changed or resumed.
+
+    In a callback with `on_error="retry"`, it only skips the message.
+    """
 
 
 class Reconnect(HandlerError):

@@ -503,14 +503,22 @@ class Agent:
             HandleReport(
                 *handle.key,
                 handle.token,
-                handle.condition,
-                handle.detail,
+                *self._status_of(handle),
                 next_try_ms=handle.next_try_ms,
                 proven=handle.proven,
             )
         )
         if handle.condition is Condition.OPEN and not handle.proven:
             self._stability.opened(handle)
+
+    def _status_of(self, handle: Handle) -> tuple[Condition, str]:
+        """Return the condition and detail to report. An open resource shows as retrying while a callback is retried."""
+        if not handle.stall or handle.condition is not Condition.OPEN:
+            return handle.condition, handle.detail
+        # With overlap, the previous holder only closes the resource once this one is reported as open.
+        assignment = self._cluster.state.assignments.get(handle.key)
+        is_next = assignment is not None and assignment.target is not None and assignment.target.token == handle.token
+        return Condition.OPEN if is_next else Condition.RETRYING, handle.stall
 
     def _gave_up(self, handle: Handle) -> None:
         state = self._cluster.state

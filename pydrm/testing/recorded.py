@@ -97,6 +97,9 @@ class _Recorder:
     def report(self, condition: Condition, detail: str) -> None:
         self._hold.states.append((condition.value, detail))
 
+    def stalled(self, detail: str) -> None:
+        self.report(Condition.RETRYING if detail else Condition.OPEN, detail)
+
     def note_checkpoint(self, value: bytes, patience_s: float, waiter: Waiter | None) -> None:
         self._hold._saved = value
         self._hold.checkpoints.append(decode_checkpoint(value))

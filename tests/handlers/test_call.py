@@ -14,6 +14,7 @@ import pytest
 from redis.asyncio import Redis
 
 from pydrm.agent.handles.message import Message
+from pydrm.agent.handles.running_call import RunningCall
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import Fenced, Temporary
 from pydrm.handlers.delivery.callbacks import CallbackFailed, Callbacks, call
@@ -159,6 +160,7 @@ class _Hold:
     def __init__(self, *, valid: bool = True) -> None:
         self.valid = valid
         self.calls = 0
+        self.running_call = RunningCall()
         self.resource = Resource("r1", kind="held")
         self.token = 7
         self.node = "a"
@@ -225,7 +227,8 @@ def test_an_error_of_a_callback_is_counted_and_logged_unless_it_is_let_through(
 
     [record] = caplog.records
     assert counts == Counts(callback_failures=1)
-    assert record.getMessage() == "a callback failed; the message is not redelivered"
+    assert record.getMessage().startswith("a callback failed; the message is not redelivered")
+    assert 'on_error="retry"' in record.getMessage()
     assert (record.resource, record.token, record.node) == ("r1", 7, "a")  # type: ignore[attr-defined]
 
 

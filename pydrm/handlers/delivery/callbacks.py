@@ -1,37 +1,51 @@
 """
-`Callbacks`: the registry of the application's message callbacks, by the names used in definitions.
+`Callbacks`: the registry of the application's message callbacks, by the names used in definitions; and
+`call`, which delivers a message to one of them.
 
 Functions cannot be replicated, so a callback must be registered on every node that may hold the resource.
 """
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import logging
 from collections.abc import Awaitable, Callable, Iterator
-from typing import Any
+from random import SystemRandom
+from typing import Any, Literal, TypeVar
+
+import attrs
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.message import Message
-from pydrm.errors import ConfigurationError, Elsewhere, Fenced
+from pydrm.errors import ConfigurationError, Elsewhere, Fenced, Permanent, Reconnect
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.log_fields import log_fields
+from pydrm.handlers.delivery.retries import Retried, Retries
+from pydrm.system.clock import Clock, Random, SystemClock
 from pydrm.system.log import event
 
 # Takes a `Message` or a kind-specific subclass. Only http_poll uses the return value.
 Callback = Callable[[Any], Awaitable[Any]]
+OnError = Literal["skip", "retry"]
+
+M = TypeVar("M", bound=Message)
+
+_HINT = 'to retry failed messages, register the callback with on_error="retry"'
 
 
 class Callbacks:
-    def __init__(self) -> None:
+    def __init__(self, clock: Clock | None = None, random: Random | None = None) -> None:
         self._callbacks: dict[str, Callback] = {}
+        self._clock = clock or SystemClock()
+        self._random = random or SystemRandom()
 
-    def register(self, name: str, callback: Callback) -> None:
+    def register(self, name: str, callback: Callback, on_error: OnError = "skip") -> None:
         """
         Register *callback* as *name*.
 
         Raises:
-            ConfigurationError: *callback* is not an async function, or *name* is taken.
+            ConfigurationError: *callback* is not an async function, *name* is taken, or *on_error* is invalid.
         """
         if not isinstance(name, str) or not name:
             raise ConfigurationError(f"must be a non-empty name, not {name!r}", field="on_message")
@@ -41,7 +55,9 @@ class Callbacks:
             )
         if name in self._callbacks:
             raise ConfigurationError(f"{name!r} is already registered", field="on_message")
-        self._callbacks[name] = callback
+        if on_error not in ("skip", "retry"):
+            raise ConfigurationError(f'must be "skip" or "retry", not {on_error!r}', field="on_error")
+        self._callbacks[name] = Retried(name, callback, self._clock, self._random) if on_error == "retry" else callback
 
     def named_by(self, hold: Hold, name: str) -> Callback | None:
         """
@@ -68,50 +84,139 @@ class CallbackFailed(Exception):
 
 async def call(
     callback: Callback | None,
-    message: Message,
+    message: M,
     counts: Counts,
     logger: logging.Logger,
     *,
-    consequence: str = "the message is not redelivered",
+    describe: Callable[[M], str] = lambda message: "the message",
+    consequence: str = "",
     let_through: tuple[type[Exception], ...] = (),
+    continues: bool = False,
 ) -> Any:
     """
-    Call *callback* with *message* and return its result.
+    Deliver *message* to *callback* and return its result. Every kind delivers its messages through this function.
 
     *message* must already be decoded, because the hold is checked right before the call. Decoding a large message takes
     milliseconds, and if the process is frozen during that time, another node may have taken over the resource.
 
+    Note the checkpoint when this returns, before the next `await`. A graceful release waits for the running callback
+    and cancels the handler at that `await`. During a release, this function only waits to be cancelled.
+
+    A callback with `on_error="retry"` is called until it succeeds. If it raises Permanent, the result is None.
+
     Args:
         callback: If None, only the hold is checked.
-        consequence: The effect of a callback failure, for the log message.
-        let_through: Exception types that propagate unchanged, without being counted or logged.
+        describe: Names a message in the logs and the status, without its content. Only called after a failure.
+        consequence: The effect of a callback failure, for the logs, unless the message is dropped.
+        let_through: Exception types that propagate unchanged, without being counted or logged. For a callback that is
+            retried, this only applies to Reconnect.
+        continues: Whether another callback has just received the same message. It is then delivered during a release,
+            too, because the next holder would repeat it for both.
 
     Raises:
-        Fenced: The hold has ended; *callback* was not called.
-        CallbackFailed: *callback* raised an error.
+        Fenced: The hold has ended; *callback* was not called, or not called again.
+        CallbackFailed: *callback* raised an error, and is not retried.
     """
     hold = message.hold
     if callback is None:
         drop_if_fenced(hold, counts)
         return None
+    if isinstance(callback, Retried):
+        reconnects = Reconnect in let_through
+        return await _call_until_done(callback, message, counts, logger, describe, reconnects, continues)
+    if hold.running_call.is_closing and not continues:
+        await _until_cancelled()
+    begun = _begin(hold, counts)
+    try:
+        return await callback(message)
+    except let_through:
+        raise
+    except Exception:  # noqa: BLE001 (application code may raise anything, which must not close the connection)
+        counts.callback_failures += 1
+        _log_failure(hold, logger, consequence or f"{describe(message)} is not redelivered ({_HINT})")
+        raise CallbackFailed from None
+    finally:
+        _end(hold, counts, begun)
+
+
+async def _call_until_done(
+    callback: Retried,
+    message: M,
+    counts: Counts,
+    logger: logging.Logger,
+    describe: Callable[[M], str],
+    reconnects: bool,
+    continues: bool,
+) -> Any:
+    """Call *callback* until it returns or raises Permanent. If *reconnects*, Reconnect propagates."""
+    hold = message.hold
+    retries: Retries | None = None
+    try:
+        while not hold.running_call.is_closing or (continues and retries is None):
+            begun = _begin(hold, counts)
+            try:
+                return await callback.function(message)
+            except (Exception, asyncio.CancelledError) as error:
+                if _is_cancelled(error) or (reconnects and isinstance(error, Reconnect)):
+                    raise
+                counts.callback_failures += 1
+                if isinstance(error, Permanent):
+                    _log_failure(hold, logger, f"{describe(message)} is skipped, because the error is permanent")
+                    return None
+                if reconnects and hold.running_call.reply_failed:
+                    # No retry could succeed, because the connection is only replaced after this call.
+                    _log_failure(hold, logger, f"{describe(message)} is not retried, because its connection is lost")
+                    raise Reconnect("a callback cannot reply on a lost connection") from None
+                retries = retries or Retries(callback, hold, describe(message), logger)
+                delay_s = retries.failed(error)
+            finally:
+                _end(hold, counts, begun)
+            await callback.clock.sleep(delay_s)
+        await _until_cancelled()
+    except (Fenced, asyncio.CancelledError):
+        if retries is not None:
+            retries.abandon()
+        raise
+    finally:
+        if retries is not None:
+            retries.close()
+
+
+def _begin(hold: Hold, counts: Counts) -> float:
+    """Record the start of a callback and return the time. Raises Fenced if it must not be called."""
     hold.call_begins()
     begun = counts.now()
     # Check as late as possible: a process frozen after this check resumes with a stale fencing token.
     if not hold.valid:
         hold.call_ends()
         raise _late(hold, counts)
-    try:
-        return await callback(message)
-    except let_through:
-        raise
-    except Exception:
-        # Application code may raise anything, and one message must not close the connection.
-        counts.callback_failures += 1
-        logger.exception("a callback failed; %s", consequence, extra=event("callback.failed", log_fields(hold)))
-        raise CallbackFailed from None
-    finally:
-        counts.callback_seconds.note(counts.now() - begun)
-        hold.call_ends()
+    hold.running_call.begin()
+    return begun
+
+
+def _end(hold: Hold, counts: Counts, begun: float) -> None:
+    counts.callback_seconds.note(counts.now() - begun)
+    hold.running_call.end()
+    hold.call_ends()
+
+
+async def _until_cancelled() -> None:
+    await asyncio.Event().wait()
+
+
+def _is_cancelled(error: BaseException) -> bool:
+    """Return whether the current task is being cancelled, as opposed to something that the callback awaited."""
+    task = asyncio.current_task()
+    return isinstance(error, asyncio.CancelledError) and (task is None or task.cancelling() > 0)
+
+
+def _log_failure(hold: Hold, logger: logging.Logger, consequence: str) -> None:
+    logger.exception("a callback failed; %s", consequence, extra=event("callback.failed", log_fields(hold)))
+
+
+def with_policy_of(registered: Callback, wrapper: Callback) -> Callback:
+    """Return *wrapper*, which calls *registered*, as a callback with the same `on_error`."""
+    return attrs.evolve(registered, function=wrapper) if isinstance(registered, Retried) else wrapper
 
 
 def drop_if_fenced(hold: Hold, counts: Counts) -> None:

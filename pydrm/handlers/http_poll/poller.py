@@ -33,7 +33,7 @@ from msgspec.structs import replace
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.errors import Fenced, Temporary
-from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, Callbacks, call, drop_if_fenced
+from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, Callbacks, call, drop_if_fenced, with_policy_of
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.decoding import decoded
 from pydrm.handlers.delivery.log_fields import log_fields
@@ -296,8 +296,14 @@ class Poller:
         await self._call(self._on_response, response)
         if not response.changed:
             return None
-        await self._call(self._on_change, response)
-        follow: Following | None = await self._call(self._following if self._next_request else None, response)
+        await self._call(self._on_change, response, continues=self._on_response is not None)
+        if self._next_request is None:
+            return None
+        follow: Following | None = await self._call(
+            with_policy_of(self._next_request, self._following),
+            response,
+            continues=self._on_response is not None or self._on_change is not None,
+        )
         return follow
 
     async def _following(self, response: Response) -> Following | None:
@@ -305,10 +311,18 @@ class Poller:
         assert self._next_request is not None
         return following(await self._next_request(response), self._plan.url)
 
-    async def _call(self, callback: Callback | None, response: Response) -> Any:
+    async def _call(self, callback: Callback | None, response: Response, *, continues: bool = False) -> Any:
         if callback is None:
             return None
-        return await call(callback, response, self._counts, logger, consequence="it is called again at the next poll")
+        return await call(
+            callback,
+            response,
+            self._counts,
+            logger,
+            describe=lambda _: "the response",
+            consequence="it is called again at the next poll",
+            continues=continues,
+        )
 
     # --- the position ------------------------------------------------------------------------------------------------
 

@@ -174,19 +174,27 @@ class RedisPubsubKind:
         self, subscription: ChannelSubscription, hold: Hold, callback: Callback | None, decode: str
     ) -> None:
         """Deliver messages until ConnectionLost or Fenced is raised."""
-        overrun = 0
-        while True:
-            heard = await subscription.next()
-            if subscription.overrun != overrun:
-                if not overrun:
-                    logger.warning(
-                        "the callback is too slow; the oldest messages are dropped",
-                        extra=event("message.overflow", log_fields(hold)),
-                    )
-                self.counts.overflowed_messages += subscription.overrun - overrun
-                overrun = subscription.overrun
-            if callback is not None:
-                await self._deliver(callback, heard, hold, decode)
+        counted = 0
+        try:
+            while True:
+                heard = await subscription.next()
+                if subscription.overrun != counted:
+                    counted = self._count_overrun(subscription, hold, counted)
+                if callback is not None:
+                    await self._deliver(callback, heard, hold, decode)
+        finally:
+            # The queue may have overflowed during the last callback, or during its retries.
+            self._count_overrun(subscription, hold, counted)
+
+    def _count_overrun(self, subscription: ChannelSubscription, hold: Hold, counted: int) -> int:
+        """Count the dropped messages beyond the first *counted*, and return their total."""
+        if subscription.overrun and not counted:
+            logger.warning(
+                "the callback is too slow; the oldest messages are dropped",
+                extra=event("message.overflow", log_fields(hold)),
+            )
+        self.counts.overflowed_messages += subscription.overrun - counted
+        return subscription.overrun
 
     async def _deliver(self, callback: Callback, heard: PublishedMessage, hold: Hold, decode: str) -> None:
         try:

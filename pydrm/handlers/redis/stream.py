@@ -120,7 +120,7 @@ class RedisStreamKind:
 
     A resource is open once its first position is saved. Its entries are delivered sequentially. If the callback raises
     `Temporary`, the entry is redelivered after the delay. Any other exception is logged and counted, and the entry is
-    skipped.
+    skipped, unless the callback has `on_error="retry"`.
 
     Attributes:
         counts: The entries that did not reach a callback.
@@ -299,7 +299,7 @@ class _Reader:
                 entry,
                 self._counts,
                 logger,
-                consequence=f"entry {entry_id} is not redelivered",
+                describe=lambda entry: f"entry {entry.entry_id}",
                 # `hold.publish` in the callback raises Unavailable if it should be retried.
                 let_through=(Temporary, Unavailable),
             )

@@ -42,8 +42,7 @@ class WebsocketKind:
 
     A resource is open once it is connected and all `subscribe` messages are sent. The callback receives messages
     sequentially. By default, reading pauses while the queue is full, so a slow callback applies backpressure to the
-    server. An exception in the callback is logged and counted, and only affects that message. A callback that is
-    running when the hold ends is cancelled.
+    server. See `delivery.callbacks.call` for callbacks that fail, or that are running when the hold ends.
 
     Args:
         transport: The library that makes connections.

@@ -202,7 +202,7 @@ class Session:
                 return
         try:
             wrapped = Message(message, self._hold, connection=self)
-            await call(self._callback, wrapped, self._counts, logger, let_through=(Reconnect,))
+            await call(self._callback, wrapped, self._counts, logger, describe=self._describe, let_through=(Reconnect,))
         except CallbackFailed:
             return
         except Reconnect as wish:
@@ -210,6 +210,11 @@ class Session:
             raise ConnectionClosedError(None, None) from None
         if self._endpoint.options.position is not None:
             self._note(self._endpoint.options.position.of(message))
+
+    def _describe(self, message: Message) -> str:
+        field = self._endpoint.options.position
+        position = field.of(message.data) if field is not None else None
+        return "the message" if position is None else f"the message at {position!r:.60}"
 
     def _note(self, position: Json) -> None:
         if position is None:

@@ -1,0 +1,262 @@
+"""Callbacks that fail with `on_error="retry"`, and callbacks that are running when their resource is released."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+from typing import Any
+
+import attrs
+import pytest
+from aiohttp import web
+from redis.asyncio import Redis
+
+from pydrm import ConfigurationError, Hold, Message, Permanent, Resource, ResourceManager, Temporary
+from pydrm.agent.handles import handle
+from tests.counterparts import redis_server
+from tests.handlers.http_server import site
+from tests.waiting import until
+
+KINDS = ["websocket", "queued websocket", "http_poll", "redis_stream", "redis_pubsub"]
+LAST = 4
+
+
+@attrs.define
+class Feed:
+    """A node, and a resource "r" that receives the numbers from 1 to `LAST`. All kinds but redis_pubsub resume."""
+
+    drm: ResourceManager
+    resource: Resource
+    redis: Redis | None = None
+    sockets: list[web.WebSocketResponse] = attrs.Factory(list)
+
+    async def open(self) -> None:
+        await self.drm.add(self.resource)
+        if self.redis is not None:
+            await until(lambda: self.row["state"] == "open")
+            for n in range(1, LAST + 1):
+                await self.redis.publish("c", json.dumps({"n": n}))
+                await self.redis.xadd("c", {"n": n})
+
+    async def release(self) -> None:
+        """Pause the resource, and return once its handle is closing."""
+        await self.drm.pause("r")
+        await until(lambda: not self.drm.holds("r"))
+
+    @property
+    def row(self) -> Any:
+        [row] = self.drm.resources()
+        return row
+
+
+@contextlib.asynccontextmanager
+async def feed(kind: str, directory: Path, callback: Callable[..., Any], **settings: Any) -> AsyncIterator[Feed]:
+    drm = ResourceManager(cluster="orders", node="a", lease_ttl=30, **{"close_timeout": 30, **settings})
+    drm.on_message("store", on_error="retry")(callback)
+    sockets: list[web.WebSocketResponse] = []
+
+    @drm.on_message(on_error="retry")
+    async def next_page(response: Message) -> object:
+        return {"params": {"after": response.data["n"]}, "later": True} if response.data["n"] < LAST else None
+
+    async def answer(request: web.Request) -> web.StreamResponse:
+        after = int(request.query.get("after", 0))
+        if "Upgrade" not in request.headers:
+            return web.json_response({"n": after + 1})
+        sockets.append(connection := web.WebSocketResponse())
+        await connection.prepare(request)
+        for n in range(after + 1, LAST + 1):
+            await connection.send_json({"n": n})
+        async for _ in connection:
+            pass
+        return connection
+
+    async with contextlib.AsyncExitStack() as stack:
+        redis = None
+        fields: dict[str, Any] = {"on_message": "store"}
+        if kind.startswith("redis"):
+            port = stack.enter_context(redis_server(directory)).port
+            redis = await stack.enter_async_context(Redis(port=port))
+            fields |= {"url": f"redis://127.0.0.1:{port}", "streams" if kind == "redis_stream" else "channels": "c"}
+        else:
+            at = await stack.enter_async_context(site())
+            at.answer = answer
+            url = at.url.replace("http", "ws") + "?after={checkpoint}"
+            fields |= {"url": url, "checkpoint_field": "n", "checkpoint_start": "0"}
+            if kind == "queued websocket":
+                kind, fields["when_full"] = "websocket", "disconnect"
+            elif kind == "http_poll":
+                fields = {"url": at.url, "interval": 0.05, "on_change": "store", "next_request": "next_page"}
+        await stack.enter_async_context(drm)
+        yield Feed(drm, Resource("r", kind=kind, decode="json", **fields), redis, sockets)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_failed_message_is_retried_in_order_and_a_poison_message_is_skipped(
+    kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The node would give up a failing resource at once, but a failing callback doesn't count."""
+    monkeypatch.setattr(handle, "FAILING_S", 0.0)
+    stored: list[int] = []
+    attempts: list[int] = []
+    is_down = True
+
+    async def store(message: Message) -> None:
+        attempts.append(n := message.data["n"])
+        if n == 2 and is_down:
+            raise ConnectionError("the database is down") if len(attempts) % 2 else Temporary("database", delay=0)
+        if n == 3:
+            raise Permanent("malformed")
+        stored.append(n)
+
+    async def scenario() -> None:
+        nonlocal is_down
+        async with feed(kind, tmp_path, store, give_up_after=1) as at:
+            await at.open()
+            await until(lambda: attempts.count(2) >= 3 and at.row["state"] == "retrying")
+            stuck = at.row
+            assert stuck["detail"].startswith("callback 'store' is stuck on ")
+            assert "database" in stuck["detail"]
+            assert set(attempts) == {1, 2}
+
+            is_down = False
+            await until(lambda: LAST in stored and at.row["state"] == "open")
+
+            assert (at.row["token"], at.row["detail"]) == (stuck["token"], "")
+            assert (stored[:3], attempts.count(3)) == ([1, 2, 4], 1)
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("kind", KINDS[:-1])
+def test_a_release_ends_the_backoff_and_the_next_holder_gets_the_message(
+    kind: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    attempts: list[int] = []
+
+    async def store(message: Message) -> None:
+        attempts.append(message.data["n"])
+        if attempts == [1, 2]:
+            raise Temporary("the database is down", delay=3600)
+
+    async def scenario() -> None:
+        async with feed(kind, tmp_path, store, close_timeout=3600) as at:
+            await at.open()
+            await until(lambda: at.row["state"] == "retrying")
+            await at.release()
+            await at.drm.resume("r")
+            await until(lambda: LAST in attempts)
+
+    asyncio.run(scenario())
+
+    assert attempts[:5] == [1, 2, 2, 3, 4]
+    assert caplog.text.count("was being retried") == 1
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_release_lets_the_running_callback_finish_and_saves_its_checkpoint(kind: str, tmp_path: Path) -> None:
+    steps: list[tuple[str, int]] = []
+    confirmed = asyncio.Event()
+
+    async def store(message: Message) -> None:
+        steps.append(("begin", message.data["n"]))
+        await confirmed.wait()
+        steps.append(("end" if message.valid else "late", message.data["n"]))
+
+    async def scenario() -> None:
+        async with feed(kind, tmp_path, store, checkpoint_interval=3600) as at:
+            await at.open()
+            await until(lambda: bool(steps))
+            await at.release()
+            confirmed.set()
+            await until(lambda: at.row["state"] == "paused")
+            assert steps == [("begin", 1), ("end", 1)]
+
+            if kind != "redis_pubsub":
+                await at.drm.resume("r")
+                await until(lambda: len(steps) > 2)
+                assert steps[2] == ("begin", 2)
+
+    asyncio.run(scenario())
+
+
+def test_a_callback_that_hangs_is_cancelled_in_time_for_a_graceful_close(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(handle, "CALLBACK_PART", 0.001)
+    steps: list[str] = []
+
+    async def store(message: Message) -> None:
+        steps.append("begin")
+        try:
+            await asyncio.Event().wait()
+        finally:
+            steps.append("cancelled")
+
+    async def released(hold: Hold) -> None:
+        steps.append(f"released, valid: {hold.valid}")
+
+    async def scenario() -> None:
+        async with feed("websocket", tmp_path, store) as at:
+            at.drm.on_released(released)
+            await at.open()
+            await until(lambda: bool(steps))
+            await at.release()
+            await until(lambda: at.row["state"] == "paused")
+
+    asyncio.run(scenario())
+
+    assert steps == ["begin", "cancelled", "released, valid: True"]
+    assert "did not finish within close_timeout" in caplog.text
+
+
+def test_a_reply_on_a_lost_connection_reconnects_instead_of_being_retried_forever(tmp_path: Path) -> None:
+    replied: list[int] = []
+    is_lost = asyncio.Event()
+    holds: list[Hold] = []
+
+    async def store(message: Message) -> None:
+        holds.append(message.hold)
+        await is_lost.wait()
+        await message.reply("ack")
+        replied.append(message.data["n"])
+
+    async def scenario() -> None:
+        async with feed("websocket", tmp_path, store) as at:
+            await at.open()
+            await until(lambda: bool(holds))
+            await at.sockets[0].close()
+            await until(lambda: not holds[0].is_connected)
+            is_lost.set()
+            await until(lambda: LAST in replied)
+
+    asyncio.run(scenario())
+
+    assert replied == [1, 2, 3, 4]
+
+
+def test_a_cancelled_operation_in_the_callback_is_retried(tmp_path: Path) -> None:
+    attempts: list[int] = []
+
+    async def store(message: Message) -> None:
+        attempts.append(message.data["n"])
+        if len(attempts) == 1:
+            raise asyncio.CancelledError
+
+    async def scenario() -> None:
+        async with feed("websocket", tmp_path, store) as at:
+            await at.open()
+            await until(lambda: LAST in attempts)
+            assert (attempts, len(at.sockets)) == ([1, 1, 2, 3, 4], 1)
+
+    asyncio.run(scenario())
+
+
+def test_an_unknown_on_error_is_rejected() -> None:
+    async def store(message: Message) -> None: ...
+
+    with pytest.raises(ConfigurationError, match='on_error: must be "skip" or "retry"'):
+        ResourceManager(cluster="orders", node="a").on_message("store", on_error="again")(store)  # type: ignore[call-overload]
