@@ -36,7 +36,7 @@ from pydrm.engine import Host, SystemHost
 from pydrm.errors import ClusterRefused, ConfigurationError, DrmError, Unavailable
 from pydrm.handlers.built_in import BuiltIn
 from pydrm.handlers.custom import kind_of
-from pydrm.handlers.delivery.callbacks import Callback, Callbacks
+from pydrm.handlers.delivery.callbacks import Callback, Callbacks, OnError
 from pydrm.handlers.installed import installed_kind, installed_names
 from pydrm.manager.api.applied import Applied
 from pydrm.manager.api.budgets import Budgets
@@ -197,7 +197,7 @@ class ResourceManager:
         self._config = config
         self._host = host
         self._clock = host.clock
-        self._callbacks = Callbacks()
+        self._callbacks = Callbacks(host.clock, host.random)
         self._hold_hooks = HoldHooks()
         self._kinds = Kinds(find=partial(installed_kind, clock=host.clock, random=host.random))
         self._built_in = BuiltIn(
@@ -235,25 +235,31 @@ class ResourceManager:
     # --- registering callbacks, hooks, handlers and sources ----------------------------------------------------------
 
     @overload
-    def on_message(self, name: str) -> Callable[[C], C]: ...
+    def on_message(self, name: str | None = None, *, on_error: OnError = "skip") -> Callable[[C], C]: ...
     @overload
-    def on_message(self, name: C) -> C: ...
-    def on_message(self, name: Any) -> Any:
+    def on_message(self, name: C, *, on_error: OnError = "skip") -> C: ...
+    def on_message(self, name: Any = None, *, on_error: OnError = "skip") -> Any:
         """
         Register an async function as the message callback for resources whose `on_message` field is *name*.
 
         Use it as a decorator: `@drm.on_message("ticks")`, or `@drm.on_message` to use the function's name. Register the
         callback on every node, because the cluster only stores its name.
 
-        Raises:
-            ConfigurationError: The function isn't async, or *name* is already registered.
-        """
+        Args:
+            on_error: What happens if the callback raises an exception. "skip" logs it and continues with the next
+                message. "retry" calls it again with the same message, with exponential backoff, until it returns or
+                raises `Permanent`. Later messages and the checkpoint wait meanwhile.
 
+        Raises:
+            ConfigurationError: The function isn't async, *name* is already registered, or *on_error* is invalid.
+        """
+        if name is None:
+            return partial(self.on_message, on_error=on_error)
         if callable(name):
-            return self.on_message(_own_name(name))(name)
+            return self.on_message(_own_name(name), on_error=on_error)(name)
 
         def register(callback: C) -> C:
-            self._callbacks.register(name, callback)
+            self._callbacks.register(name, callback, on_error)
             return callback
 
         return register

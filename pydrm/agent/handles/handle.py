@@ -33,6 +33,9 @@ logger = get_logger("pydrm.agent.handle")
 # How long a handler may take to exit after its sockets were shut down and its task was cancelled again.
 CUT_TIMEOUT_S = 0.25
 
+# The fraction of the close timeout for a running callback. The rest is for closing the connection.
+CALLBACK_PART = 0.9
+
 # Once a resource has been open for this long, its failure count and its backoff are reset.
 STABLE_S = 5.0
 
@@ -69,6 +72,7 @@ class Handle:
         checkpoints: Where the handler's checkpoints are saved.
         stage: LIVE or CLOSING.
         condition, detail, next_try_ms: The status to report; see `core.state.records.assignments.Holder`.
+        stall: Which callback is being retried and why, or "". It only affects the reported status.
         proven: Whether the cluster may forget which nodes gave the resource up; see `reports.stability`.
         failing_s: How long it had been failing when it was given up, or 0 if the failure count was the cause.
         errors: The errors since it was last open for `STABLE_S`, or None.
@@ -103,6 +107,7 @@ class Handle:
         "next_try_ms",
         "proven",
         "stage",
+        "stall",
         "token",
     )
 
@@ -128,6 +133,7 @@ class Handle:
         self.stage = HandleStage.LIVE
         self.condition = Condition.OPENING
         self.detail = ""
+        self.stall = ""
         self.next_try_ms = 0
         self.proven = False
         self.errors: Errors | None = None
@@ -206,6 +212,12 @@ class Handle:
         if self.stage is HandleStage.LIVE:
             self._set_condition(self.condition, detail, self.next_try_ms)
 
+    def stalled(self, detail: str) -> None:
+        """Set `stall`. It is ignored once the handle is closing."""
+        if self.stage is HandleStage.LIVE:
+            self.stall = shown(detail)
+            self._on_change(self)
+
     def note_checkpoint(self, value: bytes, patience_s: float, waiter: Waiter | None) -> None:
         """Schedule *value* to be saved; see `Checkpoints.note`."""
         # A force-closed handler may have been interrupted at any point, so its checkpoint isn't final.
@@ -264,14 +276,16 @@ class Handle:
                 hold.revoke()
 
     async def end(self, close_timeout_s: float) -> None:
-        """Cancel the handle's task, force-close it after *close_timeout_s*, and wait until it is gone."""
+        """Let the running callback finish, cancel the task, force-close it after *close_timeout_s*, and wait for it."""
         if self.stage is HandleStage.CLOSING:
             return
         self.stage = HandleStage.CLOSING
         if self._task is None:
             return
-        self._task.cancel()
-        if await self._ended_within(close_timeout_s):
+        left_s = close_timeout_s - await self._finish_callback(CALLBACK_PART * close_timeout_s)
+        if self._task is not None and not self._cut:
+            self._task.cancel()
+        if await self._ended_within(left_s):
             return
         logger.warning(
             "close timed out after %.3g s; force-closing",
@@ -297,6 +311,22 @@ class Handle:
         if self._hold is not None:
             self._hold.revoke()
         self._task.cancel()
+
+    async def _finish_callback(self, timeout_s: float) -> float:
+        """Stop delivering messages and wait for the running callback, if any. Return the seconds that this took."""
+        if self._hold is None:
+            return 0.0
+        running = self._hold.running_call
+        running.is_closing = True
+        if not running.is_running:
+            return 0.0
+        begun = self._clock.now()
+        if not await running.wait(timeout_s):
+            logger.warning(
+                "a callback did not finish within close_timeout and is cancelled",
+                extra=event("callback.overdue", self._fields()),
+            )
+        return min(self._clock.now() - begun, timeout_s)
 
     async def _enter(self) -> None:
         """Wait until the group's budget lets the handler connect, and report a long wait."""
@@ -343,7 +373,7 @@ class Handle:
             case Elsewhere():
                 return self._failed(message_of(error) or "the handler requested another node", elsewhere=True)
             case Temporary():
-                return self._failed(message_of(error) or "the handler requested a retry", delay=_delay_of(error))
+                return self._failed(message_of(error) or "the handler requested a retry", delay=delay_of(error))
             case _:  # must not crash the agent
                 return self._failed(f"{type(error).__name__}: {message_of(error)}", error)
 
@@ -490,7 +520,7 @@ class Handle:
         return {"resource": self.key[0], "token": self.token, "node": self._hold.node if self._hold else ""}
 
 
-def _delay_of(error: Temporary) -> float | None:
+def delay_of(error: Temporary) -> float | None:
     """Return the delay of *error* in seconds, capped at one day, or None if it isn't a number."""
     delay = error.delay
     if isinstance(delay, bool) or not isinstance(delay, (int, float)):

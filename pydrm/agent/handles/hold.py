@@ -17,6 +17,7 @@ import msgspec
 from pydrm.agent.checkpoints.waiters import Waiter
 from pydrm.agent.events.deliveries import DeliveryAccess
 from pydrm.agent.events.publishing import Publication
+from pydrm.agent.handles.running_call import RunningCall
 from pydrm.agent.handles.services import GroupBudget, HoldOwner, LedgerAccess
 from pydrm.agent.lease.fence import SHARED, Fence
 from pydrm.agent.lease.lease import Lease
@@ -82,6 +83,7 @@ class Hold:
         "probe",
         "refresher",
         "resource",
+        "running_call",
         "stays",
         "token",
         "untested",
@@ -112,6 +114,8 @@ class Hold:
         self.refresher: Callable[[bool], Awaitable[Refreshed]] | None = None
         # Internal. Whether `ready` was called before any response from the third party.
         self.untested = False
+        # Internal. The state of the message callbacks.
+        self.running_call = RunningCall()
         self._lease = lease
         self._fence = fence
         self._clock = clock
@@ -153,6 +157,14 @@ class Hold:
         Unless `ready` is called within 20 seconds, the resource moves to another node; see `give_up_after` and `stays`.
         """
         self._owner.report(Condition.RETRYING, detail)
+
+    def stalled(self, detail: str) -> None:
+        """
+        Show the resource as retrying because a callback is being retried. An empty *detail* ends that.
+
+        :meta private:
+        """
+        self._owner.stalled(detail)
 
     def _fenced(self) -> Fenced:
         return Fenced(f"resource {self.resource.id!r} is no longer held by {self.node!r} under token {self.token}")
