@@ -93,7 +93,7 @@ class RawSettings(dict[str, Any]):
 
     def count(self, field: str, *, most: int) -> int:
         value = self[field]
-        number = int(value) if isinstance(value, str) and value.isdecimal() else whole(value)
+        number = int(value) if isinstance(value, str) and value.isdecimal() and len(value) < 100 else whole(value)
         if isinstance(number, bool) or not isinstance(number, int) or not 0 <= number <= most:
             raise ConfigurationError(f"must be a whole number from 0 to {most}, not {value!r}", field=field)
         return number
@@ -141,7 +141,7 @@ def _number(value: object) -> float:
     try:
         # Any type of number will do, such as Decimal.
         return float(cast(Any, value) if seconds is None else seconds)
-    except (TypeError, ValueError):
+    except (TypeError, ValueError, OverflowError):
         return float("nan")
 
 
@@ -224,6 +224,8 @@ def _from_file(path: Path, names: Collection[str]) -> dict[str, Any]:
         raise ConfigurationError(
             f"is not valid TOML: {parse_problem(error, text.encode())}", field=str(path)
         ) from error
+    except (ValueError, RecursionError) as error:
+        raise ConfigurationError("has a number that is too long, or is nested too deeply", field=str(path)) from error
     for name in content:
         if name in names:
             raise ConfigurationError("belongs under [pydrm]", field=name)
@@ -270,7 +272,7 @@ def _from_environment(environ: Mapping[str, str], names: Collection[str]) -> dic
 
 def _table_from_text(text: str, field: str, example: str) -> dict[str, str]:
     table: dict[str, str] = {}
-    for part in filter(None, re.split(r"[,;\s]+", re.sub(r"\s*=\s*", "=", text))):
+    for part in filter(None, re.split(r"[,;\s]+", "=".join(map(str.strip, text.split("="))))):
         name, separator, value = part.partition("=")
         if not separator or name in table:
             raise ConfigurationError(f"must be {example} without duplicate names, not {text!r}", field=field)

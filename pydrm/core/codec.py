@@ -7,7 +7,7 @@ maps keyed by field name, so a field with a default can be added without a new c
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any, TypeVar
 
 import msgspec
@@ -186,10 +186,31 @@ def definition_of(resource: Resource, *, topics: tuple[str, ...] = (), group: st
     """
     fields = _canonical.encode(dict(resource.fields))
     if len(fields) > FIELDS_BYTES_MAX:
-        largest = max(resource.fields, key=lambda name: len(_canonical.encode(resource.fields[name])))
-        message = f"all fields together are {len(fields)} bytes, more than {FIELDS_BYTES_MAX}; this is the largest"
-        raise InvalidResource(message, resource=resource.id, field=largest)
+        raise _too_large(resource.id, resource.fields, len(fields))
     return Definition(resource.id, resource.kind, fields, resource.weight, resource.overlap, topics=topics, group=group)
+
+
+def check_size(id: str, fields: Mapping[str, Any]) -> None:
+    """
+    Reject *fields* that are clearly too large for `definition_of`, before any time is spent on validating them.
+
+    Raises:
+        InvalidResource: The fields of the resource *id* are too large.
+    """
+    try:
+        size = len(_canonical.encode(dict(fields)))
+    except (TypeError, ValueError, OverflowError, RecursionError, msgspec.EncodeError):
+        # Not JSON values; `Resource` has a better message for that.
+        return
+    # The margin allows for the id and kind, and for values that validation shortens, such as "10s" to 10.
+    if size > FIELDS_BYTES_MAX + 4096:
+        raise _too_large(id, fields, size)
+
+
+def _too_large(id: str, fields: Mapping[str, Any], size: int) -> InvalidResource:
+    largest = max(fields, key=lambda name: len(_canonical.encode(fields[name])))
+    message = f"all fields together are {size} bytes, more than {FIELDS_BYTES_MAX}; this is the largest"
+    return InvalidResource(message, resource=id, field=largest)
 
 
 def resource_of(definition: Definition) -> Resource:

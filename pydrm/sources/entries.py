@@ -12,11 +12,14 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from pydrm.core.codec import check_size
 from pydrm.core.state.records.definitions import SOURCE_PREFIX, Definition
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import InvalidResource
 from pydrm.handlers.fields.reader import InvalidField, Read, Values
-from pydrm.sources.fetching import printable
+from pydrm.handlers.fields.secrets import Secrets
+from pydrm.sources.destination import chosen_server
+from pydrm.sources.fetching import NO_SECRETS, printable
 from pydrm.sources.formats.yaml_loader import Readings
 from pydrm.sources.http.secret import names_secret
 from pydrm.sources.options import SourceOptions
@@ -30,12 +33,14 @@ class SourceEntries:
         source: The id of the source. It becomes the owner of the definitions.
         define: Validates a resource against its kind and returns its definition. Raises InvalidResource.
         readings: Chooses how values of a YAML list are read.
+        secrets: Redacted from the error messages.
 
     Attributes:
         definitions: The definitions by id.
         rejected: An error message for each invalid entry.
         spared: The ids of the invalid entries. Their resources are left unchanged.
         nameless: Whether there is an entry whose id cannot be read.
+        warning: Names the first entry that chooses where the secrets in `defaults` are sent, or is empty.
         readings: The *readings* argument.
     """
 
@@ -45,11 +50,14 @@ class SourceEntries:
         options: SourceOptions,
         define: Callable[[Resource], Definition],
         readings: Readings | None = None,
+        secrets: Secrets = NO_SECRETS,
     ) -> None:
         self.definitions: dict[str, Definition] = {}
         self.rejected: list[str] = []
         self.spared: dict[str, None] = {}
         self.nameless = False
+        self.warning = ""
+        self._secrets = secrets
         self._source = source
         self._options = options
         self._define = define
@@ -64,7 +72,7 @@ class SourceEntries:
         id = self.readings.id_of(entry)
         if id is None or not isinstance(entry, Mapping):
             self.nameless = True
-            self.rejected.append(f"entry {self._count} has no usable id: {_short(entry)}")
+            self.rejected.append(f"entry {self._count} has no usable id: {_short(entry, self._secrets)}")
             return
         try:
             definition = self._definition(id, entry)
@@ -80,6 +88,7 @@ class SourceEntries:
             self._reject(id, f"resource {id!r} is listed twice with different fields")
 
     def _definition(self, id: str, entry: Mapping[Any, Any]) -> Definition:
+        check_size(id, entry)
         secret_fields = [str(name) for name, value in entry.items() if names_secret(value)]
         if secret_fields and not self._options.allow_secrets:
             # Otherwise the author of the list could have the secret sent to a server of their own.
@@ -92,12 +101,19 @@ class SourceEntries:
         resource = Resource.from_dict(flat)
         if resource.kind.startswith(SOURCE_PREFIX):
             raise InvalidResource("must not be a source itself", resource=resource.id, field="kind")
-        return replace(self._define(resource), source=self._source)
+        definition = replace(self._define(resource), source=self._source)
+        field = "" if self._options.allow_secrets else chosen_server(resource, self._options.defaults)
+        if field and not self.warning:
+            self.warning = self._secrets.redact(
+                f"the list chooses where the secrets in `defaults` are sent, with {field!r} of {resource.id!r}; "
+                "set allow_secrets if you trust it"
+            )
+        return definition
 
     def _reject(self, id: str, why: str) -> None:
         self.definitions.pop(id, None)
         self.spared[id] = None
-        self.rejected.append(why)
+        self.rejected.append(self._secrets.redact(why))
 
 
 def member_path(default: str) -> Read[Sequence[str]]:
@@ -112,25 +128,24 @@ def member_path(default: str) -> Read[Sequence[str]]:
     return read
 
 
-def list_at(content: object, path: Sequence[str]) -> list[Any]:
+def list_at(content: object, path: Sequence[str], secrets: Secrets = NO_SECRETS) -> list[Any]:
     """
     Return the list at *path* in *content*. If *content* is itself a list, return it, whatever the path.
 
     Raises:
-        ValueError: There is no list.
+        ValueError: There is no list. The message quotes the content, without *secrets*.
     """
     at = "the content"
     if isinstance(content, list):
         return content
     for name in path:
         if not isinstance(content, Mapping) or name not in content:
-            raise ValueError(f"{at} has no member {name!r}: {_short(content)}")
+            raise ValueError(f"{at} has no member {name!r}: {_short(content, secrets)}")
         content, at = content[name], f"member {name!r}"
     if not isinstance(content, list):
-        raise ValueError(f"{at} is not a list: {_short(content)}")
+        raise ValueError(f"{at} is not a list: {_short(content, secrets)}")
     return content
 
 
-def _short(value: object) -> str:
-    shown = repr(value)
-    return shown if len(shown) <= 80 else f"{shown[:80]}..."
+def _short(value: object, secrets: Secrets) -> str:
+    return secrets.redact(repr(value), 80)

@@ -11,7 +11,10 @@ import attrs
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.resource import Json, Resource
+from pydrm.handlers.fields.secrets import Secrets
 from pydrm.sources.options import SourceOptions
+
+NO_SECRETS = Secrets()
 
 
 class FetchFailed(Exception):
@@ -42,10 +45,12 @@ class FetchedList:
     Attributes:
         entries: The complete list, which is cleared after use. None means no change.
         validators: Cache validators for the next conditional fetch; may be empty.
+        secrets: The secrets that were sent for the list, which its entries may echo.
     """
 
     entries: list[Any] | None
     validators: Mapping[str, Json] = attrs.field(factory=dict)
+    secrets: Secrets = NO_SECRETS
 
 
 class Api(Protocol):

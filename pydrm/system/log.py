@@ -21,7 +21,7 @@ import traceback
 from collections.abc import Callable, Mapping
 from queue import SimpleQueue
 
-from pydrm.text.escaping import one_line
+from pydrm.text.escaping import one_line, shortened
 
 # The fields that identify the subject of a record. They are also appended to its message.
 _NAMING_FIELDS = ("resource", "token", "node")
@@ -184,13 +184,13 @@ def quoted(value: object) -> str:
 
 
 def _in_one_line(argument: object) -> object:
-    """Escape untrusted text, such as a third party's error, to prevent log and terminal injection."""
+    """Truncate and escape untrusted text, such as a third party's error, to prevent log and terminal injection."""
     if isinstance(argument, BaseException):
         try:
             argument = str(argument)
         except Exception:  # noqa: BLE001 (it may be an application's class; `logging` reports it)
             return argument
-    return one_line(argument) if isinstance(argument, str) else argument
+    return one_line(shortened(argument)) if isinstance(argument, str) else argument
 
 
 def _name_in_text(record: logging.LogRecord) -> None:

@@ -16,7 +16,7 @@ _DURATION = re.compile(rf"([0-9]+(?:\.[0-9]+)?)\s*({'|'.join(_UNITS_S)})")
 _BYTE = re.compile(r" \(byte ([0-9]+)\)$")
 _LINE = re.compile(r"\bline ([0-9]+)")
 
-_QUOTED = re.compile(r'"(?:[^"\\]|\\.)*"')
+_QUOTED = re.compile(r'(?<!\\)"(?:[^"\\]|\\.)*"')
 _CURLY = re.compile("[\u2018\u2019\u201c\u201d\u201e]")
 
 

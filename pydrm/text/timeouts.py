@@ -30,6 +30,8 @@ def seconds_of(timeout: Timeout) -> float:
     try:
         # Any type of number will do, such as Decimal.
         number = float(cast(Any, seconds))
+    except OverflowError:
+        raise ConfigurationError("is too large; use None for no limit", field="timeout") from None
     except (TypeError, ValueError):
         number = float("nan")
     if number != number:

@@ -8,7 +8,7 @@ aren't UTF-8 do (PEP 383). Converting an exception to a string may also fail.
 from __future__ import annotations
 
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
-from pydrm.text.escaping import one_line
+from pydrm.text.escaping import one_line, shortened
 
 # How many distinct errors are listed. The newest are kept.
 _LISTED_MAX = 4
@@ -25,9 +25,9 @@ def encodable(text: str) -> str:
 
 
 def message_of(error: BaseException) -> str:
-    """Return the full message of *error* on one line, or "" if it has none. Never raises."""
+    """Return the message of *error* on one line, shortened if it is huge, or "" if it has none. Never raises."""
     try:
-        return one_line(encodable(str(error)))
+        return one_line(encodable(shortened(str(error))))
     except Exception as failure:  # noqa: BLE001 (a foreign `__str__` may raise anything)
         return f"(str() failed: {type(failure).__name__})"
 

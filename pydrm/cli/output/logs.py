@@ -8,10 +8,13 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 
 from pydrm.system.log import quoted
-from pydrm.text.escaping import one_line
+from pydrm.text.escaping import one_line, shortened
 
 # The standard attributes of a log record. Any others came from `extra`.
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
+
+# The limit for a message and for a traceback, which may quote all that a third party sent.
+_CHARACTERS_MAX = 30_000
 
 
 def set_up_logging(level: str, *, as_json: bool) -> None:
@@ -27,7 +30,7 @@ class Lines(logging.Formatter):
     """`2031-05-01T12:00:00.123Z INFO    pydrm.agent: opened resource=btc token=7`"""
 
     def format(self, record: logging.LogRecord) -> str:
-        text = record.getMessage()
+        text = shortened(record.getMessage(), _CHARACTERS_MAX)
         # pydrm's own messages already contain their identifying fields. `event_name` is only for machine consumption.
         fields = [f" {name}={quoted(value)}" for name, value in _extra(record).items() if name != "event_name"]
         more = "".join(field for field in fields if field not in text)
@@ -43,7 +46,7 @@ class JsonLines(logging.Formatter):
             "time": _when(record),
             "level": record.levelname.lower(),
             "logger": record.name,
-            "message": record.getMessage(),
+            "message": shortened(record.getMessage(), _CHARACTERS_MAX),
             **_extra(record),
         }
         if traces := _traces(self, record):
@@ -62,4 +65,5 @@ def _extra(record: logging.LogRecord) -> Mapping[str, object]:
 
 def _traces(formatter: logging.Formatter, record: logging.LogRecord) -> list[str]:
     traces = [formatter.formatException(record.exc_info)] if record.exc_info else []
-    return traces + ([formatter.formatStack(record.stack_info)] if record.stack_info else [])
+    traces += [formatter.formatStack(record.stack_info)] if record.stack_info else []
+    return [shortened(trace, _CHARACTERS_MAX) for trace in traces]

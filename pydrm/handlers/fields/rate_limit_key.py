@@ -23,8 +23,9 @@ _REDIS_PORT = 6379
 _SECRETS = tuple(f"{source}:" for source in SECRET_SOURCES)
 
 # A reference such as `{file:/run/secrets/feed}` is matched as a unit, because it may contain slashes.
-_REFERENCE = r"\{[^{}]*\}"
-_BEFORE_PATH = re.compile(rf"(?:(?:{_REFERENCE}|[^/?#])*://)?(?:{_REFERENCE}|[^/?#])*")
+# The group is atomic: retrying each reference as single characters would take exponential time.
+_UNIT = r"(?>\{[^{}]*\}|[^/?#])"
+_BEFORE_PATH = re.compile(rf"(?:{_UNIT}*://)?{_UNIT}*")
 
 
 def held_back_as(resource: Resource) -> str:

@@ -124,7 +124,7 @@ def read_held(hold: Hold, secrets: Secrets, read: Callable[[FieldReader], T]) ->
     except InvalidResource as error:
         if not secrets.values:
             raise
-        raise Temporary(f"a template is invalid with its current values: {error}") from None
+        raise Temporary(f"a template is invalid with its current values: {secrets.redact(str(error))}") from None
 
 
 def _placeholders(resource: Resource, names: Iterable[str]) -> Values:
@@ -375,7 +375,9 @@ def checked_url(filled: str, schemes: Iterable[str], *, shown: str) -> SplitResu
         # The port is parsed only when it is read.
         _ = parts.port
     except ValueError as error:
-        raise InvalidField(f"{shown!r} is not a valid URL: {error}") from None
+        # The parser quotes what it cannot read, such as a password up to its first "/".
+        why = error if filled == shown else "check the host and port, and percent-encode any / ? # or @ in a password"
+        raise InvalidField(f"{shown!r} is not a valid URL: {why}") from None
     if parts.scheme not in schemes or not parts.hostname:
         wanted = " or ".join(f"{scheme}://" for scheme in schemes)
         raise InvalidField(f"must begin with {wanted} and a host: {shown!r}")

@@ -28,6 +28,9 @@ _formatter = Formatter()
 # fragment such as "a=1&b=2".
 FIELD_PREFIX = "field:"
 
+# A short definition can insert a long field thousands of times.
+INSERTED_CHARACTERS_MAX = 4 * 1024 * 1024
+
 
 class TemplateError(ValueError):
     """A template cannot be rendered."""
@@ -41,7 +44,7 @@ class TemplateValues(Mapping[str, str]):
     up lazily, because a template uses few of them.
     """
 
-    __slots__ = ("_more", "_node", "_resource", "_token")
+    __slots__ = ("_inserted", "_more", "_node", "_resource", "_token")
 
     def __init__(
         self, resource: Resource, *, node: str, token: int, more: Mapping[str, str] = MappingProxyType({})
@@ -51,6 +54,7 @@ class TemplateValues(Mapping[str, str]):
         self._node = node
         self._token = token
         self._more = more
+        self._inserted = 0
 
     def __getitem__(self, name: str) -> str:
         if name in self._more:
@@ -59,12 +63,12 @@ class TemplateValues(Mapping[str, str]):
         if name == "id":
             return resource.id
         if name.startswith(FIELD_PREFIX):
-            return _text(_scalar(resource.fields[name.removeprefix(FIELD_PREFIX)], name))
+            return self._counted(_scalar(resource.fields[name.removeprefix(FIELD_PREFIX)], name))
         if name in resource.fields:
             value = resource.fields[name]
             if name in ("node", "token") or not isinstance(value, (str, int, float)):
                 raise KeyError(name)
-            return _text(value)
+            return self._counted(value)
         match name:
             case "token":
                 return str(self._token)
@@ -82,6 +86,13 @@ class TemplateValues(Mapping[str, str]):
 
     def __len__(self) -> int:
         return sum(1 for _ in self)
+
+    def _counted(self, value: str | float) -> str:
+        text = _text(value)
+        self._inserted += len(text)
+        if self._inserted > INSERTED_CHARACTERS_MAX:
+            raise TemplateError(f"the templates expand to more than {INSERTED_CHARACTERS_MAX // 2**20} MiB")
+        return text
 
 
 def quoted(value: str) -> str:
@@ -144,22 +155,24 @@ def render(template: str, values: Mapping[str, str], encode: Callable[[str, str,
     Render *template* with *values*.
 
     Args:
-        encode: Called with each name, its value and all text before it; returns the text to insert.
+        encode: Called with each name, its value and the character before it, if any; returns the text to insert.
 
     Raises:
         TemplateError: A name is unknown, or the braces do not match.
     """
     if "{" not in template and "}" not in template:
         return template
-    pieces = []
-    for literal, name in _parts(template):
+    pieces, before = [], ""
+    for literal, name in template_parts(template):
         pieces.append(literal)
+        before = literal[-1:] or before
         if name is not None:
             try:
                 value = values[name]
             except KeyError:
                 raise _unknown(name, values) from None
-            pieces.append(value if encode is None else encode(name, value, "".join(pieces)))
+            pieces.append(value if encode is None else encode(name, value, before))
+            before = pieces[-1][-1:] or before
     return "".join(pieces)
 
 
@@ -183,7 +196,7 @@ def names_in(template: str) -> list[str]:
     """
     if "{" not in template and "}" not in template:
         return []
-    return [name for _, name in _parts(template) if name is not None]
+    return [name for _, name in template_parts(template) if name is not None]
 
 
 def is_in_template(resource: Resource, name: str) -> bool:
@@ -195,7 +208,7 @@ def is_in_template(resource: Resource, name: str) -> bool:
 
 # Cached because each template is parsed twice, for secrets and for rendering, and many resources may share it.
 @lru_cache(maxsize=256)
-def _parts(template: str) -> tuple[tuple[str, str | None], ...]:
+def template_parts(template: str) -> tuple[tuple[str, str | None], ...]:
     """Split *template* into pairs of literal text and the following placeholder name, or None."""
     try:
         parts = tuple(_formatter.parse(template))

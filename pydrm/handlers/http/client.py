@@ -39,14 +39,15 @@ from pydrm.handlers.net.abort import stop_sending
 from pydrm.handlers.net.connect import (
     ProxyRefused,
     Target,
-    TlsContexts,
     connect_to,
     connect_to_proxy,
     proxy_authorization,
     proxy_for,
 )
+from pydrm.handlers.net.tls import TlsContexts
 from pydrm.handlers.net.urls import as_sent
 from pydrm.system.dns import Address, numeric_host, resolve
+from pydrm.text.redaction import redact
 
 KEEPALIVE_S = 15.0
 READ_BYTES = 64 * 1024
@@ -112,7 +113,7 @@ _sending: ContextVar[_RequestState] = ContextVar("pydrm_sending")
 
 _tls = TlsContexts("http/1.1")
 # Create the default context now, while this module is being imported in a thread.
-_tls.of()
+_tls.default()
 
 
 # Pollers request thousands of URLs repeatedly, and yarl's own cache only holds a few hundred.
@@ -220,7 +221,8 @@ class HttpClient:
                 if response_head is not None:
                     return response_head
             refused = error.__cause__.answer if isinstance(error.__cause__, ProxyRefused) else None
-            raise RequestFailed(_text_of(error), sent=sending.begun, by_proxy=refused) from error
+            text = _without_request(_text_of(error), url, headers) if sending.begun else _text_of(error)
+            raise RequestFailed(text, sent=sending.begun, by_proxy=refused) from error
 
     async def close(self) -> None:
         await self._session.close()
@@ -264,7 +266,7 @@ class HttpClient:
         sending.connects = True
         hold, shared, timeout_s = self._owner or sending.hold, self._owner is None, sending.timeout_s
         make = partial(_Protocol, asyncio.get_running_loop())
-        tls = _tls.of(self.route.tls_ca) if url.scheme == "https" else None
+        tls = await _tls.of(tls_ca=self.route.tls_ca) if url.scheme == "https" else None
         target = Target(url.raw_host or "", url.port or 0, tls)
         proxy = sending.proxy
         if proxy is None:
@@ -417,6 +419,13 @@ def _wants_other_codings(headers: Mapping[str, str]) -> bool:
     """Return whether *headers* accept an encoding that `Decompressor` does not support but aiohttp may."""
     asked = "".join(value.lower() for name, value in headers.items() if name.lower() == "accept-encoding")
     return "br" in asked or "zstd" in asked
+
+
+def _without_request(text: str, url: str, headers: Mapping[str, str]) -> str:
+    """Redact the request from *text*: aiohttp quotes a malformed response, which may echo the request."""
+    # Shorter values, such as the fencing token, would match unrelated text.
+    values = [url, *headers.values(), *(value.rpartition(" ")[2] for value in headers.values())]
+    return redact(text, {value: "{redacted}" for value in values if len(value) >= 8})
 
 
 def _text_of(error: Exception) -> str:

@@ -30,7 +30,7 @@ RETRY_AFTER_S_MAX = HOLDBACK_MS_MAX / 1000
 _NUMBER = r"[0-9]{1,9}(?:\.[0-9]{1,9})?"
 _SECONDS = re.compile(_NUMBER)
 _UNITS_S = {"h": 3600.0, "m": 60.0, "s": 1.0, "ms": 0.001}
-_PART = re.compile(rf"({_NUMBER}) ?(ms|[hms])(?:ec|in|our|econd|inute)?s?(?![a-z]) ?", re.IGNORECASE)
+_PART = re.compile(rf"({_NUMBER}) ?(ms|[hms])(?:ec|in|our|econd|inute)?s?(?![a-z]) ?", re.IGNORECASE | re.ASCII)
 # Timestamps from 2001 onwards, in seconds, milliseconds, microseconds or nanoseconds.
 _UNIX_TIME = re.compile(r"([0-9]{10})(?:[0-9]{3}|[0-9]{6}|[0-9]{9}|\.[0-9]{1,9})?")
 _ISO_8601 = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}[T ][0-9]{2}:[0-9]{2}.*", re.IGNORECASE)
@@ -87,7 +87,7 @@ def _first(texts: Iterable[str], read: Callable[[str], float | None]) -> float |
 def _used_up(limits: str) -> str:
     """Return the exhausted policy in a RateLimit header that resets last, or *limits* if there is none."""
     used_up = [policy for policy in _POLICY.findall(limits) if "0" in _REMAINING_IN_ONE.findall(policy)]
-    return max(used_up, key=lambda policy: max(map(int, _RESET_IN_ONE.findall(policy)), default=0), default=limits)
+    return max(used_up, key=lambda policy: max(map(float, _RESET_IN_ONE.findall(policy)), default=0), default=limits)
 
 
 def is_transient(status: int) -> bool:

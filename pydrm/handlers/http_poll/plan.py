@@ -57,11 +57,11 @@ class PollPlan:
     """
 
     id: str
-    url: str
-    origin: str
+    url: str = attrs.field(repr=False)
+    origin: str = attrs.field(repr=False)
     method: str
-    headers: Mapping[str, str]
-    body: bytes | None
+    headers: Mapping[str, str] = attrs.field(repr=False)
+    body: bytes | None = attrs.field(repr=False)
     interval_s: float
     jitter_s: float
     timeout_s: float

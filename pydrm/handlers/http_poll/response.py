@@ -25,6 +25,7 @@ class Response(Message):
     """
 
     status: int
-    headers: Mapping[str, str]
+    # The URL may contain a secret, and headers such as Link repeat it.
+    headers: Mapping[str, str] = attrs.field(repr=False)
     changed: bool
-    url: str
+    url: str = attrs.field(repr=False)

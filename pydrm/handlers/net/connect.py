@@ -14,7 +14,6 @@ import re
 import ssl
 import sys
 from collections.abc import Callable, Iterator, Mapping
-from pathlib import Path
 from typing import TypeVar, cast
 
 import attrs
@@ -28,6 +27,7 @@ from pydrm.handlers.http.response import HttpResponse
 from pydrm.handlers.net.abort import abort
 from pydrm.handlers.net.dial import LookUp, dial
 from pydrm.handlers.net.socks import socks_connect
+from pydrm.handlers.net.tls import TlsContexts
 from pydrm.handlers.net.urls import as_sent
 from pydrm.system.dns import resolve
 
@@ -90,7 +90,9 @@ def proxy_for(setting: ProxySetting, scheme: str, host: str, port: int) -> Proxy
         # `parse_proxy` uses IDNA 2003, which maps some non-ASCII names to a different domain.
         return parse_proxy(url if url.isascii() else as_sent(url))
     except InvalidProxy as error:
-        raise OSError(f"invalid proxy URL: {error.msg}") from None
+        # Without a scheme, the parser takes the user name for one, and quotes it.
+        why = "its scheme isn't supported" if error.msg.startswith("scheme") else error.msg
+        raise OSError(f"invalid proxy URL: {why}") from None
     except ValueError:
         raise OSError("invalid proxy URL") from None
 
@@ -164,7 +166,7 @@ async def connect_to_proxy(
     hold: Hold, make: Callable[[], P], proxy: Proxy, *, timeout_s: float, shared: bool = False
 ) -> P:
     """Connect to *proxy* itself, trusting the system CAs. See `connect_to`."""
-    target = Target(proxy.host, proxy.port, _to_proxies.of() if proxy.scheme == "https" else None)
+    target = Target(proxy.host, proxy.port, _to_proxies.default() if proxy.scheme == "https" else None)
     try:
         return await connect_to(hold, make, target, timeout_s=timeout_s, shared=shared)
     except OSError as error:
@@ -223,39 +225,6 @@ def _proxy_of_environment(scheme: str, host: str, port: int) -> str | None:
     name = next((name for name in _VARIABLES[scheme] if name in proxies), "")
     # System proxy settings use the scheme "http" even for SOCKS proxies.
     return proxies[name].replace("http://", "socks5h://", 1) if name == "socks" else proxies.get(name)
-
-
-class TlsContexts:
-    """
-    Client TLS contexts by CA file. They are cached until the file changes, because creating one is slow.
-
-    Args:
-        protocols: The protocols to offer with ALPN (RFC 7301).
-    """
-
-    def __init__(self, *protocols: str) -> None:
-        self._protocols = protocols
-        self._known: dict[str, tuple[int, ssl.SSLContext]] = {}
-
-    def of(self, ca: str = "") -> ssl.SSLContext:
-        """Return the context for the PEM file *ca*, or for the system's CAs. Raises OSError if it cannot be read."""
-        if not ca:
-            changed = 0
-        else:
-            try:
-                changed = Path(ca).stat().st_mtime_ns
-            except OSError as error:
-                raise OSError(f"tls_ca {ca}: {error.strerror}") from None
-        known = self._known.get(ca)
-        if known is None or known[0] != changed:
-            try:
-                context = ssl.create_default_context(cafile=ca or None)
-            except OSError as error:
-                raise OSError(f"tls_ca {ca}: {error}") from None
-            if self._protocols:
-                context.set_alpn_protocols(list(self._protocols))
-            known = self._known[ca] = (changed, context)
-        return known[1]
 
 
 _to_proxies = TlsContexts()

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from urllib.parse import quote, unquote_plus, urlencode, urljoin, urlsplit, urlunsplit
 
 # RFC 3986, sections 3.3 and 3.4. A "%" may stand only before two hexadecimal digits.
-_NOT_ALLOWED = re.compile(r"%(?![0-9A-Fa-f]{2})|[^%A-Za-z0-9._~!$&'()*+,;=:@/?-]")
+_NOT_ALLOWED = re.compile(r"%(?![0-9A-Fa-f]{2})|[^%A-Za-z0-9._~!$&'()*+,;=:@/?-]+")
 _BEYOND_AUTHORITY = re.compile(r"[^:/?#]+://[^/?#]*([^?#]*)(\?[^#]*)?")
 
 _DEFAULT_PORTS = {"http": 80, "https": 443, "ws": 80, "wss": 443}
@@ -32,9 +32,14 @@ def as_sent(url: str) -> str:
     if parts is None:
         raise ValueError("the url has no host")
     path, query = parts[1], parts[2] or ""
-    read = URL(url)
+    try:
+        read = URL(url)
+        origin = f"{read.scheme}://{read.raw_authority}"
+    except (ValueError, IndexError):
+        # yarl raises IndexError for "http://[]@", and its messages quote parts of the URL, which may be a secret.
+        raise ValueError("the url has an invalid host or port") from None
     query = _NOT_ALLOWED.sub(_encoded, query.replace(" ", "+"))
-    return f"{read.scheme}://{read.raw_authority}{_NOT_ALLOWED.sub(_encoded, _without_dots(path) or '/')}{query}"
+    return f"{origin}{_NOT_ALLOWED.sub(_encoded, _without_dots(path) or '/')}{query}"
 
 
 def ascii_host(host: str) -> str:

@@ -47,13 +47,16 @@ class RedisAddress:
         The URL is `redis[s]://[user[:password]@]host[:port][/database]`. The other two fields take precedence over it.
         """
         (_, parts), username, password = (read.field(name, row.read) for name, row in ADDRESS_FIELDS.items())
+        # Errors must not quote any part of the URL, which may be a secret.
         database = parts.path.strip("/")
         if database and not (database.isascii() and database.isdigit() and len(database) < 6):
-            raise read.wrong("url", f"must have a database number as its path, or no path, not {database!r}")
+            raise read.wrong(
+                "url", "must have a database number as its path, or no path; percent-encode any / in a password"
+            )
         try:
             host = ascii_host(parts.hostname or "")
-        except ValueError as error:
-            raise read.wrong("url", f"has an invalid host: {error}") from None
+        except ValueError:
+            raise read.wrong("url", "has an invalid host") from None
         return cls(
             host=host,
             port=parts.port or 6379,

@@ -65,13 +65,13 @@ class WebhookSubscription:
 
     url: str
     topics: tuple[str, ...]
-    secrets: tuple[str, ...]
+    secrets: tuple[str, ...] = attrs.field(repr=False)
     once: bool
     ordered: bool
     timeout_s: float
     disable_after_s: float
     allowed: tuple[Network, ...]
-    headers: Mapping[str, str]
+    headers: Mapping[str, str] = attrs.field(repr=False)
 
     @classmethod
     def of(cls, read: FieldReader) -> WebhookSubscription:

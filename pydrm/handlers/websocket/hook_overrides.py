@@ -23,6 +23,7 @@ from pydrm.handlers.fields.reader import InvalidField, plain_headers
 from pydrm.handlers.fields.secrets import Secrets
 from pydrm.handlers.websocket.connect_hook import Connect
 from pydrm.handlers.websocket.endpoint import Endpoint, message_text, url_parts
+from pydrm.text.redaction import redact
 
 # Shorter strings, such as "1", would match too much unrelated text.
 _HIDDEN_CHARACTERS_MIN = 4
@@ -32,7 +33,7 @@ _HIDDEN_DIGITS_MIN = 6
 _PURPOSES = frozenset({"op", "type", "event", "method", "action", "cmd", "command", "channel", "channels"})
 
 # Matches a URL query in an error message. HTTP clients show the requested URL, including its signature.
-_QUERY = re.compile(r"(https?://[^\s?'\"]*\?)[^\s'\"]+")
+_QUERY = re.compile(r"(https?://[^\s?'\"]*)(\?[^\s'\"]+)?")
 
 
 def connect_of(endpoint: Endpoint, hold: Hold) -> Connect:
@@ -73,11 +74,13 @@ class HookSecrets(Secrets):
 
     def redact(self, text: str) -> str:
         """Redact the secrets and all values set by the hook from *text*."""
-        text = _QUERY.sub(r"\1...", super().redact(text))
-        for value in sorted({*self._texts()} - self.known, key=len, reverse=True):
-            if len(value) >= _HIDDEN_CHARACTERS_MIN:
-                text = Secrets({"on_connect": value}).redact(text)
-        return text
+        text = _QUERY.sub(lambda url: f"{url[1]}?..." if url[2] else url[0], super().redact(text))
+        hidden = {
+            value: "{on_connect}" for value in {*self._texts()} - self.known if len(value) >= _HIDDEN_CHARACTERS_MIN
+        }
+        # Fragments of a JSON message would include its public parts. Its strings are values of their own.
+        messages = {value: hidden.pop(value) for value in [*hidden] if value.startswith(("{", "["))}
+        return redact(redact(text, messages, parts=False), hidden)
 
     def _texts(self) -> Iterator[str]:
         connect = self.connect

@@ -76,16 +76,17 @@ class _HttpFetcher:
         found: dict[str, str] = {}
         url, headers, body = await self._revealed(found)
         await self._use(await self._current_route())
+        secrets = Secrets(found)
         try:
-            return await self._fetch(known, url, headers, body)
+            return await self._fetch(known, url, headers, body, secrets)
         except FetchFailed as error:
             # The URL path may contain a secret, and a response may echo one.
-            failure = FetchFailed(Secrets(found).redact(str(error)), delay_s=error.delay_s, refused=error.refused)
+            failure = FetchFailed(secrets.redact(str(error)), delay_s=error.delay_s, refused=error.refused)
         # Raise outside `except`, so that the original error, which may contain a secret, isn't chained.
         raise failure
 
     async def _fetch(
-        self, known: Mapping[str, Json], url: str, headers: dict[str, str], body: Json
+        self, known: Mapping[str, Json], url: str, headers: dict[str, str], body: Json, secrets: Secrets
     ) -> FetchedList | None:
         first = await self._send(url, headers | self._conditions(known), body, self._request.bytes_max)
         if first.status == 304 and known:
@@ -95,7 +96,7 @@ class _HttpFetcher:
         left = self._request.bytes_max
         while True:
             content = await self._content(response, at)
-            entries += self._list(content, at)
+            entries += self._list(content, at, secrets)
             left -= len(response.body)
             following = self._next(url, at, response, content)
             if following is None:
@@ -114,7 +115,7 @@ class _HttpFetcher:
         # The validators of the first page do not cover the others.
         etag, modified = (len(seen) == 1 and self._request.conditional and validators(first.headers)) or ("", "")
         known = {"etag": etag, "last_modified": modified}
-        return FetchedList(entries, {name: value for name, value in known.items() if value})
+        return FetchedList(entries, {name: value for name, value in known.items() if value}, secrets)
 
     async def wait(self, seconds: float) -> None:
         await (self._clock.sleep(seconds) if seconds else asyncio.Event().wait())
@@ -208,9 +209,9 @@ class _HttpFetcher:
         except UNREADABLE as error:
             raise FetchFailed(f"{without_query(url)} returned invalid JSON: {error}") from None
 
-    def _list(self, content: object, url: str) -> list[Any]:
+    def _list(self, content: object, url: str, secrets: Secrets) -> list[Any]:
         try:
-            return list_at(content, self._request.list)
+            return list_at(content, self._request.list, secrets)
         except ValueError as error:
             raise FetchFailed(f"in the response from {without_query(url)}: {error}") from None
 

@@ -143,6 +143,9 @@ def _url(value: Json, values: Values) -> str:
     return address
 
 
+# Resolving an anchor takes time in proportion to the page's URL, which the server chooses too.
+_ANCHORS_MAX = 100
+
 _RELATIONS = re.compile(r"[^\s,]+")
 
 _SEPARATORS = re.compile(r"[\s,]*")
@@ -161,11 +164,11 @@ def next_link(header: str, page: str) -> str:
     Raises:
         ValueError: *header* is malformed, so a next page cannot be ruled out.
     """
-    following, at = "", _end(_SEPARATORS.match(header))
+    links, at = dict[str, str](), _end(_SEPARATORS.match(header))
     while at < len(header):
         target = _TARGET.match(header, at)
         if target is None:
-            raise ValueError(f"malformed Link header at {header[at : at + 40]!r}")
+            raise ValueError(f"malformed Link header at character {at + 1}")
         at, values = target.end(), dict[str, str]()
         while parameter := _PARAMETER.match(header, at):
             at = parameter.end()
@@ -173,13 +176,14 @@ def next_link(header: str, page: str) -> str:
                 # Names are case-insensitive, and the first occurrence wins (sections 2.2 and 3.3).
                 values.setdefault(parameter[1].lower(), _unquoted(parameter[2] or ""))
         if at < len(header) and header[at] != ",":
-            raise ValueError(f"malformed Link header at {header[at : at + 40]!r}")
+            raise ValueError(f"malformed Link header at character {at + 1}")
         at = _end(_SEPARATORS.match(header, at))
         # A link may have several case-insensitive relations. With an anchor, it may belong to another page.
-        about = urldefrag(urljoin(page, values.get("anchor", "")))[0]
-        if "next" in _RELATIONS.findall(values.get("rel", "").lower()) and about == urldefrag(page)[0]:
-            following = following or target[1].strip()
-    return following
+        if "next" in _RELATIONS.findall(values.get("rel", "").lower()) and (url := target[1].strip()):
+            links.setdefault(values.get("anchor", ""), url)
+    if len(links) > _ANCHORS_MAX:
+        raise ValueError(f"the Link header has next pages for more than {_ANCHORS_MAX} anchors")
+    return next((url for anchor, url in links.items() if urldefrag(urljoin(page, anchor))[0] == urldefrag(page)[0]), "")
 
 
 def _end(found: re.Match[str] | None) -> int:

@@ -52,7 +52,7 @@ def revealed(
 
         def filled_in(match: re.Match[str]) -> str:
             text = _filled_in(match, assignment, environ, found)
-            is_parameter = in_url and match[2] and value[: match.start()].endswith("=")
+            is_parameter = in_url and match[2] and value.endswith("=", 0, match.start())
             return as_parameter(text) if is_parameter else text
 
         return _FILLED_IN.sub(filled_in, value)

@@ -23,7 +23,7 @@ from pydrm.handlers.http import client as http_client
 from pydrm.handlers.http_poll.kind import HttpPollKind
 from pydrm.handlers.net import connect as connecting
 from pydrm.handlers.net import dial as dialling
-from pydrm.handlers.net.connect import TlsContexts
+from pydrm.handlers.net.tls import TlsContexts
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held

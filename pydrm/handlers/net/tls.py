@@ -1,0 +1,81 @@
+"""
+`TlsContexts`: the TLS contexts for connections to third parties.
+
+The files that a definition names are checked and loaded in the threads that read secrets, never on the event loop.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Mapping
+
+from pydrm.handlers.fields.secrets import SecretMissing, reading
+from pydrm.system.regular_file import stat_regular
+
+PEM_BYTES_MAX = 16 * 1024 * 1024
+CONTEXTS_MAX = 1000
+
+
+class TlsContexts:
+    """
+    Client TLS contexts by the files that they use. They are cached until a file changes, because creating one is slow.
+
+    Args:
+        protocols: The protocols to offer with ALPN (RFC 7301).
+    """
+
+    def __init__(self, *protocols: str) -> None:
+        self._protocols = protocols
+        self._default: ssl.SSLContext | None = None
+        self._known: dict[object, tuple[object, ssl.SSLContext]] = {}
+
+    def default(self) -> ssl.SSLContext:
+        """Return the context that trusts the system's CAs."""
+        if self._default is None:
+            self._default = self._create({})
+        return self._default
+
+    async def of(self, **paths: str) -> ssl.SSLContext:
+        """
+        Return the context for the PEM files *paths*, given by field name, such as `tls_ca`. Empty paths are ignored.
+
+        Raises:
+            OSError: A file cannot be used. The message names its field.
+        """
+        files = {field: path for field, path in paths.items() if path}
+        if not files:
+            return self.default()
+        try:
+            return await reading(self._current, files)
+        except SecretMissing:
+            raise OSError(f"reading {', '.join(files)} timed out") from None
+
+    def _current(self, files: Mapping[str, str]) -> ssl.SSLContext:
+        key, stamps = tuple(files.items()), [_stamp(field, path) for field, path in files.items()]
+        known = self._known.get(key)
+        if known is None or known[0] != stamps:
+            if len(self._known) >= CONTEXTS_MAX:
+                self._known.clear()
+            known = self._known[key] = (stamps, self._create(files))
+        return known[1]
+
+    def _create(self, files: Mapping[str, str]) -> ssl.SSLContext:
+        try:
+            context = ssl.create_default_context(cafile=files.get("tls_ca"))
+        except OSError as error:
+            raise OSError(f"tls_ca {files.get('tls_ca', '')}: {error}") from None
+        if self._protocols:
+            context.set_alpn_protocols(list(self._protocols))
+        return context
+
+
+def _stamp(field: str, path: str) -> tuple[int, int, int]:
+    """Return a value that changes with the file *path*. Raises OSError if it is not safe for OpenSSL to read."""
+    try:
+        status = stat_regular(path)
+    except OSError as error:
+        raise OSError(f"{field} {path}: {error.strerror}") from None
+    # Files under /proc report a size of 0, and some of them never end.
+    if not 0 < status.st_size <= PEM_BYTES_MAX:
+        raise OSError(f"{field} {path}: it is empty or larger than {PEM_BYTES_MAX // 2**20} MiB; expected a PEM file")
+    return (status.st_mtime_ns, status.st_size, status.st_ino)

@@ -1,0 +1,112 @@
+"""
+Checks whether an entry of a list changes where the secrets in `defaults` are sent. Performs no I/O.
+
+    Rule 1.  An entry may choose the server where `defaults` visibly leaves it open: with a `url` of its own, or with a
+             template value that is the host or the port, as in "wss://{host}/feed". That gets a warning.
+    Rule 2.  Any other entry must not change the server: not with `proxy` or a Host header, and not with a value that
+             escapes its place in a template, such as "@other.example/" in "wss://feed.example{path}".
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+from pydrm.core.state.records.resource import Json, Resource
+from pydrm.errors import InvalidResource
+from pydrm.handlers.fields.template import FIELD_PREFIX, TemplateError, TemplateValues, in_url, template_parts
+from pydrm.sources.http.secret import names_secret
+
+# The start of a URL, up to its path.
+_SERVER = re.compile(r"(?:[^/?#]*://)?[^/?#]*")
+_WORD = re.compile(r"[A-Za-z0-9_-]+")
+
+# Stands for a value that only the holder knows, such as a secret.
+_UNKNOWN = "unknown.invalid"
+
+
+def chosen_server(resource: Resource, defaults: Mapping[str, Json]) -> str:
+    """
+    Return the field with which *resource* chooses the server that receives secrets from *defaults*, or "".
+
+    Raises:
+        InvalidResource: It changes the server in a way that rule 2 forbids.
+    """
+    if not any(names_secret(value) and resource.get(name) == value for name, value in defaults.items()):
+        return ""
+    if resource.get("url") != defaults.get("url"):
+        return "url"
+    if resource.get("proxy") not in (None, defaults.get("proxy")):
+        raise _redirects(resource, "proxy")
+    if _host_headers(resource.get("headers")) not in ([], _host_headers(defaults.get("headers"))):
+        raise _redirects(resource, "headers")
+    chosen = [_chosen_in(resource.get(field), resource, defaults) for field in ("url", "proxy")]
+    return next(filter(None, chosen), "")
+
+
+def _chosen_in(template: Json, resource: Resource, defaults: Mapping[str, Json]) -> str:
+    """Return the field of *resource* that is the host or port of the URL *template*, or "". Raises InvalidResource."""
+    try:
+        pieces = _pieces(template, resource, defaults) if isinstance(template, str) else []
+    except TemplateError:
+        # A custom kind's url need not be a template.
+        return ""
+    before, chosen, is_fixed = "", "", True
+    for index, (text, field) in enumerate(pieces):
+        if _server(before) != before:
+            break
+        if field:
+            # The parts of the server that `defaults` has on either side of the value.
+            left = before.rpartition("://")[2].rpartition("@")[2]
+            right = _server(before + "".join(later for later, own in pieces[index:] if not own))[len(before) :]
+            in_login = "@" in right
+            ends_host = not right or (right.startswith(":") and not right.startswith("://") and not in_login)
+            if ends_host and (not left or left.endswith(".")):
+                return field
+            if not right and left.endswith(":") and _server(text).isdecimal():
+                chosen = field
+            elif text[:1] in ("", "/", "?", "#") and (not text or not right or (is_fixed and left and not in_login)):
+                pass  # the value starts the path
+            elif before == _UNKNOWN and _WORD.fullmatch(_server(text)):
+                # The secret may or may not end with a "/".
+                chosen = field
+            elif ends_host:
+                # A numbered host in the local network, such as "feed{number}".
+                if not (text.isdecimal() and "." not in left and ":" not in left):
+                    raise _redirects(resource, field)
+            elif any(character in text for character in ("/?#\\" if in_login else "/?#\\@")):
+                raise _redirects(resource, field)
+            is_fixed = False
+        before += text
+    return chosen
+
+
+def _pieces(template: str, resource: Resource, defaults: Mapping[str, Json]) -> list[tuple[str, str]]:
+    """Return the rendered pieces of *template*, each with the field of the entry that it comes from, or ""."""
+    values = TemplateValues(resource, node="node", token=1)
+    flat = {**resource.fields, "id": resource.id, "kind": resource.kind}
+    pieces = []
+    for literal, name in template_parts(template):
+        pieces.append((literal, ""))
+        if name is None:
+            continue
+        if name == "checkpoint" and name not in flat:
+            name = f"{FIELD_PREFIX}checkpoint_start"
+        field = name.removeprefix(FIELD_PREFIX)
+        text = in_url(name, values[name], "") if name in values else "" if "checkpoint" in name else _UNKNOWN
+        pieces.append((text, field if field in flat and flat[field] != defaults.get(field) else ""))
+    return pieces
+
+
+def _server(url: str) -> str:
+    found = _SERVER.match(url)
+    return found[0] if found else ""
+
+
+def _host_headers(headers: Json) -> list[Json]:
+    return [value for name, value in headers.items() if name.lower() == "host"] if isinstance(headers, dict) else []
+
+
+def _redirects(resource: Resource, field: str) -> InvalidResource:
+    message = "would send the secrets in `defaults` to another server, which requires allow_secrets"
+    return InvalidResource(message, resource=resource.id, field=field)
