@@ -10,6 +10,7 @@ from functools import lru_cache
 from pydrm.agent.handles.kind import Grouped, Kind, Kinds
 from pydrm.agent.reports.truncation import encodable, shown
 from pydrm.config.budget_limits import checked_group
+from pydrm.core.codec import check_size
 from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.requirements import labels_of
@@ -81,6 +82,7 @@ class DefinitionBuilder:
             registered = ", ".join(self._kinds)
             message = f"no handler is registered for {resource.kind!r} (registered: {registered}); {see('handlers')}"
             raise InvalidResource(message, resource=resource.id, field="kind")
+        check_size(resource.id, resource.fields)
         interfaces = self._kinds.interfaces(resource.kind)
         _reject_typos(resource, interfaces.fields)
         resource = _validated(resource, kind)

@@ -32,10 +32,11 @@ from pydrm.engine import definition_of
 from pydrm.errors import Fenced, InvalidResource, Permanent, Temporary, Unavailable
 from pydrm.handlers.delivery.log_fields import log_fields
 from pydrm.handlers.fields.rate_limit_key import held_back_as
+from pydrm.handlers.fields.secrets import Secrets
 from pydrm.results import Refreshed
 from pydrm.sources.diff import Baseline, Comparison, compare, kept_definition
 from pydrm.sources.entries import SourceEntries
-from pydrm.sources.fetching import FetchedList, Fetcher, FetchFailed, Origin
+from pydrm.sources.fetching import NO_SECRETS, FetchedList, Fetcher, FetchFailed, Origin
 from pydrm.sources.formats.yaml_loader import Readings
 from pydrm.sources.options import SourceOptions
 from pydrm.sources.refresh import PendingRefreshes
@@ -168,7 +169,7 @@ class SourceSync:
         return self._cluster.state.ownership.count(self._hold.resource.id)
 
     async def _synchronise(self, fetched: FetchedList, list: MutableSequence[Any]) -> Refreshed:
-        entries = await self._read(list)
+        entries = await self._read(list, fetched.secrets)
         async with self._writing:
             options = self._options
             if self.refreshes.is_forced:
@@ -197,9 +198,9 @@ class SourceSync:
         await self._forget()
         return [*await self._put(plan.put), *foreign]
 
-    async def _read(self, list: Sequence[Any]) -> SourceEntries:
+    async def _read(self, list: Sequence[Any], secrets: Secrets = NO_SECRETS) -> SourceEntries:
         readings = Readings(list, self._held)
-        entries = SourceEntries(self._hold.resource.id, self._options, self._intake.definition, readings)
+        entries = SourceEntries(self._hold.resource.id, self._options, self._intake.definition, readings, secrets)
         for number, entry in enumerate(list, 1):
             entries.add(entry)
             # Ten thousand entries take tenths of a second, so let other handlers run in between.
@@ -359,6 +360,8 @@ def _warnings(source: str, plan: Comparison, entries: SourceEntries, foreign: Se
         )
     if entries.rejected:
         warnings.append(f"{len(entries.rejected)} entries were skipped: {entries.rejected[0]}")
+    if entries.warning:
+        warnings.append(entries.warning)
     if foreign:
         warnings.append(f"{len(foreign)} belong to the app or to another source: {foreign[0]!r}")
     return "; ".join(warnings)

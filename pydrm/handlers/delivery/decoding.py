@@ -14,7 +14,8 @@ from pydrm.text.parsing import as_utf8
 
 DECODES = ("bytes", "text", "json")
 
-_CHARSET = re.compile(r'charset\s*=\s*"?([^\s;"]+)', re.IGNORECASE)
+# Python's codecs "punycode" and "idna" are not charsets, and take quadratic time.
+_CHARSET = re.compile(r'charset\s*=\s*"?(?![^\s;"]{0,99}?(?:punycode|idna))([^\s;"]{1,99})', re.IGNORECASE)
 
 
 # Matches each JSON escape: a surrogate pair, a lone surrogate (captured), or any other escape.

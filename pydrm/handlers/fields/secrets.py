@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import os
 import re
 import stat
@@ -18,7 +17,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import lru_cache, partial
 from typing import ParamSpec, TypeVar
-from urllib.parse import quote, quote_plus
 
 import attrs
 
@@ -26,9 +24,13 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.secret_policy import REFERENCE, SECRET_SOURCES
 from pydrm.core.state.records.resource import Json
 from pydrm.errors import HandlerError, Temporary
-from pydrm.handlers.fields.template import TemplateError, as_parameter, names_in
+from pydrm.handlers.fields.template import TemplateError, names_in
+from pydrm.system.log import event, get_logger
 from pydrm.system.private_files import private_problem
 from pydrm.text.parsing import as_utf8
+from pydrm.text.redaction import REDACTED_CHARACTERS_MAX, redact
+
+logger = get_logger(__name__)
 
 SECRET_BYTES_MAX = 64 * 1024
 READ_TIMEOUT_S = 10.0
@@ -111,16 +113,9 @@ class Secrets:
             failure.__cause__ = failure.__context__ = None
             raise failure
 
-    def redact(self, text: str) -> str:
-        """Replace each secret in *text* with its reference, including URL-encoded and JSON-encoded forms."""
-        for reference, value in sorted(self.values.items(), key=lambda item: -len(item[1])):
-            for shown in {value, json.dumps(value)[1:-1], repr(value)[1:-1]}:
-                text = text.replace(shown, f"{{{reference}}}")
-            for shown in {quote(value, safe=""), quote(value), quote_plus(value), as_parameter(value)}:
-                # A server that echoes a URL may write "%2f" for "%2F" (RFC 3986, section 6.2.2.1).
-                parts = re.split(re.escape(shown), text, flags=re.IGNORECASE)
-                text = f"{{{reference}}}".join(parts)
-        return text
+    def redact(self, text: str, most: int = REDACTED_CHARACTERS_MAX) -> str:
+        """Truncate *text* to *most* characters, and replace each secret, or part of one, with its reference."""
+        return redact(text, {value: f"{{{reference}}}" for reference, value in self.values.items()}, most=most)
 
 
 def with_placeholder_scheme(url: str, template: str, scheme: str) -> str:
@@ -245,6 +240,19 @@ def _content(path: str) -> str:
         raise SecretMissing(f"{{file:{path}}} is longer than {SECRET_BYTES_MAX} bytes")
     try:
         # Editors and `echo` add a line break that does not belong to the secret.
-        return as_utf8(data).decode().rstrip("\r\n")
+        value = as_utf8(data).decode().rstrip("\r\n")
     except UnicodeDecodeError:
         raise SecretMissing(f"{{file:{path}}} is not UTF-8") from None
+    if value != value.strip():
+        _warn_of_spaces(path)
+    return value
+
+
+@lru_cache(maxsize=256)
+def _warn_of_spaces(path: str) -> None:
+    """Warn once per file. The spaces are not removed, because a password may really have them."""
+    logger.warning(
+        "{file:%s} starts or ends with whitespace, which is used as part of the secret",
+        path,
+        extra=event("secret.padded"),
+    )

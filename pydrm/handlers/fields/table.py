@@ -39,6 +39,8 @@ _KINDS: tuple[type[DescribedResource], ...] = (Websocket, HttpPoll, RedisStream,
 
 # The minimum similarity, according to `difflib`, for a name to count as a typo.
 _TYPO_RATIO = 0.8
+# Each possible typo costs a search through all fields.
+_TYPOS_MAX = 20
 
 
 @attrs.frozen
@@ -128,7 +130,7 @@ class FieldTable:
         return "; ".join([*self._ignored(resource), *more])
 
     def _ignored(self, resource: Resource) -> Iterator[str]:
-        foreign = _fields_of_other_kinds(resource.kind)
+        foreign, typos = _fields_of_other_kinds(resource.kind), 0
         for name, value in resource.fields.items():
             if name in self.strict or name in COMMON_FIELDS:
                 continue
@@ -139,8 +141,10 @@ class FieldTable:
             elif name in foreign:
                 if not is_in_template(resource, name):
                     yield f"{name!r} is a field of {foreign[name]} and not of {resource.kind}, which ignores it"
-            elif (suggestion := _suggestion(name, self.lenient)) and not is_in_template(resource, name):
-                yield f"ignoring unknown field {name!r}; did you mean {suggestion!r}?"
+            elif typos < _TYPOS_MAX and (suggestion := _suggestion(name, self.lenient)):
+                typos += 1
+                if not is_in_template(resource, name):
+                    yield f"ignoring unknown field {name!r}; did you mean {suggestion!r}?"
 
 
 def _value(resource: Resource, name: str) -> Json:

@@ -21,7 +21,7 @@ from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.fields.rate_limit_key import held_back_as
 from pydrm.handlers.fields.reader import FieldReader, callback_name
 from pydrm.handlers.fields.secrets import Secrets
-from pydrm.handlers.net.connect import TlsContexts
+from pydrm.handlers.net.tls import TlsContexts
 from pydrm.handlers.websocket.connect_hook import ConnectHooks
 from pydrm.handlers.websocket.endpoint import FIELDS, MAY_HOLD_SECRETS, Endpoint
 from pydrm.handlers.websocket.hook_overrides import HookSecrets, apply_overrides, connect_of
@@ -124,7 +124,7 @@ class WebsocketKind:
                     # The cooldown began while the hook ran. The agent waits for it to end before retrying.
                     raise Temporary("a rate limit cooldown began while on_connect was running", delay=HELD_BACK_S)
             async with asyncio.timeout(endpoint.options.open_timeout_s):
-                tls = self._tls.of(endpoint.options.tls_ca) if endpoint.uri.secure else None
+                tls = await self._tls.of(tls_ca=endpoint.options.tls_ca) if endpoint.uri.secure else None
                 connection = await self._connect(hold, endpoint, tls)
                 connection = with_text_pings(connection, endpoint.options)
                 session = Session(connection, endpoint, hold, callback, self.counts)
