@@ -8,7 +8,8 @@ data:
     [pydrm]
     cluster = "orders"
     bind = "0.0.0.0:7001"
-    admin = "0.0.0.0:8001"
+    admin = "127.0.0.1:8001"
+    probes_bind = "0.0.0.0:8002"
     data_dir = "/var/lib/orders/data"
     # The NetworkPolicy below lets only these pods in. For TLS see docs/deploying.md.
     insecure = true
@@ -86,20 +87,20 @@ spec:
           ports:
             - name: peers
               containerPort: 7001
-            - name: admin
-              containerPort: 8001
+            - name: probes
+              containerPort: 8002
           # Red when the node has ended.
           livenessProbe:
             httpGet:
               path: /livez
-              port: admin
+              port: probes
             periodSeconds: 10
             timeoutSeconds: 5
           # Red until the node has joined. So a rollout waits for each pod, and two are never missing.
           readinessProbe:
             httpGet:
               path: /readyz
-              port: admin
+              port: probes
             periodSeconds: 2
             timeoutSeconds: 5
           resources:
@@ -171,18 +172,18 @@ spec:
           ports:
             - name: http
               containerPort: 8000
-            - name: admin
-              containerPort: 8001
+            - name: probes
+              containerPort: 8002
           livenessProbe:
             httpGet:
               path: /livez
-              port: admin
+              port: probes
             periodSeconds: 10
             timeoutSeconds: 5
           readinessProbe:
             httpGet:
               path: /readyz
-              port: admin
+              port: probes
             periodSeconds: 2
             timeoutSeconds: 5
           resources:
@@ -210,7 +211,7 @@ spec:
       port: 80
       targetPort: http
 ---
-# Strangers reach the web app, and neither the nodes nor their admin API, which has no password.
+# Strangers reach the web app, but not the nodes.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -227,6 +228,6 @@ spec:
               app: orders
       ports:
         - port: 7001
-        - port: 8001
+        - port: 8002
     - ports:
         - port: 8000

@@ -6,6 +6,7 @@ Authentication for the admin API.
              a client of this cluster. This also applies on loopback.
     Rule 3.  The files may be replaced while the node runs. If the token file is unreadable, no token is accepted. While
              the TLS files are inconsistent, for example between two renames, the previous ones stay in use.
+    Rule 4.  A token in the file of read-only tokens is read-only, even if the other file has it too.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import hmac
 import ssl
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 from pydrm.errors import ConfigurationError
 from pydrm.system.log import event, get_logger
@@ -26,6 +27,8 @@ __all__ = ["Access"]
 
 logger = get_logger(__name__)
 
+_TOKEN_LENGTH_MIN = 16
+
 
 class Access:
     """
@@ -33,6 +36,7 @@ class Access:
 
     Args:
         token_file: A file with one admin token per line, or None to accept no tokens.
+        read_token_file: The same for read-only tokens.
         cert, key, ca: PEM files, or None to disable TLS.
 
     Raises:
@@ -43,6 +47,7 @@ class Access:
         self,
         *,
         token_file: Path | None = None,
+        read_token_file: Path | None = None,
         cert: Path | None = None,
         key: Path | None = None,
         ca: Path | None = None,
@@ -54,17 +59,16 @@ class Access:
             raise ConfigurationError(
                 "is missing: tls_cert, tls_key and tls_ca must be set together", field=f"tls_{missing}"
             )
-        protect(tls_key=key, admin_token_file=token_file)
-        self._token_file = token_file
+        protect(tls_key=key)
+        self._tokens = _TokenFile(token_file, "admin_token_file")
+        self._read_tokens = _TokenFile(read_token_file, "admin_read_token_file")
         self._cluster = ""
-        self._tokens: list[bytes] = []
-        self._token_stamp: object = None
         self._tls_stamp: object = None
         self._context: ssl.SSLContext | None = None
 
     @property
     def is_restricted(self) -> bool:
-        return self._token_file is not None or bool(self._tls_files)
+        return bool(self._tokens.path or self._read_tokens.path or self._tls_files)
 
     @property
     def context(self) -> ssl.SSLContext | None:
@@ -73,7 +77,7 @@ class Access:
 
     def load(self, cluster: str) -> None:
         """
-        Load the token file and the TLS files.
+        Load the token files and the TLS files.
 
         Args:
             cluster: The name of the cluster whose certificates are accepted.
@@ -82,37 +86,33 @@ class Access:
             ConfigurationError: A file cannot be used.
         """
         self._cluster = cluster
-        if self._token_file is not None:
-            self._token_stamp = stamp(self._token_file)
-            self._tokens = _tokens_in(self._token_file)
+        self._tokens.load()
+        self._read_tokens.load()
         if self._tls_files:
             self._tls_stamp = self._stamp_tls_files()
             self._context = self._read_context()
 
     def lets_in(self, authorization: str, certificate: Mapping[str, Any] | None) -> bool:
+        """Return whether a request has any access. See `role_of`."""
+        return self.role_of(authorization, certificate) is not None
+
+    def role_of(self, authorization: str, certificate: Mapping[str, Any] | None) -> Literal["full", "read-only"] | None:
         """
-        Return whether a request is authorized.
+        Return the access that a request has, or None if it has none.
 
         Args:
             authorization: The Authorization header, or "".
             certificate: The client certificate from `getpeercert`. The TLS library has already verified its issuer.
         """
         if not self.is_restricted:
-            return True
+            return "full"
         if certificate and client_named_in(certificate)[0] == self._cluster:
-            return True
+            return "full"
         scheme, _, token = authorization.partition(" ")
-        return scheme.lower() == "bearer" and self._is_valid_token(token.strip().encode(errors="surrogateescape"))
-
-    def _is_valid_token(self, token: bytes) -> bool:
-        if self._token_file is not None and (seen := stamp(self._token_file)) != self._token_stamp:
-            self._token_stamp = seen
-            try:
-                self._tokens = _tokens_in(self._token_file)
-            except ConfigurationError as error:
-                self._tokens = []
-                logger.error("the admin API rejects all tokens: %s", error, extra=event("admin.token_unusable"))
-        return any(hmac.compare_digest(token, one) for one in self._tokens)
+        if scheme.lower() != "bearer":
+            return None
+        given = token.strip().encode(errors="surrogateescape")
+        return "read-only" if self._read_tokens.has(given) else "full" if self._tokens.has(given) else None
 
     def _read_context(self) -> ssl.SSLContext:
         context = context_of(ssl.PROTOCOL_TLS_SERVER, **self._tls_files)
@@ -138,5 +138,36 @@ class Access:
         return [stamp(path) for path in self._tls_files.values()]
 
 
-def _tokens_in(path: Path) -> list[bytes]:
-    return [token.encode() for token in tokens_in(path, "admin_token_file")]
+class _TokenFile:
+    """The tokens in the file at *path*, which the setting *field* names. None stands for no tokens."""
+
+    def __init__(self, path: Path | None, field: str) -> None:
+        self.path = path
+        self._field = field
+        self._tokens: list[bytes] = []
+        self._stamp: object = None
+        protect(**{field: path})
+
+    def load(self) -> None:
+        """Read the file. If that raises ConfigurationError, no token is accepted."""
+        if self.path is None:
+            return
+        self._stamp, self._tokens = stamp(self.path), []
+        self._tokens = [token.encode() for token in tokens_in(self.path, self._field)]
+        if any(len(token) < _TOKEN_LENGTH_MIN for token in self._tokens):
+            logger.warning(
+                "%s has a token of fewer than %d characters, which may be guessed; use a long random one",
+                self.path,
+                _TOKEN_LENGTH_MIN,
+                extra=event("admin.token_short"),
+            )
+
+    def has(self, token: bytes) -> bool:
+        if self.path is not None and stamp(self.path) != self._stamp:
+            try:
+                self.load()
+            except ConfigurationError as error:
+                logger.error(
+                    "the admin API rejects all tokens of this file: %s", error, extra=event("admin.token_unusable")
+                )
+        return any(hmac.compare_digest(token, one) for one in self._tokens)

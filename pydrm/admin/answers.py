@@ -11,6 +11,7 @@ import msgspec
 from aiohttp import web
 
 from pydrm.admin.problem import Problem
+from pydrm.admin.read_only import visible
 from pydrm.admin.server import Manager
 
 __all__ = ["MANAGER", "answer", "answer_of", "failure"]
@@ -26,7 +27,7 @@ _encoder = msgspec.json.Encoder()
 
 
 def answer(value: object) -> web.Response:
-    return web.Response(body=_encoder.encode(value), content_type="application/json")
+    return web.Response(body=_encoder.encode(visible(value)), content_type="application/json")
 
 
 async def answer_of(read: Callable[[], object]) -> web.Response:
@@ -37,7 +38,7 @@ async def answer_of(read: Callable[[], object]) -> web.Response:
     """
 
     def body() -> bytes:
-        value = read()
+        value = visible(read())
         if not isinstance(value, list):
             return _encoder.encode(value)
         # Encode in chunks, because the encoder holds the GIL.

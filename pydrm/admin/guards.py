@@ -17,8 +17,9 @@ from aiohttp import web
 
 from pydrm.admin.access import Access
 from pydrm.admin.answers import MANAGER, failure
-from pydrm.admin.bodies import LINES_TYPES
+from pydrm.admin.bodies import BODY_BYTES_MAX, LINES_TYPES
 from pydrm.admin.problem import Problem, problem_of
+from pydrm.admin.read_only import IS_READ_ONLY, may_request
 from pydrm.admin.server import Manager
 from pydrm.errors import DrmError, Unavailable
 from pydrm.monitoring.probes import PATHS
@@ -28,9 +29,6 @@ from pydrm.system.log import event, get_logger
 __all__ = ["ACCESS", "BODY_BYTES_MAX", "OWN_HOST", "answer_errors", "keep_connection_from_children", "refuse_web_pages"]
 
 logger = get_logger("pydrm.admin.routes")
-
-# Parsing keeps several copies of the body in memory.
-BODY_BYTES_MAX = 16 * 1024 * 1024
 
 ACCESS: web.AppKey[Access] = web.AppKey("access")
 OWN_HOST: web.AppKey[str] = web.AppKey("own_host")
@@ -86,10 +84,15 @@ async def refuse_web_pages(request: web.Request, handler: Handler) -> web.Stream
         return await handler(request)
     access = request.app[ACCESS]
     authorization, certificate = request.headers.get("Authorization", ""), request.get_extra_info("peercert")
-    if not (_is_public(request) or access.lets_in(authorization, certificate)):
+    role = access.role_of(authorization, certificate)
+    if role is None and not _is_public(request):
         response = failure(Problem(401, "unauthorized", "a valid admin token or client certificate is required"))
         response.headers["WWW-Authenticate"] = "Bearer"
         return response
+    if role == "read-only" and not (_is_public(request) or may_request(request.method, request.path)):
+        message = "this token is read-only: changing the cluster and reading or comparing definitions need full access"
+        return failure(Problem(403, "read-only", message))
+    IS_READ_ONLY.set(role == "read-only")
     if not access.is_restricted and not _is_own_host(request.host, request.app[OWN_HOST]):
         return failure(Problem(403, "forbidden", f"invalid Host header: {request.host!r}"))
     if request.method == "POST" and request.content_type not in ("application/json", *LINES_TYPES):

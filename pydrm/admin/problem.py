@@ -6,7 +6,9 @@ Error responses of the admin API.
 | invalid | 400 | correct `field` |
 | unauthorized | 401 | present a token or a certificate |
 | forbidden | 403 | address the node by an IP address, localhost or its configured name |
+| read-only | 403 | present a token with full access |
 | not-found | 404 | |
+| request-timeout | 408 | send the body without stalling |
 | any other reason of `ClusterRefused` | 409 | |
 | too-large | 413 | send a smaller request |
 | wrong-type | 415 | send application/json or application/x-ndjson |

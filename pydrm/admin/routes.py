@@ -6,14 +6,20 @@ To add a route, register a handler in the `ROUTES` of the module for its topic. 
 
 from __future__ import annotations
 
+import logging
 import socket
 import ssl
+import sys
+from typing import Any
 
 from aiohttp import web
+from aiohttp.http import HttpProcessingError
+from aiohttp.log import server_logger
 
 from pydrm.admin import budgets, cluster, events, history, page, planned, probes, resources
 from pydrm.admin.access import Access
 from pydrm.admin.answers import MANAGER
+from pydrm.admin.connections import CONNECTIONS, Connections, count_request
 from pydrm.admin.guards import (
     ACCESS,
     BODY_BYTES_MAX,
@@ -25,7 +31,9 @@ from pydrm.admin.guards import (
 from pydrm.admin.server import Manager
 from pydrm.admin.watch import add_watch
 
-__all__ = ["application", "serve", "serve_also"]
+__all__ = ["application", "probes_application", "serve", "serve_also"]
+
+_MALFORMED = (HttpProcessingError, web.RequestPayloadError)
 
 
 def application(manager: Manager, *, own_host: str, access: Access | None = None) -> web.Application:
@@ -36,7 +44,7 @@ def application(manager: Manager, *, own_host: str, access: Access | None = None
         own_host: A name to accept in the Host header, in addition to IP addresses and localhost.
         access: The authentication settings. If None, no authentication is required.
     """
-    guards = [keep_connection_from_children, answer_errors, refuse_web_pages]
+    guards = [keep_connection_from_children, answer_errors, refuse_web_pages, count_request]
     app = web.Application(client_max_size=BODY_BYTES_MAX, middlewares=guards)
     app[MANAGER] = manager
     app[OWN_HOST] = own_host
@@ -47,11 +55,21 @@ def application(manager: Manager, *, own_host: str, access: Access | None = None
     return app
 
 
+def probes_application(manager: Manager) -> web.Application:
+    """Create an application that serves only the probes and metrics of *manager*."""
+    app = web.Application(middlewares=[answer_errors, count_request])
+    app[MANAGER] = manager
+    app.add_routes(probes.ROUTES)
+    return app
+
+
 async def serve(
     app: web.Application, listener: socket.socket, *, shutdown_timeout_s: float, tls: ssl.SSLContext | None = None
 ) -> web.AppRunner:
     """Start serving *app* on *listener*. Call `cleanup` on the returned runner to stop."""
-    runner = web.AppRunner(app, access_log=None, shutdown_timeout=shutdown_timeout_s)
+    app[CONNECTIONS] = Connections()
+    app.on_shutdown.append(app[CONNECTIONS].close)
+    runner = web.AppRunner(app, access_log=None, logger=_ServerLog(server_logger), shutdown_timeout=shutdown_timeout_s)
     await runner.setup()
     await serve_also(runner, listener, tls)
     return runner
@@ -59,4 +77,17 @@ async def serve(
 
 async def serve_also(runner: web.AppRunner, listener: socket.socket, tls: ssl.SSLContext | None = None) -> None:
     """Serve the application of *runner* on an additional *listener*."""
-    await web.SockSite(runner, listener, ssl_context=tls).start()
+    if listener.family == socket.AF_UNIX:
+        # Only the app's own web workers connect here, so there are no limits.
+        await web.SockSite(runner, listener, ssl_context=tls).start()
+    else:
+        assert runner.server is not None
+        runner.app[CONNECTIONS].listen(listener, runner.server, tls)
+
+
+class _ServerLog(logging.LoggerAdapter[logging.Logger]):
+    """Logs malformed requests at DEBUG. aiohttp logs them as errors, so any client could flood the logs."""
+
+    def exception(self, msg: object, *args: object, **kwargs: Any) -> None:
+        is_client_error = isinstance(kwargs.get("exc_info") or sys.exception(), _MALFORMED)
+        (self.logger.debug if is_client_error else self.logger.exception)(msg, *args, **kwargs)

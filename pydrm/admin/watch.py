@@ -8,7 +8,7 @@ The response is JSON Lines. Once per second the server takes a snapshot of the s
                              `gone`, the ids of removed resources; and, if they changed, `budgets` and `failed`, with
                              all rows of `GET /v1/budgets` and `GET /v1/webhooks/failed`
 
-The first update contains the full state.
+The first update contains the full state. For a read-only token, the line with `status` also has `"read_only": true`.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ import msgspec
 from aiohttp import web
 
 from pydrm.admin.answers import MANAGER, ROWS_MAX
+from pydrm.admin.read_only import IS_READ_ONLY, visible
 from pydrm.admin.server import Manager
 from pydrm.errors import DrmError
 
@@ -73,7 +74,7 @@ class Watch:
         self._streams.add(task)
         try:
             async for line in self.lines():
-                await answer.write(await asyncio.to_thread(_encoder.encode, line) + b"\n")
+                await answer.write(await asyncio.to_thread(_encoded, line))
         except ConnectionError:
             pass  # the client disconnected
         finally:
@@ -107,6 +108,12 @@ class Watch:
         except DrmError:
             pass  # the node has not started yet, or has stopped
         return Snapshot(dict(manager.status()), budgets, failed, resources)
+
+
+def _encoded(line: dict[str, Any]) -> bytes:
+    if IS_READ_ONLY.get() and "status" in line:
+        line = line | {"read_only": True}
+    return _encoder.encode(visible(line)) + b"\n"
 
 
 def _changes(old: Snapshot, new: Snapshot) -> list[dict[str, Any]]:

@@ -18,7 +18,7 @@ import resource
 import sys
 from collections.abc import Callable
 
-from pydrm.admin import AdminServer
+from pydrm.admin.server import AdminServer, servers_of
 from pydrm.cli.exits import Exit
 from pydrm.cli.output.logs import set_up_logging
 from pydrm.cli.systemd import keep_alive, notify
@@ -101,8 +101,8 @@ async def _serve(config: Config, set_up: SetUp | None) -> None:
     manager = ResourceManager.from_config(config)
     if set_up is not None:
         set_up(manager)
-    admin = AdminServer.of(manager, config) if config.admin is not None else None
-    if admin is not None:
+    servers = servers_of(manager, config)
+    for admin in servers:
         admin.listen()
     notify("STATUS=joining")
     # Runs until the handover is complete, which may take longer than systemd's watchdog timeout.
@@ -110,7 +110,7 @@ async def _serve(config: Config, set_up: SetUp | None) -> None:
     try:
         async with until_signal(), asyncio.TaskGroup() as tasks:
             tasks.create_task(_run_manager(manager))
-            if admin is not None:
+            for admin in servers:
                 # Start while the node is still joining, so that `pydrm status` can show why it is waiting.
                 tasks.create_task(_start_admin(admin))
     except ExceptionGroup as group:
@@ -119,7 +119,7 @@ async def _serve(config: Config, set_up: SetUp | None) -> None:
     finally:
         notify("STOPPING=1", "STATUS=handing over")
         await manager.stop()
-        if admin is not None:
+        for admin in servers:
             await admin.stop()
         watchdog.cancel()
 
@@ -138,4 +138,4 @@ async def _run_manager(manager: ResourceManager) -> None:
 
 async def _start_admin(admin: AdminServer) -> None:
     await admin.start()
-    logger.info("admin API listening on %s", admin.url, extra=event("admin.listening"))
+    logger.info("%s listening on %s", admin.name, admin.url, extra=event("admin.listening"))

@@ -238,7 +238,7 @@ def failure_of(status: int, content: bytes, url: str) -> DrmError:
             hint += ", or PYDRM_TLS_CERT, PYDRM_TLS_KEY and PYDRM_TLS_CA a certificate of its CA"
         return ConfigurationError(f"{url} rejected this client's credentials: {hint}", field="admin_token_file")
     if status == HTTPStatus.FORBIDDEN:
-        return ConfigurationError(text, field="admin")
+        return ConfigurationError(text, field="admin_token_file" if reason == "read-only" else "admin")
     if reason in _UNAVAILABLE_REASONS:
         return Unanswered(text, reason=reason, unsent=reason == "unsent")
     if status in (HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT):

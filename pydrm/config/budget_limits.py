@@ -5,7 +5,7 @@ Validation of the budget limits given by an application or a configuration file.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from math import isfinite
+from sys import float_info
 from urllib.parse import urlsplit
 
 from pydrm.core.commands.budgets import SetBudget
@@ -92,9 +92,9 @@ def _rate(limits: Mapping[str, object], name: str, prefix: str) -> float:
     value = limits.get(name)
     if value is None:
         return 0.0
-    if isinstance(value, bool) or not isinstance(value, (int, float)) or not isfinite(value) or value <= 0:
+    if isinstance(value, bool) or not isinstance(value, (int, float)) or not 0 < value <= float_info.max:
         raise ConfigurationError(f"must be a number above 0, not {value!r}", field=prefix + name)
-    return min(float(value), float(_LIMIT_MAX))
+    return float(min(value, _LIMIT_MAX))
 
 
 def _number(limits: Mapping[str, object], name: str, prefix: str) -> int:

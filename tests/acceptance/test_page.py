@@ -329,3 +329,25 @@ def test_a_token_is_asked_for_once(tmp_path: Path, page: Any) -> None:
 
         page.get_by_role("row", name="btc").wait_for()
         assert not page.get_by_role("textbox", name="Token").is_visible()
+
+
+def test_a_read_only_token_is_offered_no_actions(tmp_path: Path, page: Any) -> None:
+    (tmp_path / "full").write_text("full\n")
+    (tmp_path / "read").write_text("read\n")
+    manager = FakeManager()
+    manager.kept = {"btc": Resource("btc", kind="websocket")}
+    with served(manager, token_file=tmp_path / "full", read_token_file=tmp_path / "read") as url:
+        page.goto(url)
+        page.get_by_role("textbox", name="Token").fill("read")
+        page.keyboard.press("Enter")
+        page.get_by_role("row", name="btc").click()
+        assert page.get_by_role("dialog").get_by_role("button").all_text_contents() == ["Close"]
+        page.keyboard.press("Escape")
+        assert not page.get_by_role("button", name="Drain a").is_visible()
+
+        page.get_by_role("button", name="Change token").click()
+        page.get_by_role("textbox", name="Token").fill("full")
+        page.keyboard.press("Enter")
+
+        page.get_by_role("button", name="Drain a").wait_for()
+        assert not page.get_by_role("button", name="Change token").is_visible()

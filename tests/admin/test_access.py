@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import http.client
 from datetime import UTC, datetime, timedelta
@@ -9,12 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from pydrm import Client, ConfigurationError, Unavailable
+from pydrm import Client, ConfigurationError, ResourceManager, Unavailable
 from pydrm.admin import AdminServer
 from pydrm.cli.authority import Authority
 from pydrm.cli.exits import Exit
 from pydrm.cli.main import main
 from pydrm.config import Config
+from pydrm.testing.ports import Ports
 from tests.admin.fake_manager import FakeManager
 from tests.certificates import Certificates
 from tests.cli.served import served
@@ -163,3 +165,58 @@ def test_the_settings_of_a_node_restrict_its_api(certificates: Certificates, tmp
         server._socket.close()
 
     assert urls == ["http", "https"]
+
+
+def test_a_comment_is_not_a_token(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    tokens = token_file(tmp_path, "#ops", "", "  # the ops team", "s3cret")
+
+    with served(FakeManager(), token_file=tokens) as url:
+        assert [status_of(url, token, "/v1/status") for token in ("#ops", "", "s3cret")] == [401, 401, 200]
+        assert Client(url, token_file=tokens).status()
+
+    assert "fewer than 16 characters" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("lines", "error"), [(["#ops"], "has only comments"), (["#ops", "", "s3cret # ops"], "line 3: .* line of its own")]
+)
+def test_an_error_in_the_token_file_names_its_cause(tmp_path: Path, lines: list[str], error: str) -> None:
+    with pytest.raises(ConfigurationError, match=error) as rejected:
+        AdminServer(FakeManager(), "127.0.0.1:0", token_file=token_file(tmp_path, *lines)).listen()
+
+    assert "s3cret" not in str(rejected.value)
+
+
+def test_an_open_port_beyond_loopback_is_a_problem_of_a_ready_node(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def main() -> None:
+        async with ResourceManager(cluster="orders", node="a") as drm:
+            tokens = token_file(tmp_path, "s3cret")
+            for address, options, is_open in [
+                ("0.0.0.0:0", {}, True),
+                ("localhost:0", {}, False),
+                ("0.0.0.0:0", {"token_file": tokens}, False),
+                ("0.0.0.0:0", {"read_token_file": tokens}, False),
+                ("0.0.0.0:0", {"probes_only": True}, False),
+            ]:
+                server = AdminServer(drm, address, **options)
+                server.listen()
+                assert ("has no authentication" in drm.status()["problem"]) == is_open
+                assert (await drm.probes().answer("/readyz")).status == 200
+                await server.stop()
+                assert drm.status()["problem"] == ""
+
+    asyncio.run(main())
+    assert caplog.text.count("has no authentication") == 1
+
+
+def test_the_probes_port_serves_nothing_else() -> None:
+    paths = ["/livez", "/readyz", "/metrics", "/", "/page/ask.js", "/v1/status", "/v1/watch"]
+
+    async def main(address: str) -> list[int]:
+        async with ResourceManager.load(cluster="orders", node="a", probes_bind=address):
+            return [await asyncio.to_thread(status_of, address, "", path) for path in paths]
+
+    with Ports() as ports:
+        assert asyncio.run(main(f"127.0.0.1:{ports.reserve()}")) == [200, 200, 200, 404, 404, 404, 404]

@@ -103,7 +103,7 @@ def test_each_setting_is_an_argument_of_the_manager_and_described(setting: str) 
     docstring = inspect.getdoc(Config) or ""
     manual = (Path(__file__).parents[2] / "docs" / "configuration.md").read_text(encoding="utf-8")
 
-    assert setting.startswith("admin") or setting in inspect.signature(ResourceManager).parameters
+    assert setting.startswith(("admin", "probes")) or setting in inspect.signature(ResourceManager).parameters
     assert re.search(rf"^    (\w+, )*{setting}(, \w+)*: ", docstring, re.MULTILINE)
     assert re.search(rf"^\| .*`{setting}`.* \|", manual, re.MULTILINE)
 

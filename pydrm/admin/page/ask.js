@@ -32,6 +32,12 @@ export async function ask(path, { body, signal } = {}) {
   return response;
 }
 
+/** Forget the token and start again, which prompts for another one. */
+export function changeToken() {
+  sessionStorage.removeItem(TOKEN);
+  location.reload();
+}
+
 /** Prompt for the admin token, which is kept until the tab is closed. */
 function askForToken(wasRejected) {
   return new Promise((resolve) => {
@@ -41,7 +47,8 @@ function askForToken(wasRejected) {
       "form",
       { method: "dialog" },
       element("h2", { id: "login-title" }, "Token"),
-      element("p", {}, "This node requires an admin token. You can find it in the file set by admin_token_file."),
+      element("p", {}, "This node requires an admin token. You can find it in the file set by admin_token_file, " +
+        "or by admin_read_token_file for read-only access."),
       wasRejected ? element("p", { class: "error", role: "alert" }, "The node rejected that token.") : null,
       element("label", { for: "token" }, "Token"),
       input,

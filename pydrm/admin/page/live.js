@@ -6,7 +6,8 @@ const RETRY_MS = 1_000;
 
 /**
  * Call `onUpdate` with each state update, indefinitely, and `onLoss` whenever the stream ends.
- * An update is {status, resources, gone, budgets, failed, isAll}. If `isAll` is set, `resources` is complete.
+ * An update is {status, resources, gone, budgets, failed, read_only, isAll}.
+ * If `isAll` is set, `resources` is complete.
  */
 export async function watch({ onUpdate, onLoss }) {
   for (;;) {

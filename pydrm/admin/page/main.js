@@ -1,3 +1,4 @@
+import { changeToken } from "./ask.js";
 import { element, part, setText, timeOfDay } from "./elements.js";
 import { watch } from "./live.js";
 import { Resources } from "./resources.js";
@@ -7,9 +8,13 @@ const shownResources = new Resources();
 let node = "this node";
 let isConnected = true;
 
+part("change-token").addEventListener("click", changeToken);
+
 watch({
   onUpdate(update) {
     isConnected = true;
+    part("access").hidden = !update.read_only;
+    document.body.classList.toggle("read-only", Boolean(update.read_only));
     showStatus(update.status);
     if (update.budgets) showBudgets(update.budgets);
     if (update.failed) showFailed(update.failed);

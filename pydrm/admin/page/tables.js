@@ -69,7 +69,7 @@ function fill(id, heads, rows, ifEmpty = "") {
   const table = part(id);
   const body = rows.length
     ? [
-        element("thead", {}, element("tr", {}, ...heads.map((head) => element("th", { scope: "col" }, head)))),
+        element("thead", {}, element("tr", {}, ...heads.map((head) => element("th", { scope: "col", "data-head": head }, head)))),
         element("tbody", {}, ...rows.map((cells) => element("tr", {},
           // In a narrow window each cell shows its own column header.
           ...cells.map((cell, column) => element("td", { "data-head": heads[column] }, cell))))),

@@ -36,8 +36,9 @@ def run_check(arguments: argparse.Namespace) -> Exit:
         manager.validate()
         if config.tls_cert is not None and config.tls_key is not None and config.tls_ca is not None:
             Tls(TlsFiles(config.tls_cert, config.tls_key, config.tls_ca), config.cluster, config.node).load()
-        if config.admin is not None and config.admin_token_file is not None:
-            tokens_in(config.admin_token_file, "admin_token_file")
+        for field in ("admin_token_file", "admin_read_token_file"):
+            if config.admin is not None and (path := getattr(config, field)) is not None:
+                tokens_in(path, field)
     except ConfigurationError as error:
         hint = "; pass the app that registers it: --app MODULE:ATTR" if _needs_app(error) and not arguments.app else ""
         text = str(error) if error.field == arguments.config else f"{arguments.config}: {error}"

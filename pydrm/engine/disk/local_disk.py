@@ -13,6 +13,7 @@ import os
 from pathlib import Path
 
 from pydrm.engine.disk.disk import SEGMENT_BYTES, AppendFile, LockedDirectory, NewFile
+from pydrm.engine.disk.spare_descriptors import refill, reserve, unreserve, with_spare
 from pydrm.errors import ConfigurationError
 from pydrm.system.forks import keep_from_children
 
@@ -47,7 +48,7 @@ class LocalDisk:
 
     def read(self, file: Path) -> bytes | None:
         try:
-            return file.read_bytes()
+            return with_spare(file.read_bytes)
         except FileNotFoundError:
             return None
 
@@ -55,12 +56,15 @@ class LocalDisk:
         return file.stat().st_size
 
     def read_at(self, file: Path, offset: int, size: int) -> bytes:
-        with file.open("rb") as stream:
-            stream.seek(offset)
-            return stream.read(size)
+        def read() -> bytes:
+            with file.open("rb") as stream:
+                stream.seek(offset)
+                return stream.read(size)
+
+        return with_spare(read)
 
     def names(self, directory: Path) -> list[str]:
-        return sorted(os.listdir(directory))
+        return sorted(with_spare(os.listdir, directory))
 
     def replace(self, file: Path, data: bytes) -> None:
         new = self.create(file)
@@ -89,6 +93,7 @@ class _FlockedDirectory:
             os.ftruncate(self._descriptor, 0)
             os.pwrite(self._descriptor, f"{os.getpid()}\n".encode(), 0)
             self.name = self._name(directory)
+            reserve(self)
         except BaseException:
             # For example, the disk is full. This process may retry once there is space.
             self.release()
@@ -123,6 +128,7 @@ class _FlockedDirectory:
         return space.f_bavail * space.f_frsize >= _LITTLE_ROOM_BYTES
 
     def release(self) -> None:
+        unreserve(self)
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
@@ -142,7 +148,9 @@ class _LocalNewFile:
     def __init__(self, file: Path) -> None:
         self._file = file
         self._temporary = file.with_name(file.name + ".new")
-        self._descriptor = os.open(self._temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        self._descriptor = with_spare(
+            os.open, self._temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600
+        )
         keep_from_children(self._descriptor)
 
     def write(self, data: bytes) -> None:
@@ -162,18 +170,19 @@ class _LocalNewFile:
     def _close(self) -> None:
         descriptor, self._descriptor = self._descriptor, -1
         os.close(descriptor)
+        refill()
 
 
 class _LocalFile:
     def __init__(self, file: Path) -> None:
         self._file = file
-        self._descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        self._descriptor = with_spare(os.open, file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         keep_from_children(self._descriptor)
         os.lseek(self._descriptor, 0, os.SEEK_END)
         _sync_directory(file.parent)
 
     def read(self) -> bytes:
-        return self._file.read_bytes()
+        return with_spare(self._file.read_bytes)
 
     def cut(self, size: int) -> None:
         os.ftruncate(self._descriptor, size)
@@ -181,7 +190,7 @@ class _LocalFile:
         os.fsync(self._descriptor)
 
     def write_again(self, start: int) -> None:
-        data = self._file.read_bytes()[start:]
+        data = self.read()[start:]
         if data:
             os.pwrite(self._descriptor, data, start)
         os.fsync(self._descriptor)
@@ -195,6 +204,7 @@ class _LocalFile:
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
+            refill()
 
 
 def _write_all(descriptor: int, data: bytes) -> None:
@@ -205,11 +215,12 @@ def _write_all(descriptor: int, data: bytes) -> None:
 
 def _sync_directory(path: Path) -> None:
     """Make created and renamed files in *path* survive a power failure."""
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    descriptor = with_spare(os.open, path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
+        refill()
 
 
 def _file_system(path: Path) -> str:

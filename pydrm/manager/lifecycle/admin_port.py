@@ -1,11 +1,10 @@
-"""The admin API of a manager created by `ResourceManager.load`."""
+"""The admin API and probes port of a manager created by `ResourceManager.load`."""
 
 from __future__ import annotations
 
 import asyncio
 
-from pydrm.admin import AdminServer
-from pydrm.admin.server import Manager
+from pydrm.admin.server import Manager, servers_of
 from pydrm.config.config import Config
 from pydrm.system.log import event, get_logger
 
@@ -16,7 +15,7 @@ class AdminPort:
     """Serves the admin API from `start` to `stop`. It stays up if the node fails, so that probes can report it."""
 
     def __init__(self, manager: Manager, config: Config) -> None:
-        self._server = AdminServer.of(manager, config)
+        self._servers = servers_of(manager, config)
         self._starting: asyncio.Task[None] | None = None
 
     def open(self) -> None:
@@ -26,13 +25,15 @@ class AdminPort:
         Raises:
             ConfigurationError: The address can't be bound, or a token or TLS file is unusable.
         """
-        self._server.listen()
+        for server in self._servers:
+            server.listen()
         if self._starting is None:
             self._starting = asyncio.create_task(self._start(), name="pydrm admin")
 
     async def _start(self) -> None:
-        await self._server.start()
-        _log.info("the admin API is at %s", self._server.url, extra=event("admin.listening"))
+        for server in self._servers:
+            await server.start()
+            _log.info("%s listening on %s", server.name, server.url, extra=event("admin.listening"))
 
     async def close(self) -> None:
         """Stop serving, waiting up to a second for pending requests. Idempotent."""
@@ -40,4 +41,5 @@ class AdminPort:
         if starting is not None:
             starting.cancel()
             await asyncio.wait({starting})
-        await self._server.stop()
+        for server in self._servers:
+            await server.stop()

@@ -1,0 +1,210 @@
+"""
+Limits on the TCP connections of the admin API, so that its clients cannot use up the file descriptors of the process.
+
+    Rule 1.  At the connection limit, a new connection replaces the one that has been idle longest. Only a connection
+             with an authorized request in progress is never replaced.
+    Rule 2.  Such requests may use three quarters of the connections, so that probes always get through.
+    Rule 3.  A connection is closed if it sends no request in time, or stops reading its response.
+
+Connections are accepted here and not by aiohttp, which doesn't see one until its TLS handshake is complete.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import resource
+import socket
+import ssl
+from collections.abc import Awaitable, Callable
+from math import inf
+
+from aiohttp import web
+
+from pydrm.admin.answers import failure
+from pydrm.admin.bodies import IDLE_TIMEOUT_S
+from pydrm.admin.problem import Problem
+from pydrm.system.forks import keep_from_children
+from pydrm.system.log import event, get_logger
+
+__all__ = ["CONNECTIONS", "Connections", "count_request"]
+
+logger = get_logger("pydrm.admin.server")
+
+CONNECTIONS_MAX = 1024
+# For the TLS handshake and the headers of the first request together.
+REQUEST_TIMEOUT_S = 10.0
+
+_ACCEPT_RETRY_S = 0.25
+_WARNING_INTERVAL_S = 60.0
+_EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
+
+
+class Connections:
+    """The listeners and connections of one server. Create it on the server's event loop."""
+
+    def __init__(self) -> None:
+        files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        self.limit = CONNECTIONS_MAX if files == resource.RLIM_INFINITY else min(CONNECTIONS_MAX, files // 4)
+        self.requests_max = self.limit * 3 // 4
+        self.requests = 0
+        # Least recently used first.
+        self.open: dict[_Connection, None] = {}
+        self._listeners: list[socket.socket] = []
+        self._handshakes: dict[asyncio.Task[None], _Connection] = {}
+        self._loop = asyncio.get_running_loop()
+        self._warned_at = -inf
+
+    def listen(self, listener: socket.socket, server: web.Server, tls: ssl.SSLContext | None) -> None:
+        """Pass the connections of *listener* to *server*, until `close`."""
+
+        def resume() -> None:
+            if listener in self._listeners:
+                self._loop.add_reader(listener.fileno(), accept)
+
+        # Accept one connection per loop iteration, so that requests are read before a flood replaces their connections.
+        def accept() -> None:
+            try:
+                sock, _ = listener.accept()
+            except OSError as error:
+                if error.errno in _EXHAUSTED:
+                    self._warn(f"cannot accept connections: {error.strerror}")
+                    self._close_oldest()
+                    self._loop.remove_reader(listener.fileno())
+                    self._loop.call_later(_ACCEPT_RETRY_S, resume)
+            else:
+                self._admit(_Connection(self, sock, server), tls)
+
+        listener.setblocking(False)
+        self._listeners.append(listener)
+        resume()
+
+    async def close(self, app: web.Application) -> None:
+        """Close the listeners and abort TLS handshakes. aiohttp closes the other connections."""
+        listeners, self._listeners = self._listeners, []
+        for listener in listeners:
+            self._loop.remove_reader(listener.fileno())
+            listener.close()
+        for connection in self._handshakes.values():
+            connection.close()
+        if self._handshakes:
+            await asyncio.wait(self._handshakes)
+
+    def _admit(self, connection: _Connection, tls: ssl.SSLContext | None) -> None:
+        if len(self.open) >= self.limit:
+            self._warn(f"has reached its limit of {self.limit} connections, and closes idle ones")
+            self._close_oldest()
+        self.open[connection] = None
+        handshake = asyncio.create_task(connection.start(tls), name="pydrm admin connection")
+        self._handshakes[handshake] = connection
+        handshake.add_done_callback(self._handshakes.pop)
+
+    def _close_oldest(self) -> None:
+        if oldest := next((connection for connection in self.open if not connection.is_authorized), None):
+            oldest.close()
+
+    def _warn(self, text: str) -> None:
+        if self._loop.time() >= self._warned_at + _WARNING_INTERVAL_S:
+            self._warned_at = self._loop.time()
+            logger.warning("the admin API %s", text, extra=event("admin.connection_limit"))
+
+
+CONNECTIONS: web.AppKey[Connections] = web.AppKey("connections")
+
+
+class _Connection(asyncio.Protocol):
+    """
+    Forwards to aiohttp's protocol, and keeps the connection's deadline.
+
+    Attributes:
+        is_authorized: Whether a request that has passed authentication is in progress.
+    """
+
+    def __init__(self, connections: Connections, sock: socket.socket, server: web.Server) -> None:
+        self.is_authorized = False
+        self._connections = connections
+        self._socket = sock
+        self._http: asyncio.Protocol = server()
+        self._is_handling = False
+        self._timer: asyncio.TimerHandle | None = None
+        keep_from_children(sock.fileno())
+
+    async def start(self, tls: ssl.SSLContext | None) -> None:
+        self._close_after(REQUEST_TIMEOUT_S)
+        try:
+            await asyncio.get_running_loop().connect_accepted_socket(lambda: self, self._socket, ssl=tls)
+        except OSError:
+            # The TLS handshake failed, and the loop closes the socket.
+            self._forget()
+
+    def begin_request(self, *, is_authorized: bool) -> None:
+        self._is_handling, self.is_authorized = True, is_authorized
+        self._close_after(None)
+
+    def end_request(self) -> None:
+        self._is_handling = self.is_authorized = False
+        self._close_after(IDLE_TIMEOUT_S)
+
+    def close(self) -> None:
+        self._forget()
+        # The loop owns the descriptor, and closes it when it notices. This also works during a TLS handshake.
+        with contextlib.suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._http.connection_made(transport)
+
+    def data_received(self, data: bytes) -> None:
+        self._http.data_received(data)
+
+    def eof_received(self) -> bool | None:
+        return self._http.eof_received()
+
+    def pause_writing(self) -> None:
+        self._close_after(IDLE_TIMEOUT_S)
+        self._http.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._close_after(None if self._is_handling else IDLE_TIMEOUT_S)
+        self._http.resume_writing()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._forget()
+        self._http.connection_lost(error)
+
+    def _close_after(self, seconds: float | None) -> None:
+        """Replace the deadline, or remove it if *seconds* is None, and mark the connection as recently used."""
+        if self in self._connections.open:
+            self._forget()
+            self._connections.open[self] = None
+            if seconds is not None:
+                self._timer = asyncio.get_running_loop().call_later(seconds, self.close)
+
+    def _forget(self) -> None:
+        self._connections.open.pop(self, None)
+        timer, self._timer = self._timer, None
+        if timer is not None:
+            timer.cancel()
+
+
+@web.middleware
+async def count_request(
+    request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
+) -> web.StreamResponse:
+    """Suspend the connection's deadline while a request is handled. Must run after authentication."""
+    connection = request.transport.get_protocol() if request.transport is not None else None
+    if not isinstance(connection, _Connection):
+        return await handler(request)
+    connections = request.app[CONNECTIONS]
+    is_counted = request.path.startswith("/v1/")
+    if is_counted and connections.requests >= connections.requests_max:
+        message = f"the admin API is at its limit of {connections.requests_max} concurrent requests; retry later"
+        return failure(Problem(503, "unsent", message))
+    connections.requests += is_counted
+    connection.begin_request(is_authorized=is_counted)
+    try:
+        return await handler(request)
+    finally:
+        connections.requests -= is_counted
+        connection.end_request()

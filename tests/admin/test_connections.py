@@ -1,0 +1,191 @@
+"""Clients of the admin API cannot use up the node's file descriptors, or lock out probes and other clients."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import resource
+import socket
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+
+from pydrm import ResourceManager
+from pydrm.admin import AdminServer, bodies, connections
+from tests.certificates import Certificates
+from tests.waiting import PATIENCE_S, until
+
+Run = Callable[[Callable[[], Awaitable[None]]], None]
+
+POST = b"POST /v1/resources HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
+
+
+@pytest.fixture(params=["asyncio", "uvloop"])
+def run(request: pytest.FixtureRequest, caplog: pytest.LogCaptureFixture) -> Run:
+    """Runs a test on each kind of event loop, and fails it if an error is logged."""
+    new_loop = pytest.importorskip(request.param).new_event_loop
+
+    def run(main: Callable[[], Awaitable[None]]) -> None:
+        with asyncio.Runner(loop_factory=new_loop) as runner:
+            runner.run(asyncio.wait_for(main(), PATIENCE_S))
+        assert [record.getMessage() for record in caplog.records if record.levelno >= logging.ERROR] == []
+
+    return run
+
+
+@contextlib.asynccontextmanager
+async def node(**options: Any) -> AsyncIterator[tuple[aiohttp.ClientSession, Callable[..., socket.socket]]]:
+    """Yield an HTTP client of a node, and a function that opens a raw connection and sends bytes on it."""
+    async with (
+        ResourceManager(cluster="orders", node="a") as drm,
+        AdminServer(drm, "127.0.0.1:0", **options) as server,
+        aiohttp.ClientSession(server.url, connector=aiohttp.TCPConnector(ssl=False)) as client,
+    ):
+        with contextlib.ExitStack() as opened:
+
+            def connect(data: bytes = b"") -> socket.socket:
+                sock = opened.enter_context(socket.create_connection(("127.0.0.1", int(server.url.split(":")[2]))))
+                sock.sendall(data)
+                sock.setblocking(False)
+                return sock
+
+            yield client, connect
+
+
+async def until_closed(sock: socket.socket) -> bytes:
+    received = b""
+    with contextlib.suppress(ConnectionError):
+        while data := await asyncio.get_running_loop().sock_recv(sock, 65536):
+            received += data
+    return received
+
+
+def tls_of(directory: Path) -> dict[str, Path]:
+    certificates = Certificates(directory)
+    certificates.make("a")
+    files = certificates.files("a")
+    return {"tls_cert": files.cert, "tls_key": files.key, "tls_ca": files.ca}
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_idle_connections_make_room_for_new_ones(
+    run: Run, has_tls: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A stream is not idle. With TLS, the idle connections never finish their handshake."""
+    monkeypatch.setattr(connections, "CONNECTIONS_MAX", 8)
+    monkeypatch.setattr(connections, "REQUEST_TIMEOUT_S", 600)
+    (tmp_path / "token").write_text("s3cret")
+
+    async def main() -> None:
+        async with node(token_file=tmp_path / "token", **(tls_of(tmp_path) if has_tls else {})) as (client, connect):
+            stream = await client.get("/v1/watch", headers={"Authorization": "Bearer s3cret"})
+            idle = [connect() for _ in range(40)]
+
+            for sock in idle[:-7]:
+                await until_closed(sock)
+
+            assert (await client.get("/livez")).status == 200
+            for _ in range(2):
+                assert b'"status"' in await stream.content.readline()
+
+    run(main)
+    assert caplog.text.count("limit of 8 connections") == 1
+
+
+def test_probes_get_through_at_the_limit_of_requests(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connections, "CONNECTIONS_MAX", 4)
+
+    async def main() -> None:
+        async with node() as (client, _):
+            streams = [await client.get("/v1/watch") for _ in range(3)]
+            rejected = await client.get("/v1/status")
+            assert (rejected.status, (await rejected.json())["reason"]) == (503, "unsent")
+            assert (await client.get("/readyz")).status == 200
+
+            streams[0].close()
+            while (await client.get("/v1/settings")).status != 200:
+                await asyncio.sleep(0.1)
+
+    run(main)
+
+
+def test_stalled_connections_time_out_but_slow_responses_do_not(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with node() as (client, connect):
+            stream = await client.get("/v1/watch")
+            monkeypatch.setattr(connections, "IDLE_TIMEOUT_S", 0.2)
+            monkeypatch.setattr(bodies, "IDLE_TIMEOUT_S", 0.2)
+            assert await (await client.get("/v1/history?after=99&wait=0.5")).json() == []
+            kept_alive = connect(b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            half_a_body = connect(POST + b"Content-Length: 9\r\n\r\n[")
+            assert (await until_closed(kept_alive)).startswith(b"HTTP/1.1 200")
+            assert (await until_closed(half_a_body)).startswith(b"HTTP/1.1 408")
+
+            monkeypatch.setattr(connections, "REQUEST_TIMEOUT_S", 0.1)
+            for sock in (connect(), connect(POST)):
+                assert await until_closed(sock) == b""
+            for _ in range(3):
+                assert b'"status"' in await stream.content.readline()
+
+    run(main)
+
+
+def test_a_stream_that_is_not_read_is_closed(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connections, "IDLE_TIMEOUT_S", 0.1)
+    ended = []
+
+    async def lines(self: object) -> AsyncIterator[dict[str, str]]:
+        try:
+            while True:
+                yield {"filler": "x" * 1_000_000}
+        finally:
+            ended.append(True)
+
+    monkeypatch.setattr("pydrm.admin.watch.Watch.lines", lines)
+
+    async def main() -> None:
+        async with node() as (_, connect):
+            connect(b"GET /v1/watch HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            await until(lambda: ended)
+
+    run(main)
+
+
+def test_the_limit_leaves_most_descriptors_to_the_app(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def limit(files: int) -> int:
+        monkeypatch.setattr(resource, "getrlimit", lambda which: (files, files))
+        return connections.Connections().limit
+
+    assert [asyncio.run(limit(files)) for files in (256, 1024, 10**6, resource.RLIM_INFINITY)] == [64, 256, 1024, 1024]
+
+
+def test_unreadable_requests_get_400_and_log_no_error(run: Run) -> None:
+    nested = [b"[" * depth + b"]" * depth for depth in (300, 600, 900, 200_000)]
+    huge = b"1" + b"0" * 400
+    requests = [
+        *(("/v1/resources", b'{"id": "r", "kind": "websocket", "a": %s}' % deep) for deep in nested),
+        ("/v1/events", b'{"topic": "t", "payload": %s}' % nested[-1]),
+        ("/v1/events", b'{"topic": "\xff", "payload": 1}'),
+        ("/v1/resources", b"\xff\xfe["),
+        ("/v1/resources", b'{"id": "r", "kind": "http_poll", "url": "http://127.0.0.1:1", "interval": %s}' % huge),
+        ("/v1/budgets", b'{"group": "g", "requests_per_second": %s}' % huge),
+        ("/v1/settings", b'{"lease_ttl": %s}' % huge),
+    ]
+
+    async def main() -> None:
+        async with node() as (client, connect):
+            connect(POST + b"Content-Length: 9\r\n\r\n[").close()
+            for path, body in requests:
+                response = await client.post(path, data=body, headers={"Content-Type": "application/json"})
+                assert response.status == 400, (path, body[:60], await response.text())
+            no_gzip = await until_closed(connect(POST + b"Content-Encoding: gzip\r\nContent-Length: 4\r\n\r\n[]  "))
+            assert b" 400 " in no_gzip[:20]
+            assert b"gzip" in no_gzip
+            for raw in (b"no HTTP\r\n\r\n", POST + b"Transfer-Encoding: chunked\r\n\r\nxyz\r\n"):
+                assert b" 400 " in (await until_closed(connect(raw)))[:20]
+
+    run(main)

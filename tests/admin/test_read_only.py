@@ -1,0 +1,102 @@
+"""A read-only token changes nothing, and sees no secret that a definition contains."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+
+from pydrm import Hold, Permanent, Resource, ResourceManager, Temporary
+from pydrm.admin import AdminServer
+from pydrm.admin.routes import application
+from pydrm.cli.exits import Exit
+from pydrm.cli.main import main
+from tests.admin.fake_manager import FakeManager
+from tests.admin.test_access import status_of
+from tests.cli.served import served
+from tests.waiting import PATIENCE_S, until
+
+SECRET = "hunter2"
+
+
+@pytest.fixture
+def tokens(tmp_path: Path) -> dict[str, Path]:
+    (tmp_path / "full").write_text("full\nboth\n")
+    (tmp_path / "read").write_text("read\nboth\n")
+    return {"token_file": tmp_path / "full", "read_token_file": tmp_path / "read"}
+
+
+def paths(method: str) -> list[str]:
+    manager: Any = FakeManager()
+    routes = application(manager, own_host="localhost").router.routes()
+    found = [route.resource.canonical for route in routes if route.method == method and route.resource is not None]
+    return [path for path in found if path.startswith("/v1/")]
+
+
+def test_no_route_changes_anything_or_shows_a_secret(tokens: dict[str, Path]) -> None:
+    """The secret is in definitions, and in failures: temporary and permanent ones, and those of a removed resource."""
+    drm = ResourceManager(cluster="orders", node="a")
+
+    @drm.handler("feed")
+    async def feed(hold: Hold) -> None:
+        error = Permanent if hold.resource.id == "fatal" else Temporary
+        raise error(f"{hold.resource['key']}: HTTP status 401 for ?key={hold.resource['key']}")
+
+    async def read(client: aiohttp.ClientSession, token: str) -> dict[str, str]:
+        seen = {}
+        for path in paths("GET"):
+            seen[path] = ""
+            for id in ("failing", "fatal", "removed"):
+                query = {"id": id, "name": "a", "without": "a"}
+                async with client.get(path, params=query, headers={"Authorization": f"Bearer {token}"}) as response:
+                    seen[path] += (await response.content.readline()).decode()
+        return seen
+
+    async def run() -> None:
+        server = AdminServer(drm, "127.0.0.1:0", **tokens)
+        async with asyncio.timeout(PATIENCE_S), drm, server, aiohttp.ClientSession(server.url) as client:
+            ids = ("failing", "removed", "fatal", "paused")
+            await drm.add(*(Resource(id, kind="feed", key=SECRET, give_up_after=0) for id in ids))
+            await until(lambda: all(SECRET in row["detail"] for row in drm.resources()))
+            await drm.remove("removed")
+            await drm.pause("paused", reason="maintenance")
+            await until(lambda: [row["state"] for row in drm.resources()] == ["retrying", "failed", "paused"])
+
+            full, limited = await read(client, "full"), await read(client, "read")
+
+            assert len([path for path, body in full.items() if SECRET in body]) >= 5
+            assert [path for path, body in limited.items() if SECRET in body] == []
+            rows = json.JSONDecoder().raw_decode(limited["/v1/resources"])[0]
+            assert [row["detail"] for row in rows] == [*["HTTP status 401 [details hidden]"] * 2, "maintenance"]
+            for path in paths("POST"):
+                response = await client.post(path, json={}, headers={"Authorization": "Bearer read"})
+                assert (response.status, (await response.json())["reason"]) == (403, "read-only")
+
+    asyncio.run(run())
+
+
+def test_a_token_in_both_files_is_read_only(tokens: dict[str, Path]) -> None:
+    with served(FakeManager(), **tokens) as url:
+        seen = [status_of(url, token, "/v1/resources/definition?id=r") for token in ("full", "both", "read", "none")]
+
+    assert seen == [200, 403, 403, 401]
+
+
+def test_commands_that_only_look_work_and_the_others_say_why_not(
+    tokens: dict[str, Path], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    manager = FakeManager()
+    manager.kept = {"btc": Resource("btc", kind="websocket")}
+    monkeypatch.setenv("PYDRM_ADMIN_TOKEN_FILE", str(tokens["read_token_file"]))
+
+    with served(manager, read_token_file=tokens["read_token_file"]) as url:
+        for command in ("status", "nodes", "resources", "budgets", "history", "why btc", "webhooks failed"):
+            assert main([*command.split(), "--admin", url]) == Exit.OK
+        assert main(["remove", "btc", "--admin", url]) == Exit.INVALID
+
+    assert "this token is read-only" in capsys.readouterr().err
+    assert list(manager.kept) == ["btc"]

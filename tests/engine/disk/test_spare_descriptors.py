@@ -1,0 +1,56 @@
+"""A node keeps writing its log and snapshots when the process has no file descriptor left."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+PROGRAM = """
+import asyncio, contextlib, os, resource
+from pydrm import Resource, ResourceManager
+from pydrm.engine.disk.local_disk import LocalDisk
+
+LocalDisk.segment_bytes = LocalDisk.log_bytes = LocalDisk.tail_bytes = 4096
+resource.setrlimit(resource.RLIMIT_NOFILE, (128, 128))
+
+def take_all():
+    taken = []
+    with contextlib.suppress(OSError):
+        while True:
+            taken.append(os.open(os.devnull, os.O_RDONLY))
+    return taken
+
+def free():
+    return len([os.close(descriptor) for descriptor in take_all()])
+
+async def main():
+    before = free()
+    drm = ResourceManager(cluster="orders", node="a", data_dir="data")
+
+    @drm.handler("idle", guarded=True)
+    async def idle(hold):
+        await asyncio.Event().wait()
+
+    async with drm:
+        await drm.add(Resource("r", kind="idle"))
+        files = set(os.listdir("data"))
+        taken = take_all()
+        for number in range(40):
+            await drm.add(Resource("r", kind="idle", filler=os.urandom(2000).hex()), timeout=60)
+        for descriptor in taken:
+            os.close(descriptor)
+        print(*sorted({name.partition("-")[0] for name in set(os.listdir("data")) - files}))
+    await drm.wait_closed()
+    assert free() == before, "the reserve was not released"
+
+asyncio.run(main())
+"""
+
+
+def test_a_node_without_free_descriptors_starts_segments_and_takes_snapshots(tmp_path: Path) -> None:
+    done = subprocess.run(
+        [sys.executable, "-c", PROGRAM], cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False
+    )
+
+    assert (done.returncode, done.stdout) == (0, "journal snapshot\n"), done.stderr
