@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 import msgspec
 from aiohttp import web
+from aiohttp.http import HttpProcessingError
 
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import ConfigurationError
@@ -16,6 +17,8 @@ from pydrm.system.incremental_free import free_in_parts
 from pydrm.text.parsing import as_utf8
 
 __all__ = [
+    "BODY_BYTES_MAX",
+    "IDLE_TIMEOUT_S",
     "LINES_TYPES",
     "Event",
     "EventToPublish",
@@ -40,12 +43,22 @@ LINES_TYPES = ("application/x-ndjson", "application/jsonl")
 TIMEOUT_DEFAULT_S = 10.0
 TIMEOUT_MAX_S = 600.0
 
+# Parsing keeps several copies of the body in memory.
+BODY_BYTES_MAX = 16 * 1024 * 1024
+
+# How long a client may stall within a body, or between requests. It differs from the usual polling intervals, so that a
+# connection is not closed just as the next request is sent.
+IDLE_TIMEOUT_S = 25.0
+
 # Number of resources to parse before yielding to the event loop: a few milliseconds of work.
 PART_MAX = 50
 
 _decoder = msgspec.json.Decoder()
 _raw_decoder = msgspec.json.Decoder(list[msgspec.Raw])
 _raw_line_decoder = msgspec.json.Decoder(msgspec.Raw)
+
+# msgspec does not wrap the errors for invalid strings and deep nesting.
+_UNREADABLE = (msgspec.DecodeError, UnicodeError, RecursionError)
 
 T = TypeVar("T")
 
@@ -130,9 +143,9 @@ async def body(request: web.Request, type: type[T], form: str) -> T:
         ConfigurationError: The body does not match *type*.
     """
     try:
-        return msgspec.json.decode(as_utf8(await request.read()), type=type)
-    except msgspec.DecodeError as error:
-        raise ConfigurationError(f"the body must be {form}: {error}") from error
+        return msgspec.json.decode(as_utf8(await _read(request)), type=type)
+    except _UNREADABLE as error:
+        raise ConfigurationError(f"the body must be {form}: {_cause(error)}") from error
 
 
 async def resources_in(request: web.Request) -> list[Resource]:
@@ -145,20 +158,19 @@ async def resources_in(request: web.Request) -> list[Resource]:
         ConfigurationError: The body is not valid JSON.
         InvalidResource: An item is not a valid resource. Kind-specific fields are not validated.
     """
-    body = await request.read()
+    body = await _read(request)
     # Each step takes tens of milliseconds with a body of 16 MiB.
     await asyncio.sleep(0)
-    body = as_utf8(body)
     found: list[Resource] = []
     try:
-        pieces = _pieces(request.content_type, body)
+        pieces = _pieces(request.content_type, as_utf8(body))
         for start in range(0, len(pieces), PART_MAX):
             await asyncio.sleep(0)
             found.extend(Resource.from_dict(_decoder.decode(piece)) for piece in pieces[start : start + PART_MAX])
         await free_in_parts(pieces)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except _UNREADABLE as error:
         where = f", after {len(found)} resources" if found else ""
-        raise ConfigurationError(f"the body is not valid JSON{where}: {error}") from error
+        raise ConfigurationError(f"the body is not valid JSON{where}: {_cause(error)}") from error
     return found
 
 
@@ -171,8 +183,37 @@ def definitions(content_type: str, body: bytes) -> list[object]:
     """
     try:
         return [_decoder.decode(piece) for piece in _pieces(content_type, as_utf8(body))]
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise ConfigurationError(f"the body is not valid JSON: {error}") from error
+    except _UNREADABLE as error:
+        raise ConfigurationError(f"the body is not valid JSON: {_cause(error)}") from error
+
+
+async def _read(request: web.Request) -> bytes:
+    """
+    Return the decompressed body of *request*.
+
+    Raises:
+        ConfigurationError: The body is incomplete, or doesn't match its Content-Encoding or Transfer-Encoding.
+        web.HTTPException: It is too large, or the client has stalled.
+    """
+    content = bytearray()
+    try:
+        while len(content) <= BODY_BYTES_MAX:
+            async with asyncio.timeout(IDLE_TIMEOUT_S):
+                chunk = await request.content.readany()
+            if not chunk:
+                return bytes(content)
+            content += chunk
+    except TimeoutError:
+        raise web.HTTPRequestTimeout from None
+    except (web.RequestPayloadError, HttpProcessingError, OSError) as error:
+        encoding = request.headers.get("Content-Encoding")
+        hint = f", or is not valid {encoding} as its Content-Encoding says" if encoding else " or malformed"
+        raise ConfigurationError(f"the body is incomplete{hint}") from error
+    raise web.HTTPRequestEntityTooLarge(BODY_BYTES_MAX, len(content))
+
+
+def _cause(error: Exception) -> str:
+    return "it is nested too deeply" if isinstance(error, RecursionError) else str(error)
 
 
 def _pieces(content_type: str, body: bytes) -> list[bytes] | list[msgspec.Raw]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+import ipaddress
 import socket
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -40,7 +41,7 @@ from pydrm.system.log import event, get_logger
 if TYPE_CHECKING:
     from aiohttp import web
 
-__all__ = ["AdminServer", "Manager"]
+__all__ = ["AdminServer", "Manager", "servers_of"]
 
 logger = get_logger(__name__)
 
@@ -177,14 +178,17 @@ class AdminServer:
     """
     The admin API of a node, as an async context manager.
 
-    Without a token file or TLS, anyone who can reach the address can add and remove resources. The server may start
-    before the node has joined; it then reports the node's local state.
+    Without a token file or TLS, anyone who can reach the address can add and remove resources; beyond loopback, the
+    node's status reports that as a problem. The server may start before the node has joined; it then reports the node's
+    local state. Create it before the node starts, so that no definition can read its token files or key.
 
     Args:
         manager: The node; a `pydrm.ResourceManager`.
         address: host:port to listen on; port 0 selects a free port.
         token_file: A file with one admin token per line. Clients must present one of them.
         tls_cert, tls_key, tls_ca: PEM files for TLS. Clients may present a certificate from this CA instead of a token.
+        read_token_file: A file with read-only tokens, which cannot change anything or see definitions.
+        probes_only: Serve only /livez, /readyz and /metrics, which need no token.
     """
 
     def __init__(
@@ -196,10 +200,22 @@ class AdminServer:
         tls_cert: Path | str | None = None,
         tls_key: Path | str | None = None,
         tls_ca: Path | str | None = None,
+        read_token_file: Path | str | None = None,
+        probes_only: bool = False,
     ) -> None:
         self._manager = manager
         self._address = address
-        self._access = Access(token_file=_path(token_file), cert=_path(tls_cert), key=_path(tls_key), ca=_path(tls_ca))
+        self._access = Access(
+            token_file=_path(token_file),
+            read_token_file=_path(read_token_file),
+            cert=_path(tls_cert),
+            key=_path(tls_key),
+            ca=_path(tls_ca),
+        )
+        self._probes_only = probes_only
+        # `ResourceManager` adds these to its status. An app may supply a manager of its own.
+        self._problems: dict[object, str] = getattr(manager, "_admin_problems", {})
+        self._has_warned = False
         self._socket: socket.socket | None = None
         # "localhost" may be ::1 and 127.0.0.1, and a client tries either.
         self._other_sockets: list[socket.socket] = []
@@ -210,7 +226,17 @@ class AdminServer:
         """Create a server for *manager* from *config*, whose `admin` address must be set."""
         assert config.admin is not None
         tls = {"tls_cert": config.tls_cert, "tls_key": config.tls_key, "tls_ca": config.tls_ca}
-        return cls(manager, config.admin, token_file=config.admin_token_file, **(tls if config.admin_tls else {}))
+        files: dict[str, Any] = {"token_file": config.admin_token_file, **(tls if config.admin_tls else {})}
+        if config.admin_read_token_file is not None:
+            files["read_token_file"] = config.admin_read_token_file
+        server = cls(manager, config.admin, **files)
+        server._has_warned = True  # by `Config.load`
+        return server
+
+    @property
+    def name(self) -> str:
+        """What this server offers, for log messages."""
+        return "probes and metrics" if self._probes_only else "admin API"
 
     @property
     def url(self) -> str:
@@ -230,9 +256,21 @@ class AdminServer:
         if self._socket is None:
             if self._access.is_restricted:
                 self._access.load(self._manager.status()["cluster"])
-            self._socket, *self._other_sockets = _listeners(self._address)
+            field = "probes_bind" if self._probes_only else "admin"
+            self._socket, *self._other_sockets = _listeners(self._address, field)
             for listener in (self._socket, *self._other_sockets):
                 keep_from_children(listener.fileno())
+            is_local = ipaddress.ip_address(self._socket.getsockname()[0]).is_loopback
+            if not (is_local or self._access.is_restricted or self._probes_only):
+                self._report_open_access()
+
+    def _report_open_access(self) -> None:
+        self._problems[self] = problem = (
+            f"the admin API at {self.url} has no authentication, so anyone who can reach it can change the cluster; "
+            "require a token or TLS, or bind it to loopback"
+        )
+        if not self._has_warned:
+            logger.warning("%s", problem, extra=event("admin.open_to_all"))
 
     async def start(self) -> None:
         """
@@ -246,7 +284,10 @@ class AdminServer:
             return
         routes = await asyncio.to_thread(importlib.import_module, "pydrm.admin.routes")
         access = self._access
-        application = routes.application(self._manager, own_host=split_address(self._address)[0], access=access)
+        if self._probes_only:
+            application = routes.probes_application(self._manager)
+        else:
+            application = routes.application(self._manager, own_host=split_address(self._address)[0], access=access)
         self._runner = await routes.serve(
             application, self._socket, shutdown_timeout_s=_SHUTDOWN_TIMEOUT_S, tls=access.context
         )
@@ -263,6 +304,7 @@ class AdminServer:
             if opened is not None:
                 opened.close()
         self._other_sockets = []
+        self._problems.pop(self, None)
 
     async def __aenter__(self) -> AdminServer:
         await self.start()
@@ -274,11 +316,19 @@ class AdminServer:
         await self.stop()
 
 
+def servers_of(manager: Manager, config: Config) -> list[AdminServer]:
+    """Create the servers for the settings `admin` and `probes_bind`, as far as they are set."""
+    servers = [AdminServer.of(manager, config)] if config.admin is not None else []
+    if config.probes_bind is not None:
+        servers.append(AdminServer(manager, config.probes_bind, probes_only=True))
+    return servers
+
+
 def _path(given: Path | str | None) -> Path | None:
     return None if given is None else Path(given).expanduser()
 
 
-def _listeners(address: str) -> list[socket.socket]:
+def _listeners(address: str, field: str) -> list[socket.socket]:
     """
     Return listening sockets for *address*. localhost gets one for each of its IP addresses, all on the same port.
 
@@ -289,13 +339,13 @@ def _listeners(address: str) -> list[socket.socket]:
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except OSError as error:
-        raise ConfigurationError(f"cannot listen on {address}: {error.strerror}", field="admin") from error
+        raise ConfigurationError(f"cannot listen on {address}: {error.strerror}", field=field) from error
     # Clients try the first address first, too.
     (family, resolved), *others = dict.fromkeys((family, resolved) for family, _, _, _, resolved in found)
     try:
         listeners = [_listener(family, resolved)]
     except OSError as error:
-        raise ConfigurationError(f"cannot listen on {address}: {error.strerror}", field="admin") from error
+        raise ConfigurationError(f"cannot listen on {address}: {error.strerror}", field=field) from error
     port = listeners[0].getsockname()[1]
     for family, resolved in others if host == "localhost" else ():
         try:

@@ -51,6 +51,8 @@ class Config:
         admin: The host:port of the admin API. None disables it on this node.
         admin_token_file: A file with one admin token per line. Clients of the admin API must present one of them. None:
             no tokens are configured.
+        admin_read_token_file: The same for read-only tokens, which cannot change anything or see definitions.
+        probes_bind: The host:port of a server for only the probes and metrics. None disables it; `admin` has them too.
         admin_tls: Whether the admin API uses TLS, with the three files below. If so, a client certificate from the same
             CA is accepted instead of a token.
         data_dir: The directory for this node's Raft log and identity; never share or copy it. Required for a voter with
@@ -104,6 +106,8 @@ class Config:
     drain_timeout: float = 20.0
     close_timeout: float = attrs.field(default=CLOSE_TIMEOUT_DEFAULT, kw_only=True)
     admin_token_file: Path | None = attrs.field(default=None, kw_only=True)
+    admin_read_token_file: Path | None = attrs.field(default=None, kw_only=True)
+    probes_bind: str | None = attrs.field(default=None, kw_only=True)
     admin_tls: bool = attrs.field(default=False, kw_only=True)
     stall_timeout: float = 5.0
     on_unfenced: Literal["exit", "token"] = "exit"
@@ -148,6 +152,7 @@ class Config:
         path = path if path is not None else unquoted(environ.get("PYDRM_CONFIG", "")) or None
         config = _checked(RawSettings.read(_NAMES, given, environ, Path(path) if path is not None else None))
         _warn_of_open_admin(config)
+        _warn_of_empty_limits(config, environ)
         _warn_of_missing_peers(config, environ)
         return config
 
@@ -204,6 +209,9 @@ def _checked(raw: RawSettings) -> Config:
     _reject_shared_addresses(peers)
     if settings.get("admin") == bind and not bind.endswith(":0"):
         raise ConfigurationError("must differ from bind", field="admin")
+    probes = settings.get("probes_bind", ":0")
+    if probes in (bind, settings.get("admin")) and not probes.endswith(":0"):
+        raise ConfigurationError("must differ from bind and admin", field="probes_bind")
     # Whether TLS is required is decided at the start, when the host names are resolved.
     _check_tls(settings)
     _reject_duplicate_ids((*settings.get("resources", ()), *settings.get("sources", ())))
@@ -271,7 +279,7 @@ def _reject_duplicate_ids(resources: Iterable[Resource]) -> None:
 
 
 def _warn_of_open_admin(config: Config) -> None:
-    is_restricted = config.admin_token_file is not None or config.admin_tls
+    is_restricted = config.admin_token_file or config.admin_read_token_file or config.admin_tls
     if config.admin is not None and not is_restricted and not is_loopback(config.admin):
         logger.warning(
             "the admin API has no authentication: anyone who can reach %s can add and remove resources; set "
@@ -279,6 +287,17 @@ def _warn_of_open_admin(config: Config) -> None:
             config.admin,
             extra=event("admin.open_to_all", node=config.node),
         )
+
+
+def _warn_of_empty_limits(config: Config, environ: Mapping[str, str]) -> None:
+    """Warn if an empty variable, which counts as unset, looks like an empty list."""
+    for name in ("readable_variables", "readable_directories"):
+        if (variable := f"PYDRM_{name.upper()}") in environ and not config.is_given(name):
+            logger.warning(
+                '%s is empty and is ignored, so there is no limit; to allow nothing, set it to ","',
+                variable,
+                extra=event("config.empty_limit", node=config.node),
+            )
 
 
 def _warn_of_missing_peers(config: Config, environ: Mapping[str, str]) -> None:

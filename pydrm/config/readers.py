@@ -127,6 +127,8 @@ READERS: Mapping[str, Callable[[RawSettings, str], Any]] = {
     "role": partial(RawSettings.one_of, allowed=("voter", "worker")),
     "admin": _admin,
     "admin_token_file": RawSettings.path,
+    "admin_read_token_file": RawSettings.path,
+    "probes_bind": _admin,
     "admin_tls": RawSettings.switch,
     "data_dir": RawSettings.path,
     "tls_cert": RawSettings.path,

@@ -187,7 +187,7 @@ class ResourceManager:
         """
         self = cls.__new__(cls)
         self._prepare(Config.load(path, os.environ, **arguments), SystemHost())
-        if self._config.admin is not None:
+        if self._config.admin is not None or self._config.probes_bind is not None:
             from pydrm.manager.lifecycle.admin_port import AdminPort
 
             self._admin = AdminPort(self, self._config)
@@ -226,6 +226,8 @@ class ResourceManager:
         self.webhooks = Webhooks(self._running, self._proposer, self._clock)
         self._node: RunningNode | None = None
         self._admin: AdminPort | None = None
+        # Written by each `AdminServer` of this manager.
+        self._admin_problems: dict[object, str] = {}
         self._start_failure: DrmError | None = None
         self._process_stops = False
         self._workers: Workers | None = None
@@ -1024,7 +1026,9 @@ class ResourceManager:
     @forward_to_node
     def status(self) -> ClusterStatus:
         """Return this node's view of the cluster, as printed by `pydrm status --json`."""
-        return status_of(self._config, self._node, self._built_in.counts, now=self._clock.now())
+        status = status_of(self._config, self._node, self._built_in.counts, now=self._clock.now())
+        status["problem"] = "; ".join(filter(None, [status["problem"], *self._admin_problems.values()]))
+        return status
 
     # --- internals ---------------------------------------------------------------------------------------------------
 

@@ -393,6 +393,7 @@ def _protect_own_files(config: Config) -> None:
     # `pydrm certs` writes the key of the CA next to its certificate.
     ca_key = config.tls_ca.parent / "ca.key" if config.tls_ca is not None else None
     protect(tls_key=config.tls_key, admin_token_file=config.admin_token_file, **{"CA key": ca_key})
+    protect(admin_read_token_file=config.admin_read_token_file)
     if config.data_dir is not None:
         protect_data_dir(config.data_dir)
 
