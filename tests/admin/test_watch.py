@@ -41,7 +41,7 @@ def test_the_first_look_has_everything_and_later_ones_what_has_changed() -> None
     async def main() -> None:
         async with (
             AdminServer(manager, "127.0.0.1:0") as server,
-            aiohttp.ClientSession(server.url) as session,
+            aiohttp.ClientSession(server.url, read_bufsize=2**20) as session,  # a line has to fit
             session.get("/v1/watch") as answer,
         ):
             resources, last = await look(answer)

@@ -21,7 +21,11 @@ from redis.exceptions import AskError, AuthenticationError, MovedError, RedisErr
 from pydrm.agent.handles.hold import Hold
 from pydrm.handlers.net.abort import abort
 from pydrm.handlers.net.dial import dial
+from pydrm.handlers.net.libraries import require_methods
 from pydrm.handlers.redis.server import CommandRefused, ConnectionLost, Moved, RedisAddress
+
+# Without the override of `_connect`, redis would open a socket that no hold guards.
+require_methods(Connection, "_connect", "_connection_arguments")
 
 # Part of the error that a server sends when it has reached `maxclients`.
 _FULL = "max number of clients"
@@ -168,7 +172,9 @@ class _GuardedConnection(Connection):
 
 
 class _GuardedTlsConnection(_GuardedConnection, SSLConnection):
-    pass
+    def __init__(self, **options: Any) -> None:
+        # Before redis 6, the default accepts a certificate for any host.
+        super().__init__(ssl_cert_reqs="required", ssl_check_hostname=True, **options)
 
 
 async def _disconnect(connection: _GuardedConnection) -> None:

@@ -15,7 +15,7 @@ from types import MappingProxyType
 
 import msgspec
 from websockets.exceptions import InvalidURI
-from websockets.uri import WebSocketURI, parse_uri
+from websockets.uri import WebSocketURI
 
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import InvalidResource
@@ -37,6 +37,7 @@ from pydrm.handlers.fields.route import ProxySetting, proxy_setting, tls_ca_path
 from pydrm.handlers.fields.secrets import Secrets, with_placeholder_scheme
 from pydrm.handlers.fields.table import FieldTable, lenient, strict
 from pydrm.handlers.fields.template import blame, in_url, quoted, render, render_json
+from pydrm.handlers.net.libraries import parse_uri
 from pydrm.handlers.net.urls import as_sent
 from pydrm.handlers.websocket.options import WebsocketOptions, off_or, position_of, subprotocols, text_pongs
 
