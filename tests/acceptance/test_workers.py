@@ -27,6 +27,7 @@ SERVERS = {
     "uvicorn": ["uvicorn", APP, "--port", "0", "--workers", str(WORKERS), "--timeout-worker-healthcheck", "30"],
     "gunicorn": ["gunicorn", APP, "--worker-class", "asgi", "--bind", "127.0.0.1:0", "--workers", str(WORKERS)],
 }
+HYPERCORN = ["hypercorn", APP, "--bind", "127.0.0.1:0", "--workers", str(WORKERS)]
 PRELOADED = [*SERVERS["gunicorn"], "--preload"]
 
 # What each worker adds, and what it adds and removes.
@@ -93,6 +94,9 @@ class Server:
 
     def stop(self) -> int:
         self._process.send_signal(signal.SIGTERM)
+        return self.wait()
+
+    def wait(self) -> int:
         return self._process.wait(PATIENCE_S)
 
     def close(self) -> None:
@@ -170,3 +174,25 @@ def test_each_worker_does_the_same_and_another_one_takes_over(
         assert server.stop() == 0
         assert witness.diary().held() == {}
         assert witness.diary().overlaps() == []
+
+
+@pytest.mark.parametrize("signalled", ["server", "worker"])
+def test_the_workers_of_hypercorn_share_a_node_that_closes_gracefully(tmp_path: Path, signalled: str) -> None:
+    """They have no SIGTERM handler, and get that signal as soon as one of them has shut down."""
+    closed = tmp_path / "closed"
+    with serving(tmp_path, HYPERCORN, with_data_dir=False) as server:
+        workers = server.workers()
+        server.ask(workers[0], "add", {"id": KEPT[0], "kind": "noted", "closed": str(closed)})
+        for worker in workers:
+            assert "event_id" in server.ask(worker, "publish", "orders.created", {"id": 7})
+            server.wait_resources(worker, KEPT[:1])
+        node = server.node()
+        assert [worker for worker in workers if server.ask(worker, "holds", KEPT[0])] == [node]
+
+        if signalled == "server":
+            assert server.stop() == 0
+        else:
+            os.kill(node, signal.SIGTERM)
+            server.wait()
+
+        assert closed.exists()

@@ -18,12 +18,22 @@ from typing import Any
 
 from starlette.applications import Starlette
 
-from pydrm import Resource, ResourceManager
+from pydrm import Hold, Resource, ResourceManager
 
 drm = ResourceManager.load(cluster="orders", node="a", close_timeout=0.5)
 
 # The numbers of the entries of the history that this worker was told, for the test that calls `watched`.
 watched: list[int] = []
+
+
+@drm.handler("noted")
+async def noted(hold: Hold) -> None:
+    """Create the file `closed` when the resource is closed gracefully."""
+    hold.ready()
+    try:
+        await asyncio.Event().wait()
+    finally:
+        os.close(os.open(hold.resource["closed"], os.O_CREAT))
 
 
 async def watch() -> None:

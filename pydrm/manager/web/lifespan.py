@@ -14,7 +14,7 @@ import contextlib
 import logging
 import os
 import signal
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
 from types import FrameType
 from typing import Any, Protocol
@@ -142,6 +142,44 @@ def _followed_by(
         before(received, frame)
 
     return on_signal
+
+
+@contextlib.contextmanager
+def sigterm_deferred(clean_up: Callable[[], Awaitable[None]]) -> Iterator[None]:
+    """
+    If SIGTERM would kill the process at once, await *clean_up* first. Call it on the main thread's event loop.
+
+    Hypercorn's workers have no handler. As soon as one of them has shut down, the server sends SIGTERM to the others,
+    and the node's worker may still be handing over.
+    """
+    if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
+        yield
+        return
+    loop, process = asyncio.get_running_loop(), os.getpid()
+    # The loop only keeps weak references to its tasks.
+    tasks: set[asyncio.Task[None]] = set()
+
+    def terminate() -> None:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        signal.raise_signal(signal.SIGTERM)
+
+    async def clean_up_and_terminate() -> None:
+        try:
+            await clean_up()
+        finally:
+            terminate()
+
+    def on_signal(number: int, frame: FrameType | None) -> None:
+        if os.getpid() != process:  # a forked child
+            terminate()
+        loop.call_soon_threadsafe(lambda: tasks.add(loop.create_task(clean_up_and_terminate())))
+
+    signal.signal(signal.SIGTERM, on_signal)
+    try:
+        yield
+    finally:
+        if signal.getsignal(signal.SIGTERM) is on_signal:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
 def ask_server_to_stop() -> bool:

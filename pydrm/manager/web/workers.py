@@ -42,7 +42,13 @@ def is_web_worker() -> bool:
     """Return whether a web server has started this process as one of its workers."""
     # Without a SIGTERM handler, this isn't a server but a test that runs the app, possibly in a subprocess.
     has_server = callable(signal.getsignal(signal.SIGTERM))
-    return has_server and (multiprocessing.parent_process() is not None or "gunicorn.arbiter" in sys.modules)
+    is_child = multiprocessing.parent_process() is not None or "gunicorn.arbiter" in sys.modules
+    return (has_server and is_child) or is_hypercorn_worker()
+
+
+def is_hypercorn_worker() -> bool:
+    """Return whether this is a worker of Hypercorn, which stops its workers with an event instead of a signal."""
+    return multiprocessing.parent_process() is not None and "hypercorn.asyncio.run" in sys.modules
 
 
 class Workers:
