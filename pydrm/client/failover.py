@@ -5,6 +5,8 @@ Failover between the nodes that a client knows.
     Rule 2.  If a node is unreachable or reports that it didn't send the request on, the next one is tried.
     Rule 3.  If a request may have taken effect, the next node is only tried if the request is idempotent.
     Rule 4.  Any other response is final, including a rejection.
+    Rule 5.  A node that doesn't respond uses up half of the remaining timeout at most, if the next one may be tried.
+             Otherwise the next request starts with the next node.
 
 Each request uses its own connection and no lock is needed, so a client is thread-safe and survives a fork.
 """
@@ -26,6 +28,7 @@ OF_CLIENT = "that of the client"
 
 # Without quorum, a node responds to a change only after the timeout, so the client waits a little longer.
 GRACE_S = 2.0
+_GRACE_MIN_S = 0.25
 
 # The range of timeouts that nodes accept.
 _TIMEOUT_MAX_S = 600.0
@@ -95,20 +98,23 @@ class Nodes:
             DrmError: A node rejected the request, with the same exception as `ResourceManager`.
         """
         left_s = min(max(timeout_s, _TIMEOUT_MIN_S), _TIMEOUT_MAX_S)
-        deadline_s = time.monotonic() + left_s
         failures: list[Unanswered] = []
         count = len(self._addresses)
         first = self._preferred
         for turn in range(count):
             number = (first + turn) % count
             is_retry = not all(failure.unsent for failure in failures)
+            began_s = time.monotonic()
             try:
                 value = self._request_at(self._addresses[number], request, left_s, is_last=turn == count - 1)
             except Unanswered as failure:
                 failures.append(failure)
                 if not (failure.unsent or request.may_repeat):
+                    self._preferred = (number + 1) % count
                     break
-                left_s = max(deadline_s - time.monotonic(), _TIMEOUT_MIN_S)
+                # The grace period is not taken from the next node's share.
+                used_s = min(time.monotonic() - began_s, left_s / 2 if request.may_repeat else left_s)
+                left_s = max(left_s - used_s, _TIMEOUT_MIN_S)
             except ClusterRefused as refused:
                 if is_retry and refused.reason == request.is_done_if:
                     return NodeResponse({}, is_retry)
@@ -124,7 +130,9 @@ class Nodes:
         connection = HttpConnection(address, self._credentials, timeout_s=share_s)
         connection.open()
         timeout_s = share_s if request.may_repeat else left_s
-        status, content = connection.exchange(request, timeout_s=timeout_s, grace_s=GRACE_S)
+        # With a short timeout, trying the next node is better than waiting for this one to explain its failure.
+        grace_s = min(GRACE_S, _GRACE_MIN_S + share_s / 2) if request.may_repeat and not is_last else GRACE_S
+        status, content = connection.exchange(request, timeout_s=timeout_s, grace_s=grace_s)
         if status != HTTPStatus.OK:
             raise failure_of(status, content, address.url)
         try:

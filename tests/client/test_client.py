@@ -6,11 +6,13 @@ import contextlib
 import socket
 import threading
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 
 import pydrm
 from pydrm import Client, ClusterRefused, ConfigurationError, InvalidResource, Resource, Unavailable
+from pydrm.client.connection import HttpConnection, Unanswered
 from pydrm.results import AssignmentView, Delivered, FailedDelivery, Publication
 from tests.admin.fake_manager import FakeManager, failing, minority
 from tests.cli.served import served
@@ -158,6 +160,54 @@ def test_only_what_may_be_repeated_is_repeated_at_the_next_node() -> None:
 
     assert manager.published == [("orders", 1)]
     assert manager.kept == {}
+
+
+class Frozen:
+    """The clock and the connections of a client whose nodes never respond, except for the one at port 9."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.now_s = 0.0
+        self.timeouts_s: list[float] = []
+
+        def exchange(connection: HttpConnection, request: object, *, timeout_s: float, grace_s: float) -> object:
+            self.timeouts_s.append(timeout_s)
+            if connection._address.port == 9:
+                return 200, b"{}"
+            self.now_s += timeout_s + grace_s
+            raise Unanswered("no response", reason="timeout")
+
+        monkeypatch.setattr("pydrm.client.failover.time", SimpleNamespace(monotonic=lambda: self.now_s))
+        monkeypatch.setattr(HttpConnection, "open", lambda connection: None)
+        monkeypatch.setattr(HttpConnection, "exchange", exchange)
+
+
+@pytest.mark.parametrize("timeout_s", [0.1, 1, 3, 10])
+def test_a_frozen_node_leaves_half_of_the_time_to_the_next(timeout_s: float, monkeypatch: pytest.MonkeyPatch) -> None:
+    frozen = Frozen(monkeypatch)
+
+    Client("127.0.0.1:1,127.0.0.1:2,127.0.0.1:9", timeout=timeout_s).status()
+
+    assert frozen.timeouts_s == pytest.approx([timeout_s / 2, timeout_s / 4, timeout_s / 4])
+
+
+def test_a_short_timeout_is_enough_to_get_past_a_frozen_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    frozen = Frozen(monkeypatch)
+
+    Client("127.0.0.1:1,127.0.0.1:9", timeout=3).status()
+
+    assert frozen.now_s < 3
+
+
+def test_after_a_call_that_cannot_be_repeated_the_next_one_starts_at_another_node() -> None:
+    manager = FakeManager()
+    manager.kept = {"r1": R1}
+    with silent() as (dying, seen), served(manager) as url:
+        client = Client([dying, url])
+        with pytest.raises(Unavailable):
+            client.send("r1", "x")
+
+        assert client.send("r1", "y") == Delivered("b", 7)
+        assert len(seen) == 1
 
 
 def test_the_time_limit_of_a_call_is_that_of_the_client_or_its_own() -> None:
