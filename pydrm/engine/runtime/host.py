@@ -87,9 +87,15 @@ class Host(Protocol):
 
 
 class SystemHost:
-    """The real machine: threads, clocks and disk."""
+    """
+    The real machine: threads, clocks and disk.
 
-    def __init__(self) -> None:
+    Args:
+        tune_interpreter: Whether to shorten the switch interval and make a busy app's loop yield the GIL.
+    """
+
+    def __init__(self, *, tune_interpreter: bool = True) -> None:
+        self._tunes = tune_interpreter
         self.clock: Clock = SystemClock()
         self.random: Random = random.Random()
         self.disk: Disk = LocalDisk()
@@ -101,7 +107,7 @@ class SystemHost:
         return secrets.token_hex(8)
 
     def run_aside(self, main: Callable[[], Coroutine[Any, Any, None]], name: str) -> LoopThread:
-        return _Thread(main, name)
+        return _Thread(main, name, tunes=self._tunes)
 
     def call_repeatedly(self, new_check: Callable[[], Check], name: str) -> RepeatedCalls:
         return _Threads(new_check, name)
@@ -119,18 +125,21 @@ class SystemHost:
 
 
 class _Thread:
-    def __init__(self, main: Callable[[], Coroutine[Any, Any, None]], name: str) -> None:
+    def __init__(self, main: Callable[[], Coroutine[Any, Any, None]], name: str, *, tunes: bool) -> None:
         self._app = asyncio.get_running_loop()
+        self._tunes = tunes
         # A daemon: an app that exits without stopping its manager must not hang.
         self._thread = threading.Thread(target=self._run, args=(main,), name=name, daemon=True)
         hide_from_debugger(self._thread)
         begin_queueing()
-        switch_interval.shorten()
+        if tunes:
+            switch_interval.shorten()
         self._thread.start()
 
     def _run(self, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
         never_wait()
-        with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(GilYield(self._app))) as runner:
+        selector = GilYield(self._app) if self._tunes else None
+        with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selector)) as runner:
             runner.run(main())
 
     async def ended(self) -> None:
@@ -138,7 +147,8 @@ class _Thread:
 
     def _join(self) -> None:
         self._thread.join()
-        switch_interval.restore()
+        if self._tunes:
+            switch_interval.restore()
         end_queueing()
 
 

@@ -82,6 +82,21 @@ async def test_a_node_leaves_the_garbage_collector_alone():
         assert (gc.get_threshold(), gc.get_freeze_count(), gc.callbacks) == before
 
 
+@pytest.mark.parametrize("tunes", [True, False])
+def test_one_setting_turns_off_the_short_interval_and_the_yielding(tunes: bool, monkeypatch: pytest.MonkeyPatch):
+    yields = []
+    monkeypatch.setattr(GilYield, "_is_busy", lambda self: True)
+    monkeypatch.setattr(GilYield, "_yield_gil", lambda self: yields.append(self))
+
+    async def interval_s() -> float:
+        async with ResourceManager(cluster="c", node="a", lease_ttl=60, tune_interpreter=tunes):
+            return sys.getswitchinterval()
+
+    assert asyncio.run(interval_s()) == pytest.approx(SWITCH_INTERVAL_S if tunes else 0.005)
+    assert bool(yields) == tunes
+    assert sys.getswitchinterval() == pytest.approx(0.005)
+
+
 class Process:
     """The module `time` and the app's loop of a process whose clocks the test sets."""
 
