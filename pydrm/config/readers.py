@@ -141,6 +141,7 @@ READERS: Mapping[str, Callable[[RawSettings, str], Any]] = {
     "drain_timeout": partial(RawSettings.seconds, least=0.0, most=3600.0),
     "close_timeout": RawSettings.seconds_above_0,
     "stall_timeout": partial(RawSettings.seconds, least=0.1, most=3600.0),
+    "tune_interpreter": RawSettings.switch,
     "on_unfenced": partial(RawSettings.one_of, allowed=("exit", "token")),
     "give_up_after": partial(RawSettings.count, most=1_000_000),
     "quarantine": partial(RawSettings.seconds, least=0.1, most=7 * 86_400.0),

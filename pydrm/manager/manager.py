@@ -132,6 +132,7 @@ class ResourceManager:
         drain_timeout: float | None = None,
         close_timeout: float = CLOSE_TIMEOUT_DEFAULT,
         stall_timeout: float | None = None,
+        tune_interpreter: bool | None = None,
         on_unfenced: Literal["exit", "token"] | None = None,
         give_up_after: int | None = None,
         quarantine: float | None = None,
@@ -151,7 +152,7 @@ class ResourceManager:
         # All arguments but *host* are settings.
         settings = dict(locals())
         del settings["self"], settings["host"]
-        self._prepare(Config.load(**settings), host or SystemHost())
+        self._prepare(Config.load(**settings), host)
 
     @classmethod
     def from_config(cls, config: Config, *, close_timeout: float = CLOSE_TIMEOUT_DEFAULT) -> Self:
@@ -168,7 +169,7 @@ class ResourceManager:
             checked = RawSettings(close_timeout=close_timeout).seconds_above_0("close_timeout")
             config = attrs.evolve(config, close_timeout=checked)
         self = cls.__new__(cls)
-        self._prepare(config, SystemHost())
+        self._prepare(config)
         return self
 
     @classmethod
@@ -186,14 +187,15 @@ class ResourceManager:
             ConfigurationError: A setting is missing or invalid; the error names it.
         """
         self = cls.__new__(cls)
-        self._prepare(Config.load(path, os.environ, **arguments), SystemHost())
+        self._prepare(Config.load(path, os.environ, **arguments))
         if self._config.admin is not None or self._config.probes_bind is not None:
             from pydrm.manager.lifecycle.admin_port import AdminPort
 
             self._admin = AdminPort(self, self._config)
         return self
 
-    def _prepare(self, config: Config, host: Host) -> None:
+    def _prepare(self, config: Config, host: Host | None = None) -> None:
+        host = host or SystemHost(tune_interpreter=config.tune_interpreter)
         self._config = config
         self._host = host
         self._clock = host.clock
@@ -521,22 +523,31 @@ class ResourceManager:
 
     @contextlib.asynccontextmanager
     async def _lifespan(self, *, hand_over_at_signal: bool) -> AsyncIterator[None]:
-        from pydrm.manager.web.lifespan import lifespan
-        from pydrm.manager.web.workers import Workers, is_web_worker
+        from pydrm.manager.web.lifespan import lifespan, sigterm_deferred
+        from pydrm.manager.web.workers import Workers, is_hypercorn_worker, is_web_worker
 
         if is_web_worker():
             from pydrm.manager.web.remote_node import RemoteNode
 
             self._workers = Workers(self._config.cluster, self._config.node, self._config.data_dir)
             self._remote_node = RemoteNode(self._workers.socket)
-        try:
-            async with lifespan(self, hand_over_at_signal=hand_over_at_signal, on_signal=self._on_stop_signal):
-                yield
-        finally:
+
+        def leave() -> None:
             if self._workers is not None and self._remote_node is not None:
                 self._remote_node.close()
                 self._workers.close()
                 self._workers = self._remote_node = None
+
+        async def stop_and_leave() -> None:
+            await self.stop()
+            leave()
+
+        with sigterm_deferred(stop_and_leave) if is_hypercorn_worker() else contextlib.nullcontext():
+            try:
+                async with lifespan(self, hand_over_at_signal=hand_over_at_signal, on_signal=self._on_stop_signal):
+                    yield
+            finally:
+                leave()
 
     async def cleanup_ctx(self, app: object) -> AsyncIterator[None]:
         """Run this node in an aiohttp application, like `lifespan`: `app.cleanup_ctx.append(drm.cleanup_ctx)`."""

@@ -28,7 +28,6 @@ from weakref import WeakKeyDictionary
 import aiohttp
 import attrs
 from aiohttp.client_proto import ResponseHandler
-from websockets.proxy import Proxy
 from yarl import URL
 
 from pydrm.agent.handles.hold import Hold
@@ -44,10 +43,16 @@ from pydrm.handlers.net.connect import (
     proxy_authorization,
     proxy_for,
 )
+from pydrm.handlers.net.libraries import Proxy, require_methods
 from pydrm.handlers.net.tls import TlsContexts
 from pydrm.handlers.net.urls import as_sent
 from pydrm.system.dns import Address, numeric_host, resolve
 from pydrm.text.redaction import redact
+
+# Rule 1 is implemented in an override of `send`. Without it, an at-most-once delivery could also be sent twice.
+require_methods(aiohttp.ClientRequest, "send")
+require_methods(aiohttp.BaseConnector, "_create_connection")
+require_methods(ResponseHandler, "close")
 
 KEEPALIVE_S = 15.0
 READ_BYTES = 64 * 1024

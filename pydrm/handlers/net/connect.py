@@ -19,13 +19,13 @@ from typing import TypeVar, cast
 import attrs
 from websockets.exceptions import InvalidProxy
 from websockets.headers import build_authorization_basic, build_host
-from websockets.proxy import Proxy, parse_proxy
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.handlers.fields.route import ProxySetting
 from pydrm.handlers.http.response import HttpResponse
 from pydrm.handlers.net.abort import abort
 from pydrm.handlers.net.dial import LookUp, dial
+from pydrm.handlers.net.libraries import Proxy, parse_proxy
 from pydrm.handlers.net.socks import socks_connect
 from pydrm.handlers.net.tls import TlsContexts
 from pydrm.handlers.net.urls import as_sent
