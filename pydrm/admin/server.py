@@ -267,7 +267,7 @@ class AdminServer:
     def _report_open_access(self) -> None:
         self._problems[self] = problem = (
             f"the admin API at {self.url} has no authentication, so anyone who can reach it can change the cluster; "
-            "require a token or TLS, or bind it to loopback"
+            "set admin_token_file or admin_tls (for AdminServer: token_file), or bind it to loopback"
         )
         if not self._has_warned:
             logger.warning("%s", problem, extra=event("admin.open_to_all"))
