@@ -39,6 +39,13 @@ async def hold_lines(hold: Hold, received: asyncio.Queue[str]) -> None:
         writer.close()
 
 
+def register(drm: ResourceManager, received: asyncio.Queue[str]) -> None:
+    # The handler only uses a guarded socket, so a blocked event loop doesn't make the process exit.
+    @drm.handler("lines", guarded=True)
+    async def lines(hold: Hold) -> None:
+        await hold_lines(hold, received)
+
+
 async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Stand in for the third party: send three lines to each client that names its resource."""
     name, token = (await reader.readline()).decode().split()
@@ -52,10 +59,7 @@ async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
 async def main() -> None:
     drm = ResourceManager(cluster="lines", node="a", bind="127.0.0.1:0")
     received: asyncio.Queue[str] = asyncio.Queue(maxsize=100)
-
-    @drm.handler("lines")
-    async def lines(hold: Hold) -> None:
-        await hold_lines(hold, received)
+    register(drm, received)
 
     server = await asyncio.start_server(greet, "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]

@@ -8,14 +8,17 @@ It needs a broker, such as Debian's package mosquitto, and prints what others pu
 
     mosquitto_pub --port 1883 --topic sensors/attic --message 21
 
-The handler holds one TCP connection, which is guarded: pydrm can
-cut it if the lease ends while the event loop is busy.
+Messages published with QoS 1 arrive at least once, also across failovers: the broker keeps the session while no node
+holds it, and resends what wasn't acknowledged. It also keeps the subscription, so use a new id for another topic.
+
+The connection is guarded, so pydrm can shut it down if the lease expires while the event loop is blocked.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+from typing import Any
 
 import aiomqtt
 
@@ -24,12 +27,23 @@ from pydrm import Hold, Resource, ResourceManager, Temporary
 
 async def hold_mqtt(hold: Hold, received: asyncio.Queue[str]) -> None:
     """Subscribe to the resource's `topic` at `host` and `port`, and put the messages into *received*."""
-    # Every holder uses the same name, so the broker disconnects the previous one.
-    client = aiomqtt.Client(str(hold.resource["host"]), int(str(hold.resource["port"])), identifier=hold.resource.id)
+    # Every holder uses the same identifier, so it resumes the session and the broker disconnects the previous holder.
+    host, port = str(hold.resource["host"]), int(str(hold.resource["port"]))
+    client = aiomqtt.Client(host, port, identifier=hold.resource.id, clean_session=False)
+    # aiomqtt has no public API for the next two steps, so they use the paho client that it wraps.
+    paho: Any = client._client
+    # By default a message is acknowledged on arrival, and lost if the node stops before handling it.
+    paho.manual_ack_set(True)
+    on_socket_open = paho.on_socket_open
+
+    # aiomqtt connects with `run_in_executor`, which `guard_ports` doesn't cover.
+    def guard(paho: Any, userdata: Any, sock: Any) -> None:
+        hold.guard(sock)
+        on_socket_open(paho, userdata, sock)
+
+    paho.on_socket_open = guard
     try:
         async with client:
-            # aiomqtt shows its socket only once it is connected. Until then, cancelling ends the connection.
-            hold.guard(client._client.socket())
             await client.subscribe(str(hold.resource["topic"]), qos=1)
             hold.ready()
             await received.put(f"{hold.resource['topic']} is held under token {hold.token}")
@@ -37,18 +51,24 @@ async def hold_mqtt(hold: Hold, received: asyncio.Queue[str]) -> None:
                 if not hold.valid:
                     return
                 assert isinstance(message.payload, bytes)
-                await received.put(f"{message.topic} {message.payload.decode()} under token {hold.token}")
+                text = message.payload.decode(errors="replace")
+                await received.put(f"{message.topic} {text} under token {hold.token}")
+                paho.ack(message.mid, message.qos)
     except aiomqtt.MqttError as error:
         raise Temporary(str(error)) from error
+
+
+def register(drm: ResourceManager, received: asyncio.Queue[str]) -> None:
+    # The handler only uses a guarded socket, so a blocked event loop doesn't make the process exit.
+    @drm.handler("mqtt", guarded=True)
+    async def mqtt(hold: Hold) -> None:
+        await hold_mqtt(hold, received)
 
 
 async def main(port: int, messages: int) -> None:
     drm = ResourceManager(cluster="mqtt", node="a", bind="127.0.0.1:0")
     received: asyncio.Queue[str] = asyncio.Queue(maxsize=100)
-
-    @drm.handler("mqtt")
-    async def mqtt(hold: Hold) -> None:
-        await hold_mqtt(hold, received)
+    register(drm, received)
 
     async with drm:
         await drm.add(Resource("sensors", kind="mqtt", host="127.0.0.1", port=port, topic="sensors/#"))

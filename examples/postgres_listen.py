@@ -47,13 +47,17 @@ async def hold_listen(hold: Hold, received: asyncio.Queue[str]) -> None:
         raise Temporary(str(error)) from error
 
 
+def register(drm: ResourceManager, received: asyncio.Queue[str]) -> None:
+    # The handler only uses a guarded socket, so a blocked event loop doesn't make the process exit.
+    @drm.handler("postgres_listen", guarded=True)
+    async def postgres_listen(hold: Hold) -> None:
+        await hold_listen(hold, received)
+
+
 async def main(dsn: str, notifications: int) -> None:
     drm = ResourceManager(cluster="listen", node="a", bind="127.0.0.1:0")
     received: asyncio.Queue[str] = asyncio.Queue(maxsize=100)
-
-    @drm.handler("postgres_listen")
-    async def postgres_listen(hold: Hold) -> None:
-        await hold_listen(hold, received)
+    register(drm, received)
 
     async with drm:
         await drm.add(Resource("orders", kind="postgres_listen", dsn=dsn))

@@ -22,17 +22,18 @@ the budget group of the resource, such as the host that it connects to.
 A **`Kind`** has `validate` and `run`, and is used directly. Such a class is instantiated once, without arguments.
 
 When a node's lease expires while its event loop is blocked, pydrm shuts down the sockets passed to `hold.guard`. That
-is enough for a handler that only uses guarded sockets, declared with `@drm.handler("mqtt", guarded=True)`. If any other
-handler is still running, the process exits.
+is enough for a handler that only uses guarded sockets, declared with `@drm.handler("mqtt", guarded=True)`. Any other
+handler is cancelled shortly before the lease expires, and the process exits if it is still running afterwards.
 """
 
 from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, cast
 
+from pydrm.agent.handles.guard_ports import checked_ports
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.kind import Kind
 from pydrm.agent.reports.backoff import Backoff
@@ -47,26 +48,38 @@ logger = get_logger(__name__)
 Function = Callable[[Hold], Awaitable[None]]
 
 
-def kind_of(name: str, handler: object, *, clock: Clock, random: Random, guarded: bool = False) -> Kind:
+def kind_of(
+    name: str, handler: object, *, clock: Clock, random: Random, guarded: bool = False, guard_ports: Iterable[int] = ()
+) -> Kind:
     """
     Wrap *handler* in a `Kind`.
 
     Args:
         guarded: Whether *handler* only uses guarded sockets. A `Kind` declares this with an attribute instead:
             `only_guarded_sockets = True`.
+        guard_ports: The ports to which its connections are guarded automatically. A `Kind` has an attribute of this
+            name instead.
 
     Raises:
         ConfigurationError: *handler* is neither an async function, nor a class or object with `open` and `close`, nor
-            a `Kind`.
+            a `Kind`, or *guard_ports* is invalid.
     """
+    ports = checked_ports(guard_ports)
     if all(callable(getattr(handler, part, None)) for part in ("validate", "run")):
-        return cast(Kind, handler() if inspect.isclass(handler) else handler)
+        if ports:
+            raise ConfigurationError(
+                f"kind {name!r} has validate and run, so set it as an attribute: guard_ports = {sorted(ports)}",
+                field="guard_ports",
+            )
+        kind = cast(Kind, handler() if inspect.isclass(handler) else handler)
+        checked_ports(getattr(kind, "guard_ports", ()))
+        return kind
     if all(callable(getattr(handler, hook, None)) for hook in ("open", "close")):
-        return HookKind(handler, clock=clock, random=random, guarded=guarded)
+        return HookKind(handler, clock=clock, random=random, guarded=guarded, guard_ports=ports)
     if inspect.isclass(handler):
         raise ConfigurationError(f"the class for kind {name!r} needs the methods open and close", field="handler")
     if callable(handler) and _is_async(handler):
-        return FunctionKind(handler, guarded=guarded)
+        return FunctionKind(handler, guarded=guarded, guard_ports=ports)
     if callable(handler):
         raise ConfigurationError(
             f"the function for kind {name!r} must be async: a sync function would block the event loop", field="handler"
@@ -78,7 +91,8 @@ def kind_of(name: str, handler: object, *, clock: Clock, random: Random, guarded
 
 
 class FunctionKind:
-    def __init__(self, function: Function, *, guarded: bool = False) -> None:
+    def __init__(self, function: Function, *, guarded: bool = False, guard_ports: Iterable[int] = ()) -> None:
+        self.guard_ports = frozenset(guard_ports)
         self.only_guarded_sockets = guarded
         self._function = function
 
@@ -90,7 +104,10 @@ class FunctionKind:
 
 
 class HookKind:
-    def __init__(self, hooks: Any, *, clock: Clock, random: Random, guarded: bool = False) -> None:
+    def __init__(
+        self, hooks: Any, *, clock: Clock, random: Random, guarded: bool = False, guard_ports: Iterable[int] = ()
+    ) -> None:
+        self.guard_ports = frozenset(guard_ports)
         self.only_guarded_sockets = guarded
         self._hooks = hooks
         self._clock = clock

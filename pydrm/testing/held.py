@@ -15,7 +15,9 @@ from pydrm.agent.checkpoints.waiters import Waiter
 from pydrm.agent.handles.handle import Handle
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.kind import Kind
+from pydrm.agent.handles.leftovers import Leftovers
 from pydrm.agent.handles.services import GroupBudget
+from pydrm.agent.lease.early_close import EarlyClose
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
 from pydrm.agent.reports.backoff import Backoff
@@ -77,6 +79,8 @@ class Held:
             clock=clock,
             backoff=Backoff(random.Random(7), base_s=0.01, cap_s=0.05),
             checkpoints=self,
+            early_close=EarlyClose(self.lease, clock),
+            leftovers=Leftovers(clock),
             give_up_after=0,
             on_change=lambda handle: self.told.append((handle.condition, handle.detail)),
             on_give_up=lambda handle: None,

@@ -17,9 +17,12 @@ from pydrm.agent.budgets.limiter import Gate
 from pydrm.agent.checkpoints.waiters import Waiter
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.hooks import HoldHooks
-from pydrm.agent.handles.kind import Kind, is_guarded
+from pydrm.agent.handles.kind import Kind, guarded_ports, is_guarded
+from pydrm.agent.handles.leftovers import Leftovers
 from pydrm.agent.handles.reconcile import HandleStage
 from pydrm.agent.handles.services import CheckpointStore
+from pydrm.agent.handles.watched_run import ClosedEarly, WatchedRun
+from pydrm.agent.lease.early_close import EarlyClose
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.truncation import Errors, message_of, shown
@@ -82,12 +85,14 @@ class Handle:
         "_backoff",
         "_clock",
         "_cut",
+        "_early_close",
         "_failing_since",
         "_failures",
         "_fence",
         "_gate",
         "_give_up_after",
         "_hold",
+        "_leftovers",
         "_on_change",
         "_on_give_up",
         "_on_gone",
@@ -98,6 +103,7 @@ class Handle:
         "_short_lived",
         "_task",
         "_timer",
+        "_watched",
         "checkpoints",
         "condition",
         "detail",
@@ -120,6 +126,8 @@ class Handle:
         clock: Clock,
         backoff: Backoff,
         checkpoints: CheckpointStore,
+        early_close: EarlyClose,
+        leftovers: Leftovers,
         give_up_after: int,
         on_change: Callable[[Handle], None],
         on_give_up: Callable[[Handle], None],
@@ -142,6 +150,8 @@ class Handle:
         self._clock = clock
         self._backoff = backoff
         self.checkpoints = checkpoints
+        self._early_close = early_close
+        self._leftovers = leftovers
         self._give_up_after = give_up_after
         self._on_change = on_change
         self._on_give_up = on_give_up
@@ -156,6 +166,7 @@ class Handle:
         self._short_lived = 0
         self._hold: Hold | None = None
         self._task: asyncio.Task[None] | None = None
+        self._watched: WatchedRun | None = None
         self._opened_at: float | None = None
         self._cut = False
         # Whether the handler exceeded the close timeout, delaying the next holder.
@@ -200,6 +211,8 @@ class Handle:
 
     def report(self, condition: Condition, detail: str) -> None:
         """Set the condition that the handler reports. It is ignored once the handle is closing."""
+        if condition is Condition.OPEN and self._watched is not None:
+            self._watched.ready()
         if condition is Condition.OPEN and self._remark:
             detail = f"{detail}; {self._remark}" if detail else self._remark
         if self.stage is HandleStage.LIVE:
@@ -233,9 +246,12 @@ class Handle:
         """
         self._hold = hold
         is_assigned = False
+        is_watched = not is_guarded(kind) or bool(guarded_ports(kind))
         try:
             # Checked on every iteration, because a handler may swallow the cancellation and return.
             while self.stage is HandleStage.LIVE:
+                if is_watched:
+                    await self._early_close.until_renewed()
                 await self._enter()
                 # Register before checking the lease, so that the handle is force-closed if it expires in between.
                 self._fence.opened(self.token, hold.incarnation, guarded=is_guarded(kind))
@@ -253,7 +269,7 @@ class Handle:
                             is_assigned = True
                             if not self.valid:
                                 return
-                        await kind.run(hold)
+                        await (self._run_watched(kind, hold, close_timeout_s) if is_watched else kind.run(hold))
                     except BaseException as error:
                         if not self._is_of_handler(error):
                             raise
@@ -283,7 +299,11 @@ class Handle:
         if self._task is None:
             return
         left_s = close_timeout_s - await self._finish_callback(CALLBACK_PART * close_timeout_s)
-        if self._task is not None and not self._cut:
+        if self._watched is not None:
+            self._watched.released()
+        # A second cancellation would interrupt the graceful close.
+        is_cancelled = self._cut or (self._watched is not None and self._watched.is_cancelled)
+        if self._task is not None and not is_cancelled:
             self._task.cancel()
         if await self._ended_within(left_s):
             return
@@ -328,6 +348,22 @@ class Handle:
             )
         return min(self._clock.now() - begun, timeout_s)
 
+    async def _run_watched(self, kind: Kind, hold: Hold, close_timeout_s: float) -> None:
+        self._watched = WatchedRun(
+            kind,
+            hold,
+            self._fields(),
+            fence=self._fence,
+            clock=self._clock,
+            early_close=self._early_close,
+            leftovers=self._leftovers,
+            close_timeout_s=close_timeout_s,
+        )
+        try:
+            await self._watched.run()
+        finally:
+            self._watched = None
+
     async def _enter(self) -> None:
         """Wait until the group's budget lets the handler connect, and report a long wait."""
         if self._gate is None:
@@ -362,6 +398,8 @@ class Handle:
         match error:
             case asyncio.CancelledError():
                 return self._failed("an operation awaited by the handler was cancelled", error)
+            case ClosedEarly():
+                return self._closed_early()
             case Fenced():
                 return self._backoff.next_s()
             case Permanent() | ConfigurationError():
@@ -450,6 +488,16 @@ class Handle:
             condition = Condition.OPENING if self.condition is Condition.OPEN else self.condition
             self._set_condition(condition, f"reconnecting: {why}", next_try_ms)
         return delay
+
+    def _closed_early(self) -> float:
+        """Return the delay before restarting a handler that was cancelled because of the lease. It has not failed."""
+        if self._was_stable():
+            self._backoff.reset()
+            self._failures = self._short_lived = 0
+            self.errors = None
+        if self.stage is HandleStage.LIVE and self.condition is Condition.OPEN:
+            self._set_condition(Condition.OPENING, "closed because the lease was about to expire")
+        return 0.0
 
     def _works_again(self, error: BaseException) -> asyncio.Future[None] | None:
         """Return a future that completes when the third party recovers, or None if that doesn't apply to *error*."""

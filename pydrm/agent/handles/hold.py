@@ -478,7 +478,8 @@ class Hold:
 
         The socket is shut down from a separate thread, even if the application's event loop is blocked. The handler
         must still close its own sockets. A closed socket is assumed to be disconnected, so if a library holds a
-        duplicate of its file descriptor, close that too before awaiting anything else.
+        duplicate of its file descriptor, close that too before awaiting anything else. On Linux, the connection stays
+        guarded after `ssl.SSLContext.wrap_socket`. This method may be called from any thread.
 
         Args:
             shared: Whether several holds on this node use *sock*. If so, it is shut down when the node's lease expires,

@@ -99,6 +99,10 @@ class Fence:
             for sock in handles.get(token, ()):
                 shut(sock)
 
+    def has_socket(self, token: int) -> bool:
+        """Return whether the handle has a guarded socket of its own that isn't closed."""
+        return any(sock.fileno() != -1 for handles in self.incarnations().values() for sock in handles.get(token, ()))
+
     def _of(self, incarnation: int) -> dict[int, tuple[Sock, ...]]:
         if incarnation not in self._handles:
             for older in [number for number, handles in self._handles.items() if not handles.keys() - {SHARED}]:
@@ -147,6 +151,8 @@ def shut(sock: Sock) -> bool:
 
 def cuttable(sock: Sock) -> Sock:
     """Return *sock*, or a substitute that `shut` can operate on."""
+    if isinstance(sock, socket.socket):
+        return _Detachable(sock)
     # uvloop's transports give a `PseudoSocket`: its `shutdown` raises TypeError, and it does not notice when the
     # transport closes the descriptor.
     return _Numbered(sock.fileno()) if type(sock).__module__.partition(".")[0] == "uvloop" else sock
@@ -188,6 +194,34 @@ class _Numbered:
                 sock.shutdown(how)
             finally:
                 sock.detach()
+
+
+class _Detachable(_Numbered):
+    """A socket object, or its descriptor once another object has taken that over, as `SSLContext.wrap_socket` does."""
+
+    __slots__ = ("_sock",)
+
+    def __init__(self, sock: socket.socket) -> None:
+        super().__init__(sock.fileno())
+        self._sock = sock
+        # On a system whose sockets have no inode, a reused number would be mistaken for this socket.
+        if self._inode is not None and not self._inode[1]:
+            self._inode = None
+
+    def fileno(self) -> int:
+        # The object comes first because it needs no system call, and a lease may end with thousands of sockets.
+        number = self._sock.fileno()
+        return number if number != -1 else super().fileno()
+
+    def shutdown(self, how: int, /) -> None:
+        try:
+            # `SSLSocket.shutdown` first turns TLS off, so another thread could send plain text in between.
+            socket.socket.shutdown(self._sock, how)
+        except OSError:
+            if self._sock.fileno() != -1:
+                raise
+            if self._inode is not None:
+                super().shutdown(how)
 
 
 def _inode(number: int) -> tuple[int, int] | None:

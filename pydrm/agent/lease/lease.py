@@ -54,6 +54,9 @@ _SLACK_MAX_S = 0.1
 # A node waits for a heartbeat only if its last renewal was applied within this fraction of the ttl.
 _QUICK = 1 / 40
 _JOIN_AGAIN_S = 0.2
+# A renewal may be this late without any handler being cancelled. That covers the slack, an election (0.6 s at most,
+# unless the vote is split) and the commit.
+_LATE_S = 0.95
 
 
 def margin_s(ttl_s: float) -> float:
@@ -66,6 +69,13 @@ def margin_s(ttl_s: float) -> float:
     return max(0.15 * ttl_s, 0.3)
 
 
+def notice_s(ttl_s: float) -> float:
+    """Return how long before the lease expires unguarded handlers are cancelled; see `EarlyClose`."""
+    notice = min(ttl_s / 3, ttl_s - margin_s(ttl_s) - ttl_s / _RENEWALS_PER_TTL - _LATE_S)
+    # A handler that is cancelled at the deadline has half the margin, so less than that gains nothing.
+    return notice if notice > margin_s(ttl_s) / 2 else 0.0
+
+
 class Lease:
     """
     This node's lease. Written by the engine's thread and read from any thread.
@@ -75,6 +85,8 @@ class Lease:
         deadline: When the lease expires, in seconds on the node's clock.
         length_s: How long the latest renewal is valid on this node.
         margin_s: How much earlier the lease expires on this node than for the cluster.
+        close_at: When unguarded handlers are cancelled, unless the lease is renewed first.
+        close_s: How long they then have to close without being interrupted.
         cut_at: When `Watchdog` last force-closed connections because the lease had expired. Written by its threads.
     """
 
@@ -83,6 +95,7 @@ class Lease:
         self.deadline = float("-inf")
         self.length_s = 0.0
         self.margin_s = margin_s(0.0)
+        self.close_at = self.close_s = math.inf
         self.cut_at = float("-inf")
 
     def valid(self, now: float) -> bool:
@@ -107,6 +120,11 @@ class Step(enum.Enum):
 def _deadline(recorded: float, ttl_s: float) -> float:
     """Return the local expiry time of a lease whose renewal was created at *recorded*."""
     return recorded + ttl_s - margin_s(ttl_s)
+
+
+def _close_at(recorded: float, ttl_s: float) -> float:
+    notice = notice_s(ttl_s)
+    return _deadline(recorded, ttl_s) - notice if notice else math.inf
 
 
 class _Renewal(msgspec.Struct):
@@ -182,6 +200,7 @@ class LeaseKeeper:
         self._renewed_at = now - ahead_s
         self._renewals[self._count] = _Renewal(now, ttl_ms / 1000)
         self._lease.deadline = min(self._lease.deadline, _deadline(now, ttl_ms / 1000))  # rule 5
+        self._lease.close_at = min(self._lease.close_at, _close_at(now, ttl_ms / 1000))
         return Renew(self._node, self._lease.incarnation, self._count, ttl_ms)
 
     @property
@@ -297,6 +316,9 @@ class LeaseKeeper:
         self._ttl_s = ttl_s
         self._lease.margin_s = margin_s(ttl_s)
         self._lease.length_s = ttl_s - margin_s(ttl_s)
+        self._lease.close_s = notice_s(ttl_s) or margin_s(ttl_s) / 2
+        close_at = (_close_at(renewal.recorded, renewal.ttl_s) for renewal in self._renewals.values())
+        self._lease.close_at = min([_close_at(recorded, ttl_s), *close_at])
         sent = (_deadline(renewal.recorded, renewal.ttl_s) for renewal in self._renewals.values())
         self._lease.deadline = min([_deadline(recorded, ttl_s), *sent])  # rule 5
 

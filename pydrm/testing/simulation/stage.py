@@ -114,7 +114,8 @@ class Stage:
 
     def _set_up_held(self, manager: ResourceManager, host: SimHost) -> None:
         held = held_by(host, self.third_party, host.random, host.clock)
-        manager.handler("held", held)
+        # An unguarded handler is closed early, which could hide a lease that ends too late. So half the runs guard it.
+        manager.handler("held", held, guarded=self.seed % 2 == 1)
         if not self.nodes[host.name].lacks_kind:
             manager.handler("rare", held)
         manager._built_in.webhook.use(lambda: SimPoster(self.receiver, host, self.third_party))

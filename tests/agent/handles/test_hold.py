@@ -147,7 +147,7 @@ def test_a_handler_that_reconnects_for_years_does_not_pile_up_closed_sockets() -
     with last, theirs:
         scene.hold.guard(last)
 
-        assert scene.fence.incarnations() == {3: {7: (last,)}}
+        assert [sock.fileno() for sock in scene.fence.incarnations()[3][7]] == [last.fileno()]
 
 
 def test_a_handler_says_how_its_resource_is() -> None:

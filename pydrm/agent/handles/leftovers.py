@@ -1,0 +1,142 @@
+"""
+Finds the tasks and `asyncio.to_thread` calls that a handler started and that are still running after it has exited.
+
+They inherit the handler's context, in which `CURRENT_RUN` names its run. Plain threads and `run_in_executor` calls
+don't, so they can't be found. Leftovers are reported and never cancelled, because a handler may also have started a
+task of the application, such as that of a connection pool.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import gc
+import sys
+from collections.abc import Iterator
+from concurrent.futures import thread as executor
+from functools import partial
+from types import FrameType
+from typing import Any
+
+from pydrm.agent.handles.run import CURRENT_RUN, Run
+from pydrm.system.clock import Clock
+from pydrm.system.log import event, get_logger
+from pydrm.text.doc_pages import see
+
+logger = get_logger("pydrm.agent.handle")
+
+# A task that was cancelled but not awaited has this long to finish. A stopping node waits less.
+GRACE_S = 1.0
+_GRACE_AT_STOP_S = 0.25
+_SCAN_S = 0.02
+_NAMED_MAX = 5
+
+
+class Leftovers:
+    """Checks the runs that have ended. A scan visits every task of the event loop, so runs share their scans."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._due_at: dict[Run, float] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._next_scan: asyncio.Future[dict[Run, list[str]]] | None = None
+
+    def ended(self, run: Run) -> None:
+        """Warn soon if *run* has left something running."""
+        self._due_at[run] = self._clock.now() + GRACE_S
+        if self._timer is None:
+            self._check_later()
+
+    async def until_gone(self, run: Run, timeout_s: float) -> None:
+        """Wait until *run* has nothing left running, for at most *timeout_s*."""
+        deadline = self._clock.now() + timeout_s
+        while self._clock.now() < deadline:
+            if self._next_scan is None:
+                loop = asyncio.get_running_loop()
+                self._next_scan = loop.create_future()
+                loop.call_later(_SCAN_S, self._scan_for_waiters, context=contextvars.Context())
+            if run not in await asyncio.shield(self._next_scan):
+                return
+
+    async def close(self) -> None:
+        """Check the remaining runs now, because the event loop may be about to stop."""
+        if self._due_at and not self._due_at.keys().isdisjoint(_scan()):
+            await self._clock.sleep(_GRACE_AT_STOP_S)
+            self._report(list(self._due_at))
+        self._due_at.clear()
+
+    def _check_later(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(GRACE_S, self._check, context=contextvars.Context())
+
+    def _check(self) -> None:
+        self._timer = None
+        now = self._clock.now()
+        self._report([run for run, due_at in self._due_at.items() if due_at <= now])
+        if self._due_at:
+            self._check_later()
+
+    def _report(self, runs: list[Run]) -> None:
+        found = _scan() if runs else {}
+        for run in runs:
+            del self._due_at[run]
+            if names := sorted(found.get(run, ())):
+                logger.warning(
+                    "the handler has exited but left %s running, which may still use the resource beside its next "
+                    "holder; %s",
+                    ", ".join(names[:_NAMED_MAX]) + (f" and {more} more" if (more := len(names[_NAMED_MAX:])) else ""),
+                    see("wrap-an-sdk"),
+                    extra=event("resource.left_running", run.fields),
+                )
+
+    def _scan_for_waiters(self) -> None:
+        waiters, self._next_scan = self._next_scan, None
+        assert waiters is not None
+        waiters.set_result(_scan())
+
+
+def _scan() -> dict[Run, list[str]]:
+    """Return what is still running, by the ended run that started it."""
+    found: dict[Run, list[str]] = {}
+    for task in asyncio.all_tasks():
+        if (run := _ended_run(_context_of(task))) is not None:
+            coroutine = task.get_coro()
+            frame = getattr(coroutine, "cr_frame", None)
+            # A call such as `hold.may_request` may start one of pydrm's own tasks.
+            if frame is None or not str(frame.f_globals.get("__name__")).startswith("pydrm."):
+                found.setdefault(run, []).append(f"the task {_name(coroutine)}")
+    for call in _executor_calls():
+        # `to_thread` submits `partial(context.run, function, ...)`.
+        if (run := _ended_run(getattr(call.func, "__self__", None))) is not None and call.args:
+            found.setdefault(run, []).append(f"the to_thread call {_name(call.args[0])}")
+    return found
+
+
+def _ended_run(context: object) -> Run | None:
+    run = context.get(CURRENT_RUN) if isinstance(context, contextvars.Context) else None
+    return run if run is not None and run.hold is None else None
+
+
+def _context_of(task: asyncio.Task[Any]) -> object:
+    if get_context := getattr(task, "get_context", None):
+        return get_context()
+    # Python 3.11 has no accessor.
+    return next((one for one in gc.get_referents(task) if isinstance(one, contextvars.Context)), None)
+
+
+def _executor_calls() -> Iterator[partial[Any]]:
+    """Yield the partial objects that thread pools are running. There is no public way to list them."""
+    for top in sys._current_frames().values():
+        frame: FrameType | None = top
+        while frame is not None:
+            if frame.f_globals is vars(executor) and frame.f_code.co_qualname == "_WorkItem.run":
+                item = frame.f_locals.get("self")
+                # Python 3.14 replaced `fn` with the tuple `task`.
+                call = getattr(item, "fn", None) or getattr(item, "task", (None,))[0]
+                if isinstance(call, partial):
+                    yield call
+            frame = frame.f_back
+
+
+def _name(code: object) -> str:
+    """Return the name of a function or coroutine. Its `repr` could contain secrets."""
+    return str(getattr(code, "__qualname__", type(code).__qualname__))
