@@ -7,6 +7,8 @@ from __future__ import annotations
 import gc
 import os
 import socket
+import ssl
+import sys
 import threading
 from collections.abc import Iterator
 
@@ -226,3 +228,29 @@ def test_a_socket_of_uvloop_is_cut_also_where_no_descriptor_is_left(
 
     assert theirs.recv(100) == b""
     assert ours.fileno() >= 0
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs sockets that have an inode")
+def test_a_socket_stays_guarded_after_tls_has_taken_its_descriptor(pair: tuple[socket.socket, socket.socket]):
+    ours, theirs = pair
+    fence = fence_with(7, ours)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+
+    with context.wrap_socket(ours, server_hostname="localhost", do_handshake_on_connect=False):
+        fence.cut(7)
+
+        assert theirs.recv(100) == b""
+
+
+def test_a_connection_that_reuses_the_descriptor_of_a_closed_socket_is_not_cut(
+    pair: tuple[socket.socket, socket.socket],
+):
+    ours, theirs = pair
+    guarded = socket.socket()
+    fence = fence_with(7, guarded)
+
+    with socket.socket(fileno=os.dup2(ours.fileno(), guarded.detach())) as other:
+        fence.cut(7)
+        other.send(b"still open")
+
+        assert theirs.recv(100) == b"still open"

@@ -1,0 +1,252 @@
+"""`guard_ports`, judged by the server's end of real connections, on asyncio and uvloop."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+import socket
+import ssl
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+import uvloop
+
+from pydrm import ConfigurationError, Fenced, Hold, Resource, ResourceManager
+from pydrm.agent.handles import guard_ports
+from pydrm.agent.handles.kind import guarded_ports
+from pydrm.agent.handles.secret_policy import Guarded, SecretPolicy
+from pydrm.handlers.custom import kind_of
+from pydrm.system.clock import SystemClock
+from pydrm.testing.held import Held
+from tests.handlers.self_signed import SelfSigned
+from tests.waiting import until
+
+Play = Callable[[Callable[[], Awaitable[None]]], None]
+
+
+@pytest.fixture(params=[asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+def play(request: pytest.FixtureRequest) -> Play:
+    def run(scene: Any) -> None:
+        with asyncio.Runner(loop_factory=request.param) as runner:
+            runner.run(scene())
+
+    return run
+
+
+class Server:
+    """Counts its connections, and never responds."""
+
+    port = accepted = ended = 0
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.accepted += 1
+        with contextlib.closing(writer), contextlib.suppress(OSError):
+            await reader.read()
+        self.ended += 1
+
+
+@contextlib.asynccontextmanager
+async def serving(tls: ssl.SSLContext | None = None) -> AsyncIterator[Server]:
+    server = Server()
+    with contextlib.closing(await asyncio.start_server(server.serve, "127.0.0.1", 0, ssl=tls)) as listening:
+        server.port = listening.sockets[0].getsockname()[1]
+        yield server
+
+
+def hold_with(handler: object, *ports: int) -> Held:
+    kind = kind_of("sdk", handler, clock=SystemClock(), random=random.Random(7), guarded=True, guard_ports=ports)
+    return Held(kind, Resource("r1", kind="sdk"))
+
+
+async def by_streams(port: int, tls: ssl.SSLContext) -> None:
+    reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=tls, local_addr=("127.0.0.1", 0))
+    with contextlib.closing(writer):
+        await reader.read()
+
+
+async def by_aiohttp(port: int, tls: ssl.SSLContext) -> None:
+    async with aiohttp.ClientSession() as session:
+        await session.post(f"https://127.0.0.1:{port}", ssl=tls)
+
+
+async def by_a_thread_that_wraps_its_socket(port: int, tls: ssl.SSLContext) -> None:
+    def read() -> None:
+        with tls.wrap_socket(socket.create_connection(("127.0.0.1", port), 60), server_hostname="127.0.0.1") as sock:
+            sock.recv(1)
+
+    await asyncio.to_thread(read)
+
+
+async def by_a_thread_that_connects_a_tls_socket(port: int, tls: ssl.SSLContext) -> None:
+    def read() -> None:
+        with tls.wrap_socket(socket.socket(), server_hostname="127.0.0.1") as sock:
+            sock.settimeout(60)
+            sock.connect_ex(("127.0.0.1", port))
+            sock.recv(1)
+
+    await asyncio.to_thread(read)
+
+
+@pytest.mark.parametrize(
+    "connect", [by_streams, by_aiohttp, by_a_thread_that_wraps_its_socket, by_a_thread_that_connects_a_tls_socket]
+)
+def test_a_connection_that_the_handler_leaves_open_ends_with_the_hold(play: Play, connect: Any, tmp_path: Path):
+    certificate = SelfSigned(tmp_path / "server")
+    tls = ssl.create_default_context(cafile=certificate.certificate)
+
+    async def scene() -> None:
+        tasks = []
+
+        async def handler(hold: Hold) -> None:
+            tasks.append(asyncio.create_task(connect(server.port, tls)))
+            await until(lambda: server.accepted)
+            hold.ready()
+            await asyncio.Event().wait()
+
+        async with serving(certificate.context()) as server:
+            held = hold_with(handler, server.port)
+            await held.until_open()
+            assert (held.fence.is_guarded(7), server.ended) == (True, 0)
+
+            await held.release()
+
+            await until(lambda: server.ended and tasks[0].done())
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    play(scene)
+
+
+def test_other_ports_and_other_code_are_left_alone_and_a_leftover_task_cannot_reconnect(play: Play):
+    async def scene() -> None:
+        writers, tasks, ended = [], [], asyncio.Event()
+
+        async def connect(server: Server) -> None:
+            writers.append((await asyncio.open_connection("127.0.0.1", server.port))[1])
+
+        async def reconnect() -> None:
+            await ended.wait()
+            await connect(database)
+            await connect(feed)
+
+        async def handler(hold: Hold) -> None:
+            await connect(feed)
+            await connect(database)
+            tasks.append(asyncio.create_task(reconnect()))
+            hold.ready()
+            await asyncio.Event().wait()
+
+        async with serving() as feed, serving() as database:
+            held = hold_with(handler, feed.port)
+            await held.until_open()
+            await connect(feed)
+
+            await held.end_lease()
+            ended.set()
+
+            with pytest.raises(Fenced, match=rf"port {feed.port}.*'r1'"):
+                await tasks[0]
+            await until(lambda: feed.ended and database.accepted == 2)
+            assert (feed.accepted, feed.ended, database.ended) == (2, 1, 0)
+            for writer in writers:
+                writer.close()
+            await until(lambda: feed.ended == database.ended == 2)
+
+    play(scene)
+
+
+def test_a_refused_connection_raises_the_usual_error(play: Play):
+    async def scene() -> None:
+        async def handler(hold: Hold) -> None:
+            await asyncio.open_connection(*unused.getsockname())
+
+        with socket.socket() as unused:
+            unused.bind(("127.0.0.1", 0))
+            held = hold_with(handler, unused.getsockname()[1])
+            await until(lambda: held.told)
+            await held.release()
+        assert held.told[0][1].startswith("ConnectionRefusedError")
+
+    play(scene)
+
+
+def test_a_handler_that_is_ready_without_a_guarded_socket_counts_as_unguarded(caplog: pytest.LogCaptureFixture):
+    async def scene() -> None:
+        class Hooks:
+            async def open(self, hold: Hold) -> None:
+                address = ("127.0.0.1", server.port)
+                self.sock = await asyncio.get_running_loop().run_in_executor(None, socket.create_connection, address)
+
+            def close(self, hold: Hold) -> None:
+                self.sock.close()
+
+        async with serving() as server:
+            held = hold_with(Hooks, server.port)
+            await held.until_open()
+            assert not held.fence.is_guarded(7)
+
+            held.lease.close_at = 0.0
+
+            await until(lambda: server.ended)
+            await held.release()
+
+    asyncio.run(scene())
+
+    assert [record.event_name for record in caplog.records] == ["resource.unguarded", "node.closing_early"]
+
+
+def test_an_unknown_event_loop_is_rejected(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(asyncio, "get_running_loop", asyncio.AbstractEventLoop)
+
+    with pytest.raises(ConfigurationError, match="asyncio and uvloop"):
+        guard_ports.install()
+
+
+@pytest.mark.parametrize("ports", [443, "443", ["443"], [0], [65_536], [True], None])
+def test_invalid_ports_are_rejected(ports: Any):
+    async def handler(hold: Hold) -> None: ...
+
+    with pytest.raises(ConfigurationError, match=r"guard_ports.*such as \[443\]"):
+        ResourceManager(cluster="orders", node="a").handler("sdk", handler, guard_ports=ports)
+
+
+def test_a_kind_object_lists_its_ports_in_an_attribute():
+    class Kind:
+        guard_ports = (443,)
+
+        def validate(self, resource: Resource) -> None: ...
+        async def run(self, hold: Hold) -> None: ...
+
+    assert guarded_ports(Guarded(Kind(), SecretPolicy())) == {443}
+    with pytest.raises(ConfigurationError, match="attribute"):
+        ResourceManager(cluster="orders", node="a").handler("sdk", Kind, guard_ports=[443])
+
+
+WITHOUT_THE_OPTION = """
+import asyncio, socket, pydrm, uvloop
+
+async def main():
+    drm, opened = pydrm.ResourceManager(cluster="orders", node="a", bind="127.0.0.1:0"), asyncio.Event()
+
+    @drm.handler("sdk")
+    async def sdk(hold):
+        opened.set()
+        await asyncio.Event().wait()
+
+    async with drm:
+        await drm.add(pydrm.Resource("r1", kind="sdk"))
+        await opened.wait()
+        assert not {"connect", "connect_ex"} & vars(socket.socket).keys()
+        assert "create_connection" not in vars(asyncio.get_running_loop())
+
+uvloop.run(main())
+"""
+
+
+def test_nothing_is_patched_without_the_option():
+    subprocess.run([sys.executable, "-c", WITHOUT_THE_OPTION], check=True, timeout=120, cwd=Path(__file__).parents[3])

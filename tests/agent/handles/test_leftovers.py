@@ -1,0 +1,89 @@
+"""What a handler leaves running is reported."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+
+import pytest
+
+from pydrm import Hold
+from pydrm.agent.handles import leftovers
+from tests.agent.stage import Actor, Company, play, until
+
+
+def reports(caplog: pytest.LogCaptureFixture) -> dict[str, str]:
+    records = [record for record in caplog.records if getattr(record, "event_name", "") == "resource.left_running"]
+    return {record.resource: record.getMessage() for record in records}
+
+
+async def read_feed() -> None:
+    try:
+        await asyncio.Event().wait()
+    finally:
+        await asyncio.sleep(0.1)
+
+
+@pytest.mark.parametrize("stops", [False, True], ids=["removed", "node stops"])
+def test_only_tasks_and_threads_that_outlive_their_handler_are_reported(stops: bool, caplog: pytest.LogCaptureFixture):
+    started, finish = threading.Event(), threading.Event()
+    tasks: list[asyncio.Task[None]] = []
+
+    def listen(password: str) -> None:
+        started.set()
+        finish.wait(60)
+
+    async def handler(hold: Hold) -> None:
+        hold.ready()
+        if hold.resource.id == "thread":
+            await asyncio.to_thread(listen, "hunter2")
+        tasks.append(task := asyncio.create_task(read_feed()))
+        try:
+            await asyncio.Event().wait()
+        finally:
+            if hold.resource.id == "tidy":
+                task.cancel()
+
+    async def scene() -> None:
+        company, actor = Company(), Actor()
+        actor.script = handler
+        node = company.add_node("a", actor)
+        company.add("task", "thread", "tidy")
+        await until(lambda: company.is_open("task", "thread", "tidy"))
+        assert started.wait(60)
+        try:
+            if stops:
+                await node.agent.close()
+            else:
+                company.add("still held")
+                company.remove("task", "thread", "tidy")
+                await asyncio.sleep(5)
+        finally:
+            finish.set()
+        assert not tasks[0].done()
+
+    play(scene)
+
+    assert reports(caplog).keys() == {"task", "thread"}
+    assert "left the task read_feed running" in reports(caplog)["task"]
+    assert "the to_thread call " in reports(caplog)["thread"]
+    assert ".listen running" in reports(caplog)["thread"]
+    assert "hunter2" not in caplog.text
+
+
+def test_many_handlers_share_a_scan(monkeypatch: pytest.MonkeyPatch):
+    scans, scan = [], leftovers._scan
+    monkeypatch.setattr(leftovers, "_scan", lambda: scans.append(1) or scan())
+    ids = [f"r{number}" for number in range(200)]
+
+    async def scene() -> None:
+        company = Company()
+        company.add_node("a")
+        company.add(*ids)
+        await until(lambda: company.is_open(*ids))
+        company.remove(*ids)
+        await asyncio.sleep(5)
+
+    play(scene)
+
+    assert 1 <= len(scans) <= 2
