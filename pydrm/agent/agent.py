@@ -22,9 +22,11 @@ from pydrm.agent.handles.handle import CUT_TIMEOUT_S, Handle
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.hooks import HoldHooks
 from pydrm.agent.handles.kind import Kinds
+from pydrm.agent.handles.leftovers import Leftovers
 from pydrm.agent.handles.reconcile import ActionType, Desired, HandleStage, desired, reconcile
 from pydrm.agent.handles.secret_policy import Guarded, SecretPolicy
 from pydrm.agent.handles.services import LedgerAccess
+from pydrm.agent.lease.early_close import EarlyClose
 from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
 from pydrm.agent.move_log import MoveLog
@@ -151,6 +153,8 @@ class Agent:
             quarantine_s=quarantine_s,
         )
         self._reopening = Reopening()
+        self._early_close = EarlyClose(lease, clock)
+        self._leftovers = Leftovers(clock)
         self._stability = Stability(cluster, clock)
         self._self_check = SelfCheck(
             node,
@@ -319,6 +323,7 @@ class Agent:
             await self._clock.sleep(POLL_S)
         if self._lease.valid(self._clock.now()):
             await self._checkpoints.flush()
+        await self._leftovers.close()
         return self.handle_count
 
     # --- one assignment ----------------------------------------------------------------------------------------------
@@ -446,6 +451,8 @@ class Agent:
             on_open=self._on_open,
             on_gone=self._on_gone,
             gate=gate,
+            early_close=self._early_close,
+            leftovers=self._leftovers,
             remark=self._kinds.remark_on(resource),
         )
         hold = Hold(

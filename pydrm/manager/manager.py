@@ -338,10 +338,14 @@ class ResourceManager:
     @overload
     def handler(self, kind: H) -> H: ...
     @overload
-    def handler(self, kind: str, *, guarded: bool = False) -> Callable[[H], H]: ...
+    def handler(self, kind: str, *, guarded: bool = False, guard_ports: Iterable[int] = ()) -> Callable[[H], H]: ...
     @overload
-    def handler(self, kind: str, handler: object, *, guarded: bool = False) -> object: ...
-    def handler(self, kind: Any, handler: object = None, *, guarded: bool = False) -> object:
+    def handler(
+        self, kind: str, handler: object, *, guarded: bool = False, guard_ports: Iterable[int] = ()
+    ) -> object: ...
+    def handler(
+        self, kind: Any, handler: object = None, *, guarded: bool = False, guard_ports: Iterable[int] = ()
+    ) -> object:
         """
         Register the handler for resources of *kind*: an async function, or a class or object with hooks.
 
@@ -352,15 +356,19 @@ class ResourceManager:
             guarded: Declare that the handler only reaches third parties through sockets that it passes to `hold.guard`.
                 When the lease expires, force-closing these sockets is then enough. If any other handler keeps running
                 at that point, the process exits.
+            guard_ports: Pass every connection that the handler, its tasks or its `asyncio.to_thread` calls make to one
+                of these ports to `hold.guard`. This wraps `socket.socket.connect`, and doesn't imply *guarded*.
 
         Raises:
-            ConfigurationError: *handler* isn't a valid handler, or *kind* already has one.
+            ConfigurationError: *handler* isn't a valid handler, *kind* already has one, or a port is invalid.
         """
         if callable(kind) and handler is None:
-            return self.handler(_own_name(kind), kind, guarded=guarded)
+            return self.handler(_own_name(kind), kind, guarded=guarded, guard_ports=guard_ports)
         if handler is None:
-            return lambda decorated: self.handler(kind, decorated, guarded=guarded)
-        made = kind_of(kind, handler, clock=self._clock, random=self._host.random, guarded=guarded)
+            return lambda decorated: self.handler(kind, decorated, guarded=guarded, guard_ports=guard_ports)
+        made = kind_of(
+            kind, handler, clock=self._clock, random=self._host.random, guarded=guarded, guard_ports=guard_ports
+        )
         self._kinds.register(kind, made)
         return handler
 

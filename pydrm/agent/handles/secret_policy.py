@@ -17,7 +17,7 @@ from pathlib import Path
 import msgspec
 
 from pydrm.agent.handles.hold import Hold
-from pydrm.agent.handles.kind import Kind, is_guarded
+from pydrm.agent.handles.kind import Kind, guarded_ports, is_guarded
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Temporary
 from pydrm.system.private_files import private_problem
@@ -84,6 +84,7 @@ class Guarded:
         self._kind = kind
         self._readable = readable
         self.only_guarded_sockets = is_guarded(kind)
+        self.guard_ports = guarded_ports(kind)
 
     def validate(self, resource: Resource) -> None:
         self._kind.validate(resource)
