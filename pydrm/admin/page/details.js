@@ -82,6 +82,7 @@ function actions(row) {
     element("button", { "data-action": name, onclick: () => run(row), ...attributes }, name);
   return [
     PARKED.includes(row.state) ? button("Resume", resume) : button("Pause", pause),
+    ...(row.state === "failed" ? [button("Resume", resume)] : []),
     button("Reconnect", reconnect, { disabled: row.state !== "open" }),
     button("Release by force", release, { disabled: !row.holder, class: "danger" }),
     element("button", { "data-action": "Close", onclick: () => part("details").close() }, "Close"),

@@ -1,8 +1,10 @@
-"""Commands that act on an open connection: `reconnect`, `send`, `release`, and `audit`, which lists forced releases."""
+"""Commands that act on a connection: `checkpoint`, `reconnect`, `send`, `release`, and `audit` of forced releases."""
 
 from __future__ import annotations
 
 import argparse
+import base64
+import json
 import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -14,6 +16,57 @@ from pydrm.cli.options import add_client_options
 from pydrm.cli.output.results import print_json
 from pydrm.cli.output.tables import print_table
 from pydrm.text.parsing import as_utf8
+
+
+def configure_checkpoint(parser: argparse.ArgumentParser) -> None:
+    parser.description = (
+        "Show the checkpoint of a resource as JSON. --set and --clear are safe while the resource is held: it is "
+        "closed, and reopened from the new position."
+    )
+    parser.add_argument("id", metavar="ID")
+    change = parser.add_mutually_exclusive_group()
+    change.add_argument("--set", metavar="VALUE", help="a JSON value, or else a string")
+    change.add_argument("--clear", action="store_true", help="reopen the resource without a checkpoint")
+    add_client_options(parser)
+
+
+def run_checkpoint(arguments: argparse.Namespace) -> Exit:
+    client, id = client_of(arguments), arguments.id
+    if arguments.set is None and not arguments.clear:
+        _show_checkpoint(arguments, client.get_checkpoint(id))
+        return Exit.OK
+    value = None if arguments.clear else _checkpoint_of(arguments.set)
+    client.set_checkpoint(id, value)
+    if arguments.json:
+        print_json({"cleared" if value is None else "set": id})
+    elif value is None:
+        print(f"cleared the checkpoint of {id}")
+    else:
+        print(f"set the checkpoint of {id} to {json.dumps(value)}")
+    return Exit.OK
+
+
+def _show_checkpoint(arguments: argparse.Namespace, value: object) -> None:
+    encoded = base64.b64encode(value).decode() if isinstance(value, bytes) else None
+    if arguments.json:
+        print_json({"id": arguments.id, "value": value} if encoded is None else {"id": arguments.id, "base64": encoded})
+    elif value is None:
+        print(f"{arguments.id} has no checkpoint")
+    else:
+        # ASCII only, because the value may come from a third party.
+        print(json.dumps(value) if encoded is None else f"bytes in base64: {encoded}")
+
+
+def _checkpoint_of(text: str) -> Any:
+    """Parse *text* as JSON. A cursor such as abc or 1700.10, which JSON would reject or alter, stays a string."""
+    is_json = text.lstrip().startswith(("{", "[", '"'))
+    try:
+        value = json.loads(text)
+        return value if is_json or json.dumps(value, allow_nan=False) == text else text
+    except (ValueError, RecursionError) as error:
+        if is_json:
+            raise Failed(f"--set: not valid JSON: {error}", exit=Exit.INVALID) from error
+        return text
 
 
 def configure_reconnect(parser: argparse.ArgumentParser) -> None:

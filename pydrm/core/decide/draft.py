@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from pydrm.core.decide.handoff import Context, Trigger, after
+from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.changes import (
     AssignmentChanged,
     AssignmentDropped,
@@ -48,6 +49,9 @@ class Draft:
         """Allocate a new fencing token, ticket or revision."""
         self._next_number += 1
         return self._next_number - 1
+
+    def in_force(self, protocol: int) -> bool:
+        return in_force(self._state.settings, protocol)
 
     def assignment(self, key: AssignmentKey) -> Assignment | None:
         return self._assignments[key] if key in self._assignments else self._state.assignments.get(key)

@@ -9,14 +9,15 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from pydrm.core.commands.handles import HandleRef, HandleReport, RaiseWatermark, Release, Report, SaveCheckpoints
-from pydrm.core.commands.resources import Place
+from pydrm.core.commands.resources import Place, SetCheckpoint
 from pydrm.core.decide.decision import Decision, current, refused
 from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.handoff import Trigger
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Cause, WatermarkRaised
-from pydrm.core.state.records.assignments import AssignmentKey, Condition
+from pydrm.core.state.records.assignments import AssignmentKey, Condition, Phase
 from pydrm.core.state.records.checkpoints import CHECKPOINT_BYTES_MAX, Checkpoint, Watermark
+from pydrm.core.state.records.definitions import ParkedCause
 from pydrm.core.state.records.nodes import Incarnation
 from pydrm.core.state.state import State
 
@@ -114,10 +115,41 @@ def save_one(draft: Draft, by: Incarnation, key: AssignmentKey, token: int, valu
     if holder in assignment.excluded:
         return False
     old = draft.checkpoint(key)
-    if old is not None and old.token > token and assignment.holder_under(old.token) is not None:
-        return False
+    if old is not None and old.token > token:
+        record = draft.record(key[0])
+        assert record is not None
+        # The second case protects a checkpoint that an operator has set; see `decide_set_checkpoint`.
+        if assignment.holder_under(old.token) is not None or (draft.in_force(3) and old.token <= record.revision):
+            return False
     draft.save(Checkpoint(*key, token, value))
     return True
+
+
+def decide_set_checkpoint(state: State, command: SetCheckpoint) -> Decision:
+    """
+    Replace a checkpoint from outside, while its resource may be held. Since protocol 3.
+
+    A handler reads the checkpoint only when it starts, and its saves may already be in flight. Therefore:
+
+        Rule 1.  The resource gets a new revision, so every current handle is released, without overlap.
+        Rule 2.  The checkpoint is stored with that revision in place of a token. It is above the token of every
+                 current handle and below that of every later one, so only later handles can overwrite it.
+        Rule 3.  As with a new definition, a quarantine ends and a pause continues.
+    """
+    key = (command.resource, 0)
+    record = state.records.get(command.resource)
+    if record is None or state.assignments[key].phase is Phase.REMOVING:
+        return refused(Reason.NOT_FOUND, f"there is no resource {command.resource!r}")
+    if not 0 < len(command.value) <= CHECKPOINT_BYTES_MAX:
+        return refused(Reason.INVALID, f"a checkpoint must have 1 to {CHECKPOINT_BYTES_MAX} bytes")
+    draft = Draft(state)
+    revision = draft.number()
+    paused = record.parked is not None and record.parked.cause is ParkedCause.PAUSED
+    draft.define(replace(record, revision=revision, parked=record.parked if paused else None))
+    draft.save(Checkpoint(*key, revision, command.value))
+    draft.forget_failures(key, Cause.CHECKPOINT)
+    draft.apply_trigger(key, Trigger.UPDATED, Cause.CHECKPOINT)
+    return Decision(Done(updated=1), tuple(draft.changes))
 
 
 def decide_raise_watermark(state: State, command: RaiseWatermark) -> Decision:

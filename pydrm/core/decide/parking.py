@@ -11,6 +11,7 @@ Decisions about parking, which leaves a resource unassigned during a pause or a 
     Rule 4.  Giving up because of the duration of a failure never causes a quarantine. The resource stays on the last
              node, and starts another round after failing there for `ROUND_S`.
     Rule 5.  An impaired node neither keeps nor quarantines a failing resource that a healthy node can hold.
+    Rule 6.  Resuming a resource that has failed permanently releases it, so that it is opened again. Since protocol 3.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from pydrm.core.decide.placement.rebalance_delay import impaired
 from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Cause, ImpairmentChanged
-from pydrm.core.state.records.assignments import Assignment, Phase
+from pydrm.core.state.records.assignments import Assignment, Condition, Phase
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX, Parked, ParkedCause
 from pydrm.core.state.records.rebalancing import Impairment
 from pydrm.core.state.state import State
@@ -61,7 +62,16 @@ def decide_resume(state: State, command: ResumeResources) -> Decision:
             resumed += 1
             draft.forget_failures((name, 0), Cause.RESUMED)
             _unpark(draft, name)
+        elif in_force(state.settings, 3) and _has_failed(state.assignments[name, 0]):
+            resumed += 1
+            draft.forget_failures((name, 0), Cause.RESUMED)
+            draft.apply_trigger((name, 0), Trigger.UPDATED, Cause.RESUMED)
     return Decision(Done(updated=resumed, missing=tuple(missing)), tuple(draft.changes))
+
+
+def _has_failed(assignment: Assignment) -> bool:
+    holder = assignment.holder
+    return assignment.phase is Phase.HELD and holder is not None and holder.condition is Condition.FAILED
 
 
 def decide_end_quarantine(state: State, command: EndQuarantine) -> Decision:

@@ -47,6 +47,7 @@ class Cause(enum.Enum):
     RESUMED = "resumed"
     GIVEN_UP = "given-up"
     PERMITTED = "permitted"
+    CHECKPOINT = "checkpoint"  # an operator has replaced the checkpoint; since protocol 3
 
 
 class Formed(msgspec.Struct, frozen=True, gc=False):

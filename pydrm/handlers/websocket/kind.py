@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import asyncio
 from random import SystemRandom
+from shlex import quote
 from urllib.parse import urlsplit
 
 from websockets.exceptions import WebSocketException
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.resource import Resource
-from pydrm.errors import HandlerError, InvalidResource, Reconnect, Temporary
+from pydrm.errors import HandlerError, InvalidResource, Permanent, Reconnect, Temporary
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.fields.rate_limit_key import held_back_as
@@ -170,6 +171,9 @@ class WebsocketKind:
         """Convert *error* into the error to raise, and start a cooldown if the server requested one."""
         failure = refusal(error, open_timeout_s=endpoint.options.open_timeout_s, clock=self._clock, random=self._random)
         failure.args = (secrets.redact(str(failure)),)
+        if isinstance(failure, Permanent) and hold.last_checkpoint is not None:
+            remedy = f"pydrm checkpoint {quote(hold.resource.id)} --clear"
+            failure.args = (f"{failure}; if its checkpoint is too old: {remedy}",)
         if isinstance(failure, RateLimited):
             if failure.delay is None:
                 failure.delay = hold.refused(str(failure), spares_others=failure.spares_others)

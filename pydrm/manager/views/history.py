@@ -127,6 +127,8 @@ def _reason(row: HistoryRow) -> str:
             return f", which could not open it{f': {row.detail}' if row.detail else ''}"
         case Cause.FORCED:
             return f", because it was released by force{f' at {row.by}' if row.by else ''}"
+        case Cause.CHECKPOINT:
+            return f", because its checkpoint was replaced{f' at {row.by}' if row.by else ''}"
         case Cause.RESUMED:
             return f", because it was resumed{f' at {row.by}' if row.by else ''}"
         case _:

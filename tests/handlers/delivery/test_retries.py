@@ -183,6 +183,24 @@ def test_a_release_lets_the_running_callback_finish_and_saves_its_checkpoint(kin
     asyncio.run(scenario())
 
 
+def test_with_overlap_a_retried_callback_does_not_keep_the_previous_holder_open(tmp_path: Path) -> None:
+    async def store(message: Message) -> None:
+        raise Temporary("the database is down", delay=0.05)
+
+    async def scenario() -> None:
+        async with feed("websocket", tmp_path, store) as at:
+            await at.open()
+            await until(lambda: at.row["state"] == "retrying")
+            before = at.row["token"]
+
+            await at.drm.add(Resource.from_dict({**at.resource.to_dict(), "overlap": True, "queue": 5}))
+
+            await until(lambda: at.row["token"] != before and at.row["state"] == "retrying")
+            await until(lambda: [socket.closed for socket in at.sockets] == [True, False])
+
+    asyncio.run(scenario())
+
+
 def test_a_callback_that_hangs_is_cancelled_in_time_for_a_graceful_close(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

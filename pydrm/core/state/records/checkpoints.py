@@ -15,7 +15,7 @@ class Checkpoint(msgspec.Struct, frozen=True, gc=False, array_like=True):
     The progress of a resource's handler, saved for the next holder.
 
     Attributes:
-        token: The token that it was saved under.
+        token: The token that it was saved under, or the revision with which an operator set it.
         value: At most `CHECKPOINT_BYTES_MAX` bytes, which only the handler reads.
         watermark_us: The node's `Watermark` when the holder ended without a last checkpoint; 0: none.
     """
