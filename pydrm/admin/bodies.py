@@ -20,6 +20,7 @@ __all__ = [
     "BODY_BYTES_MAX",
     "IDLE_TIMEOUT_S",
     "LINES_TYPES",
+    "CheckpointChange",
     "Event",
     "EventToPublish",
     "Group",
@@ -80,6 +81,12 @@ class Sending(msgspec.Struct, forbid_unknown_fields=True):
     def data(self) -> str | bytes | None:
         """The data to send; None if the body has both `text` and `base64`, or neither."""
         return self.base64 if self.text is None else self.text if self.base64 is None else None
+
+
+class CheckpointChange(msgspec.Struct, forbid_unknown_fields=True):
+    id: str
+    value: Any = msgspec.UNSET
+    base64: bytes | None = None
 
 
 class Group(msgspec.Struct, forbid_unknown_fields=True):

@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
+import msgspec
 from aiohttp import web
 
 from pydrm.admin.answers import MANAGER, answer, answer_of
 from pydrm.admin.bodies import (
     PART_MAX,
+    CheckpointChange,
     Ids,
     Pause,
     Reconnection,
@@ -114,6 +116,25 @@ async def _resume(request: web.Request) -> web.Response:
     ids = await body(request, Ids, '{"ids": ["...", ...]}')
     resumed = await request.app[MANAGER].resume(*ids.ids, timeout=timeout) if ids.ids else []
     return _counted(request, "resumed", ids.ids, resumed)
+
+
+@ROUTES.get("/v1/resources/checkpoint")
+async def _checkpoint(request: web.Request) -> web.Response:
+    if "id" not in request.query:
+        raise ConfigurationError("is missing", field="id")
+    value = request.app[MANAGER].get_checkpoint(request.query["id"])
+    return answer({"id": request.query["id"], "base64" if isinstance(value, bytes) else "value": value})
+
+
+@ROUTES.post("/v1/resources/checkpoint")
+async def _set_checkpoint(request: web.Request) -> web.Response:
+    timeout = timeout_of(request)
+    params = await body(request, CheckpointChange, '{"id": "...", "value": ...}, or with "base64" instead of "value"')
+    if (params.value is msgspec.UNSET) == (params.base64 is None):
+        raise ConfigurationError('the body must have either "value" or "base64"; "value": null clears the checkpoint')
+    value = params.value if params.base64 is None else params.base64
+    await request.app[MANAGER].set_checkpoint(params.id, value, timeout=timeout)
+    return answer({"cleared" if value is None else "set": params.id})
 
 
 @ROUTES.post("/v1/resources/release")

@@ -160,12 +160,48 @@ class Client:
 
     def resume(self, *ids: str | Resource, timeout: Timeout = OF_CLIENT) -> list[str]:
         """
-        Resume paused or quarantined resources and return the ids of those that exist. Idempotent.
+        Resume paused, quarantined or failed resources and return the ids of those that exist. Idempotent.
 
         Raises:
             Unavailable: No quorum before the timeout. The resources may still be resumed; retry the call.
         """
         return self._for_each(ids, "resume", {}, timeout)
+
+    def get_checkpoint(self, id: str | Resource) -> Json | bytes:
+        """
+        Return the saved checkpoint of a resource, or None if it has none.
+
+        The holder may be ahead of it by up to `checkpoint_interval`.
+
+        Raises:
+            ClusterRefused: There is no such resource (reason "not-found").
+        """
+        found = self._nodes.get(f"/v1/resources/checkpoint?{urlencode({'id': id_of(id)})}")
+        value: Json | bytes = base64.b64decode(found["base64"]) if "base64" in found else found["value"]
+        return value
+
+    def set_checkpoint(self, id: str | Resource, value: Json | bytes, *, timeout: Timeout = OF_CLIENT) -> None:
+        """
+        Replace the checkpoint of a resource, and reopen the resource from there.
+
+        This is safe while the resource is held: from the moment the change is committed, its current holder can no
+        longer save a checkpoint. A failed or quarantined resource is tried again; a paused one stays paused.
+
+        Args:
+            value: JSON values or bytes, at most 4,096 bytes when encoded. None clears the checkpoint.
+
+        Raises:
+            InvalidResource: *value* is too long, or unusable for the resource's kind; nothing was changed.
+            ClusterRefused: There is no such resource (reason "not-found"), or a node is too old ("unsupported").
+            Unavailable: No quorum before the timeout. The checkpoint may still be set.
+        """
+        content = {"base64": base64.b64encode(value).decode()} if isinstance(value, bytes) else {"value": value}
+        # A repeated request could rewind a holder that has already continued from the first one.
+        self._nodes.post("/v1/resources/checkpoint", {"id": id_of(id), **content}, timeout, may_repeat=False)
+
+    def clear_checkpoint(self, id: str | Resource, *, timeout: Timeout = OF_CLIENT) -> None:
+        """Clear the checkpoint of a resource, and reopen the resource without one; see `set_checkpoint`."""
+        self.set_checkpoint(id, None, timeout=timeout)
 
     def force_release(self, id: str | Resource, *, reason: str, timeout: Timeout = OF_CLIENT) -> None:
         """

@@ -22,6 +22,7 @@ from pydrm.core.commands.settings import (
     ConfirmLog,
     RemoveVoter,
 )
+from pydrm.core.state.records.checkpoints import CHECKPOINT_BYTES_MAX
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.resource import FIELDS_BYTES_MAX, Resource
 from pydrm.errors import DrmError, InvalidResource
@@ -230,6 +231,18 @@ def encode_checkpoint(value: object) -> bytes:
         TypeError: *value* contains something else.
     """
     return _encoder.encode(value)
+
+
+def checked_checkpoint(resource: str, value: object) -> bytes:
+    """Encode a checkpoint of *resource*. Raises InvalidResource if *value* cannot be encoded or is too long."""
+    try:
+        encoded = encode_checkpoint(value)
+    except (TypeError, UnicodeEncodeError, OverflowError, RecursionError) as error:
+        raise InvalidResource(f"must be JSON values or bytes: {error}", resource=resource, field="checkpoint") from None
+    if len(encoded) > CHECKPOINT_BYTES_MAX:
+        message = f"is {len(encoded)} bytes, more than {CHECKPOINT_BYTES_MAX}; save a position, not the data"
+        raise InvalidResource(message, resource=resource, field="checkpoint")
+    return encoded
 
 
 def decode_checkpoint(data: bytes) -> Any:

@@ -24,7 +24,14 @@ from pydrm.core.decide.budgets import (
     decide_take,
 )
 from pydrm.core.decide.decision import Decision
-from pydrm.core.decide.handles import decide_place, decide_raise_watermark, decide_release, decide_report, decide_save
+from pydrm.core.decide.handles import (
+    decide_place,
+    decide_raise_watermark,
+    decide_release,
+    decide_report,
+    decide_save,
+    decide_set_checkpoint,
+)
 from pydrm.core.decide.ledger import decide_claim, decide_forget, decide_publish, decide_replay, decide_settle
 from pydrm.core.decide.nodes import (
     decide_cordon,
@@ -129,6 +136,7 @@ COMMANDS: dict[type[Command], Row] = {
     nodes.Describe: Row(44, decide_describe, 2, Moves.MANY),
     nodes.Assess: Row(50, decide_assess, 3, Moves.MANY),
     settings.StartTokens: Row(55, decide_start_tokens, 3, Moves.NONE),
+    resources.SetCheckpoint: Row(56, decide_set_checkpoint, 3, Moves.FEW),
 }
 
 

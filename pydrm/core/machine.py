@@ -41,6 +41,7 @@ from pydrm.core.commands.resources import (
     PauseResources,
     RemoveResources,
     ResumeResources,
+    SetCheckpoint,
 )
 from pydrm.core.decide.decision import Decision, refused
 from pydrm.core.decide.ledger import (
@@ -126,6 +127,8 @@ def _responsible_node(request: Request) -> str:
         case Cordon(node=node) | Uncordon(node=node) | Describe(node=node):
             return node
         case AddResources() | RemoveResources() | ForceRelease() | PauseResources() | ResumeResources() | Move():
+            return request.id.node if request.id is not None else ""
+        case SetCheckpoint():
             return request.id.node if request.id is not None else ""
         case _:
             return ""

@@ -40,6 +40,7 @@ from pydrm.handlers.delivery.callbacks import Callback, Callbacks, OnError
 from pydrm.handlers.installed import installed_kind, installed_names
 from pydrm.manager.api.applied import Applied
 from pydrm.manager.api.budgets import Budgets
+from pydrm.manager.api.checkpoints import checkpoint_of, replacement
 from pydrm.manager.api.settings import Settings
 from pydrm.manager.api.voters import Voters
 from pydrm.manager.api.webhooks import Webhooks
@@ -676,12 +677,48 @@ class ResourceManager:
     @on_node_loop
     async def resume(self, *ids: str | Resource, timeout: Timeout = 10) -> list[str]:
         """
-        Resume paused or quarantined resources and return the ids of those that exist. Idempotent.
+        Resume paused, quarantined or failed resources and return the ids of those that exist. Idempotent.
 
         Raises:
             Unavailable: No quorum before the timeout. The resources may still be resumed; retry the call.
         """
         return await self._proposer.propose_for(ids, ResumeResources, seconds_of(timeout))
+
+    @forward_to_node
+    def get_checkpoint(self, id: str | Resource) -> Json | bytes:
+        """
+        Return the saved checkpoint of a resource, or None if it has none.
+
+        The holder may be ahead of it by up to `checkpoint_interval`.
+
+        Raises:
+            ClusterRefused: There is no such resource (reason "not-found").
+        """
+        return checkpoint_of(self._running().engine.state, checked_id(id))
+
+    @on_node_loop
+    async def set_checkpoint(self, id: str | Resource, value: Json | bytes, *, timeout: Timeout = 10) -> None:
+        """
+        Replace the checkpoint of a resource, and reopen the resource from there.
+
+        This is safe while the resource is held: from the moment the change is committed, its current holder can no
+        longer save a checkpoint. A failed or quarantined resource is tried again; a paused one stays paused.
+
+        Args:
+            value: JSON values or bytes, at most 4,096 bytes when encoded. None clears the checkpoint.
+
+        Raises:
+            InvalidResource: *value* is too long, or unusable for the resource's kind; nothing was changed.
+            ClusterRefused: There is no such resource (reason "not-found"), or a node is too old ("unsupported").
+            Unavailable: No quorum before the timeout. The checkpoint may still be set.
+        """
+        command = replacement(self._running().engine.state, checked_id(id), value)
+        await self._proposer.propose(command, seconds_of(timeout))
+
+    @on_node_loop
+    async def clear_checkpoint(self, id: str | Resource, *, timeout: Timeout = 10) -> None:
+        """Clear the checkpoint of a resource, and reopen the resource without one; see `set_checkpoint`."""
+        await self.set_checkpoint(id, None, timeout=timeout)
 
     # Aliases matching the Node.js original.
     allocate = add

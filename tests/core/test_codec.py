@@ -82,6 +82,7 @@ from pydrm.core.commands.resources import (
     Place,
     RemoveResources,
     ResumeResources,
+    SetCheckpoint,
 )
 from pydrm.core.commands.settings import (
     AddVoter,
@@ -171,6 +172,7 @@ COMMANDS: list[Command] = [
     Uncordon("a"),
     Move("r", "a"),
     StartTokens(2**50),
+    SetCheckpoint("r", b"\x07"),
     Assess("a", 4, "r", "refused", 3, "s"),
     Describe("a", 4, ("websocket",), ("on_trade",), ("login",), {"region": "eu"}, 2000),
 ]
@@ -221,6 +223,7 @@ NUMBERS = {
     Describe: 44,
     Assess: 50,
     StartTokens: 55,
+    SetCheckpoint: 56,
 }
 
 FRAMES: list[Frame] = [

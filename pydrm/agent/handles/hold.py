@@ -21,10 +21,9 @@ from pydrm.agent.handles.running_call import RunningCall
 from pydrm.agent.handles.services import GroupBudget, HoldOwner, LedgerAccess
 from pydrm.agent.lease.fence import SHARED, Fence
 from pydrm.agent.lease.lease import Lease
-from pydrm.core.codec import decode_checkpoint, encode_checkpoint
+from pydrm.core.codec import checked_checkpoint, decode_checkpoint
 from pydrm.core.commands.ledger import Publisher
 from pydrm.core.state.records.assignments import AssignmentKey, Condition
-from pydrm.core.state.records.checkpoints import CHECKPOINT_BYTES_MAX
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Fenced, InvalidResource, Permanent
 from pydrm.results import Refreshed
@@ -251,19 +250,7 @@ class Hold:
             raise self._fenced()
 
     def _save(self, value: Json | bytes, patience_s: float, waiter: Waiter | None = None) -> None:
-        try:
-            encoded = encode_checkpoint(value)
-        except (TypeError, UnicodeEncodeError, OverflowError) as error:
-            raise InvalidResource(
-                f"must be JSON values or bytes: {error}", resource=self.resource.id, field="checkpoint"
-            ) from None
-        if len(encoded) > CHECKPOINT_BYTES_MAX:
-            raise InvalidResource(
-                f"is {len(encoded)} bytes, more than {CHECKPOINT_BYTES_MAX}; save a position, not the data",
-                resource=self.resource.id,
-                field="checkpoint",
-            )
-        self._owner.note_checkpoint(encoded, patience_s, waiter)
+        self._owner.note_checkpoint(checked_checkpoint(self.resource.id, value), patience_s, waiter)
 
     async def publish(
         self, topic: str, payload: bytes | str | Json, *, event_id: str | None = None, timeout: float = 10

@@ -41,9 +41,16 @@ class PauseResources(Command, frozen=True):
 
 
 class ResumeResources(Command, frozen=True):
-    """End the pause or the quarantine of these resources."""
+    """End the pause or the quarantine of these resources. Since protocol 3, also restart those that have failed."""
 
     ids: tuple[str, ...]
+
+
+class SetCheckpoint(Command, frozen=True):
+    """Replace the checkpoint of a resource with the encoded *value*, and reopen it; see `decide.handles`."""
+
+    resource: str
+    value: bytes
 
 
 class EndQuarantine(Command, frozen=True):

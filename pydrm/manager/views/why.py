@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from shlex import quote
 
 from pydrm.core.decide.placement.candidates import Candidates
+from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
 from pydrm.core.state.records.definitions import APPLIED, ParkedCause, Record
 from pydrm.core.state.state import State
@@ -108,7 +109,10 @@ def _held(state: State, assignment: Assignment, holder: Holder) -> tuple[str, st
             because = f"it fails at {holder.node}, which tries again: {holder.detail}"
             return because, _budget(state, assignment.group, holder)
         case Condition.FAILED:
-            return f"it has failed permanently at {holder.node}: {holder.detail}", _redefine(state, assignment.resource)
+            remedy = _redefine(state, assignment.resource)
+            if in_force(state.settings, 3):
+                remedy += f"; or, to retry it as it is: pydrm resume {quote(assignment.resource)}"
+            return f"it has failed permanently at {holder.node}: {holder.detail}", remedy
         case Condition.STUCK:
             return f"{holder.node} cannot close it: {holder.detail}", f"stop {holder.node}"
 
