@@ -17,8 +17,7 @@ from pydrm.cli.definitions import read_definitions
 from pydrm.cli.exits import Failed
 from pydrm.config.config import Config
 from pydrm.errors import ConfigurationError
-from pydrm.sources.file import _PARSERS, _UNREADABLE
-from pydrm.text.parsing import as_utf8, parse_problem
+from pydrm.sources.formats.reader import read_list
 
 CONFIG = """\
 # node a of the desk
@@ -67,11 +66,7 @@ def feeds(path: Path) -> object:
 
 def entries(path: Path) -> object:
     """Read the list of a source as its holder does."""
-    data = as_utf8(path.read_bytes())
-    try:
-        return _PARSERS[path.suffix[1:]](data)
-    except _UNREADABLE as error:
-        raise ValueError(parse_problem(error, data)) from None
+    return read_list(path.read_bytes(), path.suffix[1:], ["data"]).entries
 
 
 Reader = Callable[[Path], object]
@@ -81,8 +76,9 @@ SAMPLES: dict[str, tuple[Reader, str]] = {
     "feeds.json": (feeds, json.dumps(FEEDS, indent=2, ensure_ascii=False) + "\n"),
     "feeds.jsonl": (feeds, "".join(json.dumps(feed, ensure_ascii=False) + "\n" for feed in FEEDS)),
     "list.json": (entries, json.dumps({"data": FEEDS}, indent=2, ensure_ascii=False) + "\n"),
-    "list.toml": (entries, CONFIG.replace("[pydrm", "[data")),
+    "list.toml": (entries, CONFIG[CONFIG.index("[[pydrm") :].replace("pydrm.resources", "data")),
     "list.yaml": (entries, YAML),
+    "list.csv": (entries, 'id;weight;note\ncafé-zürich;2;"a; b"\n00123;;\n'),
 }
 
 SAVED: dict[str, Callable[[str], bytes]] = {
@@ -149,12 +145,16 @@ def in_a_fence(text: str) -> str:
             lambda text: text.replace("}\n", ",}\n", 1),
             "line 1 is not valid JSON: trailing comma before }",
         ),
-        ("list.json", in_a_fence, "(line 1): the line is a Markdown code fence"),
-        ("list.json", lambda text: text.replace(": 2\n", ": 2,\n"), "trailing comma in object (line 8)"),
+        ("list.json", in_a_fence, "line 1 is not valid JSON: the line is a Markdown code fence"),
+        (
+            "list.json",
+            lambda text: text.replace(": 2\n", ": 2,\n"),
+            "line 8 is not valid JSON: trailing comma before }",
+        ),
         ("list.json", lambda text: "\n", "it is empty"),
         (
             "list.toml",
-            lambda text: text.replace("node = ", "node =\u00a0"),
+            lambda text: text.replace("kind = ", "kind =\u00a0"),
             "column 7): it has a no-break space",
         ),
         (

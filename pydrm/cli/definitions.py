@@ -7,9 +7,8 @@ resource.
 
 from __future__ import annotations
 
-import json
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import attrs
@@ -18,11 +17,10 @@ from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.output.progress import Progress
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource
+from pydrm.sources.formats.reader import FORMATS, Listing, read_list
+from pydrm.sources.formats.readings import Readings, WrittenDict, field_as_written
 from pydrm.text.escaping import one_line
-from pydrm.text.parsing import as_utf8, typo_hint
-
-_decoder = json.JSONDecoder()
-_WHITE_SPACE = " \t\n"
+from pydrm.text.parsing import as_utf8
 
 
 @attrs.frozen
@@ -34,22 +32,25 @@ class Definitions:
         name: The file name, for error messages.
         resources: The resources by id.
         lines: The first line of each resource, by id; empty if unknown.
+        written: The entries of a YAML or CSV file, by id, which also have their numbers as text.
     """
 
     name: str
     resources: Mapping[str, Resource]
     lines: Mapping[str, int] = attrs.field(factory=dict)
+    written: Mapping[str, WrittenDict] = attrs.field(factory=dict)
 
     def where(self, id: str) -> str:
         """Return the location of the resource *id*, for an error message."""
-        return f"{self.name}, line {self.lines[id]}" if id in self.lines else self.name
+        return f"{self.name}, line {self.lines[id]}" if self.lines.get(id) else self.name
 
 
-def read_definitions(source: str) -> Definitions:
+def read_definitions(source: str, format: str | None = None) -> Definitions:
     """
     Return the resources in the file *source*; "-" reads stdin.
 
-    The file contains a sequence of JSON objects or arrays of objects. Each may span several lines.
+    Args:
+        format: By default the file extension, or JSON if that names no format.
 
     Raises:
         Failed: The file cannot be read, or contains an invalid resource.
@@ -58,22 +59,51 @@ def read_definitions(source: str) -> Definitions:
         raise Failed("FILE is empty", exit=Exit.USAGE)
     name = "stdin" if source == "-" else source
     try:
-        text = as_utf8(sys.stdin.buffer.read() if source == "-" else Path(source).expanduser().read_bytes()).decode()
+        data = sys.stdin.buffer.read() if source == "-" else Path(source).expanduser().read_bytes()
+        listing = read_list(data, format) if format else _read_by_name(data, source)
     except OSError as error:
         raise Failed(f"{name} cannot be read: {error.strerror}", exit=Exit.INVALID) from error
-    except UnicodeDecodeError as error:
-        raise Failed(f"{name} is not UTF-8, so save it as UTF-8: {error}", exit=Exit.INVALID) from error
-    resources, lines = dict[str, Resource](), dict[str, int]()
-    for line, flat in _values(text.replace("\r\n", "\n").replace("\r", "\n"), name):
+    except ValueError as error:
+        joint = "," if str(error).startswith("line ") else " cannot be parsed:"
+        raise Failed(f"{name}{joint} {one_line(str(error))}", exit=Exit.INVALID) from error
+    resources, lines, written = dict[str, Resource](), dict[str, int](), dict[str, WrittenDict]()
+    for line, entry in zip(listing.lines, listing.entries, strict=True):
+        where = f"{name}, line {line}" if line else name
         try:
-            resource = Resource.from_dict(flat)
+            resource = _resource(entry)
         except InvalidResource as error:
-            raise Failed(f"{name}, line {line}: {error}", exit=Exit.INVALID) from error
+            raise Failed(f"{where}: {error}", exit=Exit.INVALID) from error
         if resource.id in lines:
-            message = f"{name}, line {line}: resource {resource.id!r} is already defined on line {lines[resource.id]}"
-            raise Failed(message, exit=Exit.INVALID)
+            first = f" on line {lines[resource.id]}" if lines[resource.id] else ""
+            raise Failed(f"{where}: resource {resource.id!r} is already defined{first}", exit=Exit.INVALID)
         resources[resource.id], lines[resource.id] = resource, line
-    return Definitions(name, resources, lines)
+        if isinstance(entry, WrittenDict):
+            written[resource.id] = entry
+    return Definitions(name, resources, lines, written)
+
+
+def _read_by_name(data: bytes, source: str) -> Listing:
+    """Parse *data* in the format of its file extension. JSON is accepted under any name. Raises ValueError."""
+    extension = Path(source).suffix.removeprefix(".").lower()
+    looks_like_json = as_utf8(data).lstrip().startswith((b"[", b"{"))
+    if extension in FORMATS and (not looks_like_json or "json" in extension):
+        return read_list(data, extension)
+    try:
+        return read_list(data, "json")
+    except ValueError as error:
+        if extension in FORMATS:
+            return read_list(data, extension)
+        if extension in ("xlsx", "xls", "ods", "numbers"):
+            raise ValueError("it is a workbook; export the sheet as CSV") from error
+        raise ValueError(f"{error}{'' if looks_like_json else '; for YAML, TOML or CSV, use --format'}") from error
+
+
+def _resource(entry: object) -> Resource:
+    if not isinstance(entry, WrittenDict):
+        return Resource.from_dict(entry)
+    readings = Readings()
+    id = readings.id_of(entry)
+    return readings.accepted(id or "", {**entry, "id": id} if id else {**entry}, entry, Resource.from_dict)
 
 
 def send_definitions(found: Definitions, add: Callable[..., object]) -> int:
@@ -89,71 +119,33 @@ def send_definitions(found: Definitions, add: Callable[..., object]) -> int:
         Failed: A resource is invalid for its kind.
         DrmError: As for `Client.add`.
     """
-    with Progress(len(found.resources)) as progress:
-        try:
-            add(found.resources.values(), on_progress=progress.show)
-        except InvalidResource as error:
-            where = f"{found.where(error.resource)}: " if error.resource in found.resources else ""
-            raise Failed(f"{where}{one_line(str(error))}", exit=Exit.INVALID) from error
-    return len(found.resources)
+    resources = dict(found.resources)
+    first_errors: dict[tuple[str, str], InvalidResource] = {}
+    with Progress(len(resources)) as progress:
+        while True:
+            try:
+                add(resources.values(), on_progress=progress.show)
+                return len(resources)
+            except InvalidResource as raised:
+                # Only the node knows which fields must be strings, such as a password that looks like a number.
+                kind = resources[raised.resource].kind if raised.resource in resources else ""
+                error = first_errors.setdefault((kind, raised.field), raised)
+                if error is raised and (retyped := _as_text(resources, found.written, kind, raised)):
+                    resources |= retyped
+                    continue
+                where = f"{found.where(error.resource)}: " if error.resource in resources else ""
+                raise Failed(f"{where}{one_line(str(error))}", exit=Exit.INVALID) from error
 
 
-def _values(text: str, name: str) -> Iterator[tuple[int, object]]:
-    """Yield the line number and value of each top-level JSON value in *text*, flattening top-level arrays."""
-    at, line, counted = 0, 1, 0
-    in_array, needs_comma = False, False
-    while True:
-        while at < len(text) and text[at] in _WHITE_SPACE:
-            at += 1
-        line += text.count("\n", counted, at)
-        counted = at
-        if at == len(text):
-            if in_array:
-                raise _invalid(name, line, "unterminated array")
-            return
-        match text[at]:
-            case "[" if not in_array:
-                in_array, needs_comma, at = True, False, at + 1
-                continue
-            case "]" if in_array:
-                in_array, at = False, at + 1
-                continue
-            case "," if in_array and needs_comma:
-                needs_comma, at = False, at + 1
-                continue
-        if in_array and needs_comma:
-            raise _invalid(name, line, "missing comma before this value")
-        try:
-            value, end = _decoder.raw_decode(text, at)
-        except json.JSONDecodeError as raised:
-            error = _at_bracket(text, raised)
-            raise _invalid(name, error.lineno, f"{_cause(text, error)} (column {error.colno})") from raised
-        except RecursionError as error:
-            raise _invalid(name, line, "too deeply nested") from error
-        except ValueError as error:  # a number with thousands of digits
-            # The part after the semicolon refers to an interpreter setting.
-            raise _invalid(name, line, str(error).partition(";")[0]) from error
-        yield line, value
-        needs_comma, at = True, end
-
-
-def _at_bracket(text: str, error: json.JSONDecodeError) -> json.JSONDecodeError:
-    """Move a trailing-comma error to the closing bracket, where Python reported it before 3.13."""
-    if text[error.pos : error.pos + 1] == ",":
-        rest = text[error.pos + 1 :].lstrip()
-        if rest[:1] in ("}", "]"):
-            return json.JSONDecodeError(error.msg, text, len(text) - len(rest))
-    return error
-
-
-def _cause(text: str, error: json.JSONDecodeError) -> str:
-    """Describe a syntax *error* as a common typo if it is one; otherwise return Python's message."""
-    before = text[: error.pos].rstrip()
-    if before.endswith(",") and text[error.pos : error.pos + 1] in ("}", "]"):
-        return f"trailing comma before {text[error.pos]}"
-    line = text[text.rfind("\n", 0, error.pos) + 1 :].partition("\n")[0]
-    return typo_hint(line, is_json=True) or error.msg
-
-
-def _invalid(name: str, line: int, why: str) -> Failed:
-    return Failed(f"{name}, line {line} is not valid JSON: {why}", exit=Exit.INVALID)
+def _as_text(
+    resources: Mapping[str, Resource], written: Mapping[str, WrittenDict], kind: str, error: InvalidResource
+) -> dict[str, Resource]:
+    """Return the resources of *kind* with the field of *error* as it was written; none if that cannot fix *error*."""
+    changed = {}
+    for id, entry in written.items():
+        resource = resources[id]
+        if resource.kind == kind and error.field in resource.fields:
+            text = field_as_written(entry, error.field)
+            if text != resource[error.field]:
+                changed[id] = Resource.from_dict({**resource.to_dict(), error.field: text})
+    return changed if error.resource in changed else {}

@@ -97,8 +97,8 @@ class FileSource(DescribedResource):
     Args:
         path: An absolute path. Any node may hold the source, so the file must be the same on all nodes.
         list: The path to the list in the file. Not needed if the file is a list. Default: "data".
-        format: "json", "toml" or "yaml". YAML requires `pip install 'pydrm[yaml]'`, and its aliases may expand to
-            100,000 values in total, or one per byte of the file. Default: by file extension.
+        format: "json", "jsonl", "yaml", "toml" or "csv". YAML requires `pip install 'pydrm[yaml]'`.
+            Default: by file extension.
         max_bytes: The maximum size of the file. Default: 64 MiB.
     """
 
@@ -113,7 +113,7 @@ class FileSource(DescribedResource):
         *,
         path: str,
         list: str | None = None,
-        format: Literal["json", "toml", "yaml"] | None = None,
+        format: Literal["json", "jsonl", "yaml", "toml", "csv"] | None = None,
         max_bytes: int | None = None,
         **common: Unpack[SourceFields],
     ) -> None:

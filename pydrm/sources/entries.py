@@ -20,7 +20,8 @@ from pydrm.handlers.fields.reader import InvalidField, Read, Values
 from pydrm.handlers.fields.secrets import Secrets
 from pydrm.sources.destination import chosen_server
 from pydrm.sources.fetching import NO_SECRETS, printable
-from pydrm.sources.formats.yaml_loader import Readings
+from pydrm.sources.formats.reader import excerpt
+from pydrm.sources.formats.readings import Readings
 from pydrm.sources.http.secret import names_secret
 from pydrm.sources.options import SourceOptions
 
@@ -32,7 +33,7 @@ class SourceEntries:
     Args:
         source: The id of the source. It becomes the owner of the definitions.
         define: Validates a resource against its kind and returns its definition. Raises InvalidResource.
-        readings: Chooses how values of a YAML list are read.
+        readings: Chooses how values of a YAML or CSV list are read.
         secrets: Redacted from the error messages.
 
     Attributes:
@@ -72,7 +73,7 @@ class SourceEntries:
         id = self.readings.id_of(entry)
         if id is None or not isinstance(entry, Mapping):
             self.nameless = True
-            self.rejected.append(f"entry {self._count} has no usable id: {_short(entry, self._secrets)}")
+            self.rejected.append(f"entry {self._count} has no usable id: {excerpt(entry, self._secrets)}")
             return
         try:
             definition = self._definition(id, entry)
@@ -126,26 +127,3 @@ def member_path(default: str) -> Read[Sequence[str]]:
         return tuple(path.split(".")) if path else ()
 
     return read
-
-
-def list_at(content: object, path: Sequence[str], secrets: Secrets = NO_SECRETS) -> list[Any]:
-    """
-    Return the list at *path* in *content*. If *content* is itself a list, return it, whatever the path.
-
-    Raises:
-        ValueError: There is no list. The message quotes the content, without *secrets*.
-    """
-    at = "the content"
-    if isinstance(content, list):
-        return content
-    for name in path:
-        if not isinstance(content, Mapping) or name not in content:
-            raise ValueError(f"{at} has no member {name!r}: {_short(content, secrets)}")
-        content, at = content[name], f"member {name!r}"
-    if not isinstance(content, list):
-        raise ValueError(f"{at} is not a list: {_short(content, secrets)}")
-    return content
-
-
-def _short(value: object, secrets: Secrets) -> str:
-    return secrets.redact(repr(value), 80)

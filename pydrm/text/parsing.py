@@ -13,8 +13,7 @@ _UNITS_S = {"": 1, "ms": 0.001, "s": 1, "sec": 1, "m": 60, "min": 60, "h": 3600,
 _DURATION = re.compile(rf"([0-9]+(?:\.[0-9]+)?)\s*({'|'.join(_UNITS_S)})")
 
 # Positions in parser error messages.
-_BYTE = re.compile(r" \(byte ([0-9]+)\)$")
-_LINE = re.compile(r"\bline ([0-9]+)")
+_LINE = re.compile(r"\bline ([0-9]{1,18})")
 
 _QUOTED = re.compile(r'(?<!\\)"(?:[^"\\]|\\.)*"')
 _CURLY = re.compile("[\u2018\u2019\u201c\u201d\u201e]")
@@ -66,18 +65,13 @@ def parse_problem(error: Exception, data: bytes) -> str:
     """Describe a parse failure in *data*: the parser's *error*, the line, and any hard-to-spot typo on it."""
     if not data.strip():
         return "it is empty"
-    message, is_json = str(error), False
-    if at := _BYTE.search(message):
-        # The JSON decoder reports a byte offset instead of a line.
-        is_json = True
-        number = data.count(b"\n", 0, int(at[1])) + 1
-        message = f"{message[: at.start()]} (line {number})"
-    elif named := _LINE.findall(message):
-        number = int(named[-1])
-    else:
+    message = str(error)
+    named = _LINE.findall(message)
+    if not named:
         return message
+    number = int(named[-1])
     line = "".join(data.decode(errors="replace").splitlines()[number - 1 : number])
-    oddity = typo_hint(line, is_json=is_json)
+    oddity = typo_hint(line, is_json=False)
     if "cannot start any token" in message and line.lstrip(" ").startswith("\t"):
         oddity = "it is indented with a tab, but YAML requires spaces"
     return f"{message}: {oddity}" if oddity else message

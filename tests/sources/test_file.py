@@ -191,7 +191,7 @@ def test_a_pipe_is_refused_and_does_not_block(tmp_path: Path) -> None:
         os.mkfifo(path)
         async with manager() as drm:
             await drm.add(source(path))
-            await until(lambda: f"{path} is not a regular file" in detail(drm))
+            await until(lambda: f"{path} cannot be read: it is not a regular file" in detail(drm))
 
             path.unlink()
             put(path, {"data": [entry("r1")]})

@@ -11,7 +11,7 @@ import pytest
 
 from pydrm.handlers.delivery.decoding import decoded
 from pydrm.handlers.fields.secrets import read_reference
-from pydrm.sources.file import _PARSERS
+from pydrm.sources.formats.reader import read_list
 from pydrm.text.parsing import as_utf8, unquoted
 
 ENCODINGS = ["utf-8", "utf-8-sig", "utf-16"]
@@ -53,4 +53,4 @@ def test_a_list_in_a_file_has_no_mark(format: str, tmp_path: Path) -> None:
         pytest.importorskip("yaml", reason="PyYAML is not installed (pip install pydrm[yaml])")
     content: dict[str, Any] = {"json": json.dumps({"data": []}), "toml": "data = []", "yaml": "data: []"}
 
-    assert _PARSERS[format](as_utf8(content[format].encode("utf-8-sig"))) == {"data": []}
+    assert read_list(content[format].encode("utf-8-sig"), format, ["data"]).entries == []

@@ -1,48 +1,29 @@
 """
-Loads YAML lists, preserving the source text of numbers and booleans.
+Loads YAML lists, preserving the source text of numbers and booleans; `readings` explains why.
 
-In YAML 1.1, `00123` is the number 83, `12:30` is 750 and `NO` is false. An account number must keep its text, while
-`weight: 10` must stay a number. So `load_yaml` returns both forms, and `Readings` chooses between them:
-
-    Rule 1.  Ids, and fields used in a template of their entry, keep their source text.
-    Rule 2.  Other fields are numbers or booleans, unless the kind rejects that; then they keep their source text.
-    Rule 3.  A resource that is already held with the parsed value keeps it, because changing the definition would close
-             the resource. Such values are listed in `kept`.
+PyYAML takes the last of two equal keys. Here they are an error, because a forgotten "-" would merge two entries.
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from functools import cached_property, lru_cache
-from math import isfinite
+from collections.abc import Iterator
+from functools import lru_cache
+from math import inf, isfinite
 from typing import Any
 
-from pydrm.core.state.records.definitions import Definition
-from pydrm.engine import resource_of
-from pydrm.errors import InvalidResource
+from pydrm.sources.formats.readings import WrittenDict, WrittenList
+
+# A few lines of aliases can expand to more than fits in memory. Larger files may expand in proportion to their size.
+EXPANDED_VALUES_MAX = 100_000
+EXPANDED_CHARACTERS_MAX = 64 * 1024 * 1024
+_CHARACTERS_PER_BYTE = 16
+
+# Python's own limit for decimal numbers. PyYAML takes quadratic time for those in base 60, such as 1:2:3.
+_DIGITS_MAX = 4300
 
 _PREFIX = "tag:yaml.org,2002:"
 _NUMBERS = {f"{_PREFIX}{name}" for name in ("int", "float", "bool")}
 _PLAIN = {*_NUMBERS, *(f"{_PREFIX}{name}" for name in ("null", "str", "timestamp"))}
-
-
-class WrittenDict(dict[Any, Any]):
-    """A mapping whose `written` attribute has the source text of its numbers and booleans, by key."""
-
-    __slots__ = ("written",)
-
-    def __init__(self) -> None:
-        self.written: dict[Any, str] = {}
-
-
-class WrittenList(list[Any]):
-    """A sequence whose `written` attribute has the source text of its numbers and booleans, by index."""
-
-    __slots__ = ("written",)
-
-    def __init__(self) -> None:
-        self.written: dict[int, str] = {}
 
 
 def load_yaml(data: bytes) -> Any:
@@ -60,26 +41,29 @@ def load_yaml(data: bytes) -> Any:
     try:
         return _load_plain(data)
     except _NotPlain:
-        return yaml.load(data, Loader=_loader())
+        content = yaml.load(data, Loader=_loader())
+    values, characters = _expanded_size(content, {})
+    if values > max(EXPANDED_VALUES_MAX, len(data)):
+        raise ValueError("its aliases expand to too many values")
+    if characters > max(EXPANDED_CHARACTERS_MAX, _CHARACTERS_PER_BYTE * len(data)):
+        raise ValueError("its aliases expand to too much text")
+    return content
 
 
-def written_in(value: object) -> Mapping[Any, str]:
-    """Return the source text of the numbers and booleans directly in *value*; empty unless it came from YAML."""
-    return value.written if isinstance(value, (WrittenDict, WrittenList)) else {}
-
-
-def as_written(value: Any) -> Any:
-    """Return *value* with all numbers and booleans recursively replaced by their source text."""
-    written = written_in(value)
-    if isinstance(value, dict):
-        return {name: written.get(name) or as_written(item) for name, item in value.items()}
-    if isinstance(value, list):
-        return [written.get(index) or as_written(item) for index, item in enumerate(value)]
-    return value
+def _expanded_size(value: object, known: dict[int, tuple[float, float]]) -> tuple[float, float]:
+    """Count the values and the characters in *value* with aliases expanded; infinite if it contains itself."""
+    if not isinstance(value, (list, tuple, dict, set)):
+        return 1, len(value) if isinstance(value, (str, bytes)) else 0
+    if id(value) not in known:
+        known[id(value)] = (inf, inf)
+        sizes = [_expanded_size(item, known) for item in (value.values() if isinstance(value, dict) else value)]
+        keys = sum(_expanded_size(key, known)[1] for key in value) if isinstance(value, dict) else 0
+        known[id(value)] = (1 + sum(size[0] for size in sizes), keys + sum(size[1] for size in sizes))
+    return known[id(value)]
 
 
 class _NotPlain(Exception):
-    """The document has an anchor, an alias, a tag, a merge key, a non-string key, or a second document."""
+    """The document has an anchor, an alias, a tag, a merge key, a non-string or repeated key, or a second document."""
 
 
 def _load_plain(data: bytes) -> Any:
@@ -102,8 +86,6 @@ def _load_plain(data: bytes) -> Any:
         if type(loader.get_event()) is not yaml.StreamEndEvent:
             raise _NotPlain
         return value
-    except RecursionError:
-        raise _NotPlain from None
     finally:
         loader.dispose()
 
@@ -126,7 +108,7 @@ class _PlainReader:
             raise _NotPlain
         if kind is self._yaml.ScalarEvent:
             return self._scalar(event)
-        return (self._mapping() if kind is self._yaml.MappingStartEvent else self._sequence()), False
+        return (self._mapping(event) if kind is self._yaml.MappingStartEvent else self._sequence()), False
 
     def _scalar(self, event: Any) -> tuple[Any, bool]:
         text = event.value
@@ -142,18 +124,16 @@ class _PlainReader:
             found = self._scalars[text] = value, tag in _NUMBERS and isfinite(value)
         return found
 
-    def _mapping(self) -> WrittenDict:
-        made = WrittenDict()
+    def _mapping(self, start: Any) -> WrittenDict:
+        made = WrittenDict(start.start_mark.line + 1)
         while type(key_event := self._next()) is not self._yaml.MappingEndEvent:
-            if type(key_event) is not self._yaml.ScalarEvent:
+            if type(key_event) is not self._yaml.ScalarEvent or key_event.value in made:
                 raise _NotPlain
             self.value(key_event)
             key, event = key_event.value, self._next()
             made[key], is_reread = self.value(event)
             if is_reread:
                 made.written[key] = event.value
-            elif made.written:
-                made.written.pop(key, None)
         return made
 
     def _sequence(self) -> WrittenList:
@@ -179,7 +159,7 @@ def _loader() -> Any:
         return isinstance(node, yaml.ScalarNode) and node.tag in _NUMBERS and not node.style and isfinite(value)  # type: ignore[arg-type]
 
     def mapping(loader: Any, node: Any) -> Iterator[WrittenDict]:
-        made = WrittenDict()
+        made = WrittenDict(node.start_mark.line + 1)
         yield made
         loader.flatten_mapping(node)
         for key_node, value_node in node.value:
@@ -201,113 +181,36 @@ def _loader() -> Any:
     def text(loader: Any, node: Any) -> str:
         return str(loader.construct_scalar(node))
 
-    loader: Any = type("Loader", (base,), {})
+    def integer(loader: Any, node: Any) -> int:
+        if len(node.value) > _DIGITS_MAX:
+            raise ValueError(f"the number on line {node.start_mark.line + 1} is too long; quote it")
+        return int(loader.construct_yaml_int(node))
+
+    def flatten_mapping(loader: Any, node: Any) -> None:
+        # Check only before the first call for a node, which adds the merged keys. Those may be overridden.
+        if not hasattr(node, "is_checked"):
+            node.is_checked = True
+            _reject_repeated_keys(node)
+        base.flatten_mapping(loader, node)
+
+    loader: Any = type("Loader", (base,), {"flatten_mapping": flatten_mapping})
+    loader.add_constructor(f"{_PREFIX}int", integer)
     loader.add_constructor(f"{_PREFIX}map", mapping)
     loader.add_constructor(f"{_PREFIX}seq", sequence)
     loader.add_constructor(f"{_PREFIX}timestamp", text)
     return loader
 
 
-_NAME_IN_TEMPLATE = re.compile(r"\{(?:field:)?(\w+)\}")
-
-
-class Readings:
-    """
-    Chooses between the parsed value and the source text of YAML scalars, by the rules of this module.
-
-    Args:
-        entries: The whole list.
-        held: Returns the definition that the source holds under an id, or None.
-
-    Attributes:
-        kept: A message for each value that keeps its old, parsed form. It shows both forms.
-    """
-
-    def __init__(self, entries: Sequence[Any] = (), held: Callable[[str], Definition | None] = lambda id: None) -> None:
-        self.kept: list[str] = []
-        self._entries = entries
-        self._held = held
-
-    def id_of(self, entry: object) -> str | None:
-        """Return the id of *entry*, or None if it has no valid id."""
-        read, written = _id_as_read(entry), _id_as_written(entry)
-        if read is None or written is None or read == written:
-            return written or read
-        if self._held(written) is None and self._held(read) is not None and read not in self._ids:
-            self.kept.append(f"{written} is held as {read!r}")
-            return read
-        return written
-
-    def accepted(
-        self, id: str, flat: dict[str, Any], entry: Mapping[Any, Any], define: Callable[[dict[str, Any]], Definition]
-    ) -> Definition:
-        """
-        Call *define* on *flat*, with the fields of *entry* interpreted by the rules, and return the definition.
-
-        Raises:
-            InvalidResource: A field is invalid in both forms.
-        """
-        if not isinstance(entry, WrittenDict):
-            return define(flat)
-        flat = flat | self._texts(id, flat, entry)
-        refused: dict[str, InvalidResource] = {}
-        while True:
-            try:
-                return define(flat)
-            except InvalidResource as error:
-                name = error.field
-                if name in refused or name not in entry or name == "id":
-                    raise refused.get(name, error) from None
-                refused[name] = error
-                flat = {**flat, name: written_in(entry).get(name) or as_written(entry[name])}
-
-    def _texts(self, id: str, flat: Mapping[str, Any], entry: Mapping[Any, Any]) -> dict[str, str]:
-        """Return the source text of the fields that are used in templates."""
-        texts: dict[str, str] = {}
-        written = written_in(entry)
-        if not written:
-            return texts
-        for name in {name for template in _strings(flat) for name in _NAME_IN_TEMPLATE.findall(template)}:
-            text = written.get(name)
-            if text is None or name == "id" or text == _in_template(entry[name]):
-                continue
-            held = self._held(id)
-            if held is not None and _is_same(resource_of(held).get(name), entry[name]):
-                self.kept.append(f"{name} {text} of {id!r} is held as {_in_template(entry[name])}")
-            else:
-                texts[name] = text
-        return texts
-
-    @cached_property
-    def _ids(self) -> frozenset[str | None]:
-        """The source text of all ids in the list."""
-        return frozenset(map(_id_as_written, self._entries))
-
-
-def _id_as_read(entry: object) -> str | None:
-    """Return the parsed id of *entry* as a string. Many APIs use numeric ids."""
-    id = entry.get("id") if isinstance(entry, Mapping) else None
-    if isinstance(id, int) and not isinstance(id, bool):
-        return str(id)
-    return id if isinstance(id, str) and id else None
-
-
-def _id_as_written(entry: object) -> str | None:
-    return written_in(entry).get("id") or _id_as_read(entry)
-
-
-def _strings(value: object) -> Iterator[str]:
-    if isinstance(value, str):
-        yield value
-    elif isinstance(value, (Mapping, list)):
-        for item in value.values() if isinstance(value, Mapping) else value:
-            yield from _strings(item)
-
-
-def _in_template(value: object) -> str:
-    return str(value).lower() if isinstance(value, bool) else str(value)
-
-
-def _is_same(one: object, other: object) -> bool:
-    """Return whether the values are equal and of the same type, so that 1, 1.0 and True differ."""
-    return type(one) is type(other) and one == other
+def _reject_repeated_keys(mapping: Any) -> None:
+    """Raise ValueError if the node *mapping* has a key twice, unless both times with the same scalar."""
+    seen: dict[str, tuple[Any, Any]] = {}
+    for key, value in mapping.value:
+        if not isinstance(key.value, str) or key.tag == f"{_PREFIX}merge":
+            continue
+        first_key, first = seen.setdefault(key.value, (key, value))
+        if (first.tag, first.value) != (value.tag, value.value):
+            hint = '; is the "-" of a new entry missing?' if key.value == "id" else ""
+            raise ValueError(
+                f"line {key.start_mark.line + 1} repeats the key {key.value[:80]!r} "
+                f"of line {first_key.start_mark.line + 1}{hint}"
+            )

@@ -26,9 +26,10 @@ from pydrm.handlers.fields.secrets import SecretMissing, Secrets, reading
 from pydrm.handlers.http.conditional import validators
 from pydrm.handlers.http.response import BodyTooLong, HttpResponse, RequestFailed, all_lines
 from pydrm.handlers.http.retry_after import OVERLOADED, is_transient, requested_delay_s
-from pydrm.sources.entries import list_at
 from pydrm.sources.fetching import Api, FetchedList, Fetcher, FetchFailed
 from pydrm.sources.formats.chunked_json import AT_ONCE_BYTES_MAX, decode_json
+from pydrm.sources.formats.json_values import reject_repeated_keys
+from pydrm.sources.formats.reader import list_at
 from pydrm.sources.http.request import HttpRequest, NoNextPage, next_link, next_url, without_query
 from pydrm.sources.http.secret import revealed
 from pydrm.sources.options import SourceOptions
@@ -204,10 +205,16 @@ class _HttpFetcher:
         if response.status == 304:
             raise FetchFailed(f"{without_query(url)} returned 304 for an unconditional request")
         try:
-            read = partial(json_of, response.body, response.headers.get("Content-Type", ""), decode_json)
+            read = partial(json_of, response.body, response.headers.get("Content-Type", ""), self._decode)
             return read() if len(response.body) <= AT_ONCE_BYTES_MAX else await asyncio.to_thread(read)
-        except UNREADABLE as error:
+        except (*UNREADABLE, ValueError) as error:
             raise FetchFailed(f"{without_query(url)} returned invalid JSON: {error}") from None
+
+    def _decode(self, data: bytes) -> object:
+        content = decode_json(data)
+        # Other repeated keys lose no entry, and the user may be unable to fix a third party's API.
+        reject_repeated_keys(data, {"id", *self._request.list})
+        return content
 
     def _list(self, content: object, url: str, secrets: Secrets) -> list[Any]:
         try:

@@ -15,7 +15,7 @@ from pydrm.core.state.records.definitions import Definition
 from pydrm.engine import definition_of, resource_of
 from pydrm.handlers.fields.reader import FieldReader, text, whole_number
 from pydrm.sources.entries import SourceEntries
-from pydrm.sources.formats.yaml_loader import Readings
+from pydrm.sources.formats.readings import Readings, written_in
 from pydrm.sources.options import SourceOptions
 from tests.sources.build import detail, ids, manager, play
 from tests.waiting import until
@@ -158,7 +158,7 @@ def test_a_plain_list_is_read_as_the_loader_for_any_document_reads_it() -> None:
         pairs = value.items() if isinstance(value, dict) else enumerate(value) if isinstance(value, list) else None
         if pairs is None:
             return type(value), repr(value)
-        return type(value), [(key, with_texts(item)) for key, item in pairs], dict(yaml_list.written_in(value))
+        return type(value), [(key, with_texts(item)) for key, item in pairs], dict(written_in(value))
 
     for _ in range(3000):
         lines = [chance.choice(starts) + chance.choice(scalars * 2 + others) for _ in range(chance.randint(1, 4))]

@@ -1,0 +1,123 @@
+"""`read_list`: the reader of files with resources, for `pydrm add` and for file sources. Performs no I/O."""
+
+from __future__ import annotations
+
+import tomllib
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import attrs
+
+from pydrm.handlers.fields.secrets import Secrets
+from pydrm.sources.fetching import NO_SECRETS
+from pydrm.sources.formats.csv_table import load_csv
+from pydrm.sources.formats.json_values import json_values
+from pydrm.sources.formats.yaml_loader import load_yaml
+from pydrm.text.parsing import as_utf8, parse_problem
+
+# These are the file extensions too.
+FORMATS = ("json", "jsonl", "ndjson", "yaml", "yml", "toml", "csv", "tsv")
+
+
+@attrs.frozen
+class Listing:
+    """
+    The entries of a file, not yet validated. Those of YAML and CSV are for `Readings`.
+
+    Attributes:
+        lines: The first line of each entry, or 0 if it is unknown.
+    """
+
+    entries: list[Any]
+    lines: Sequence[int]
+
+
+def read_list(data: bytes, format: str, path: Sequence[str] | None = None) -> Listing:
+    """
+    Parse *data*, which has one of `FORMATS`.
+
+    Args:
+        path: Where the list is, if the document is an object. If None, the object may be a single resource or have one
+            list of them, and JSON documents may follow one another.
+
+    Raises:
+        ValueError: *data* is invalid or ambiguous. The message names the cause, and the line if it is known.
+    """
+    data = as_utf8(data)
+    try:
+        text = data.decode().replace("\r\n", "\n").replace("\r", "\n")
+    except UnicodeDecodeError as error:
+        line = data.count(b"\n", 0, error.start) + 1
+        raise ValueError(f"line {line} is not UTF-8, so save it as UTF-8") from None
+    if not text.strip():
+        if path is None or format in ("jsonl", "ndjson"):
+            return Listing([], [])
+        raise ValueError("it is empty")
+    if format in ("json", "jsonl", "ndjson"):
+        single = format == "json" and path is not None
+        values = list(json_values(text, single=single))
+        is_document = format == "json" and len(values) == 1 and not text.lstrip().startswith("[")
+        if not is_document or (path is None and not _has_list(values[0][1])):
+            return Listing([value for _, value in values], [line for line, _ in values])
+        content = values[0][1]
+    else:
+        content = load_csv(text) if format in ("csv", "tsv") else _document(text, format)
+    entries = _resources_in(content) if path is None else list_at(content, path)
+    return Listing(entries, [getattr(entry, "line", 0) for entry in entries])
+
+
+def _document(text: str, format: str) -> object:
+    try:
+        return tomllib.loads(text) if format == "toml" else load_yaml(text.encode())
+    except ImportError:
+        raise ValueError("YAML support is not installed here: pip install pydrm[yaml]") from None
+    except RecursionError:
+        raise ValueError("it is too deeply nested") from None
+    except Exception as error:  # noqa: BLE001 (PyYAML propagates constructor errors, such as IndexError)
+        problem = " ".join(parse_problem(error, text.encode()).split()).replace('in "<byte string>", ', "at ")
+        raise ValueError(problem or type(error).__name__) from None
+
+
+def _has_list(content: Any) -> bool:
+    """Return whether *content* is an object that wraps resources, as opposed to being one."""
+    if not isinstance(content, dict) or "id" in content or "kind" in content:
+        return False
+    return any(isinstance(value, list) for value in content.values())
+
+
+def _resources_in(content: Any) -> list[Any]:
+    if isinstance(content, list):
+        return content
+    if isinstance(content, dict) and [*content] == ["pydrm"]:
+        raise ValueError("it is a node's configuration; use `pydrm apply`")
+    if not _has_list(content):
+        return [] if content in (None, {}) else [content]
+    lists = {name: value for name, value in content.items() if isinstance(value, list)}
+    names = [name for name, value in lists.items() if any(isinstance(item, dict) for item in value)] or [*lists][:1]
+    if len(names) > 1:
+        raise ValueError(f"it has several lists ({', '.join(map(repr, names[:5]))}); put the resources into one")
+    return lists[names[0]]
+
+
+def list_at(content: object, path: Sequence[str], secrets: Secrets = NO_SECRETS) -> list[Any]:
+    """
+    Return the list at *path* in *content*. If *content* is itself a list, return it, whatever the path.
+
+    Raises:
+        ValueError: There is no list. The message quotes the content, without *secrets*.
+    """
+    at = "the content"
+    if isinstance(content, list):
+        return content
+    for name in path:
+        if not isinstance(content, Mapping) or name not in content:
+            raise ValueError(f"{at} has no member {name!r}: {excerpt(content, secrets)}")
+        content, at = content[name], f"member {name!r}"
+    if not isinstance(content, list):
+        raise ValueError(f"{at} is not a list: {excerpt(content, secrets)}")
+    return content
+
+
+def excerpt(value: object, secrets: Secrets) -> str:
+    """Return the start of *value* for an error message."""
+    return secrets.redact(repr(value), 80)

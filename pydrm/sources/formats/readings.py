@@ -1,0 +1,167 @@
+"""
+`Readings`: chooses between the parsed value and the source text of a number or boolean in YAML or CSV.
+
+In YAML 1.1, `00123` is the number 83, `12:30` is 750 and `NO` is false. An account number must keep its text, while
+`weight: 10` must stay a number. So the parsers return both forms, and these rules choose:
+
+    Rule 1.  Ids, and fields used in a template of their entry, keep their source text.
+    Rule 2.  Other fields are numbers or booleans, unless the kind rejects that; then they keep their source text.
+    Rule 3.  A resource that is already held with the parsed value keeps it, because changing the definition would close
+             the resource. Such values are listed in `kept`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cached_property
+from typing import Any, TypeVar
+
+from pydrm.core.codec import resource_of
+from pydrm.core.state.records.definitions import Definition
+from pydrm.errors import InvalidResource
+
+T = TypeVar("T")
+
+_NAME_IN_TEMPLATE = re.compile(r"\{(?:field:)?(\w+)\}")
+
+
+class WrittenDict(dict[Any, Any]):
+    """A mapping that starts on `line`. Its `written` attribute has the source text of its numbers and booleans."""
+
+    __slots__ = ("line", "written")
+
+    def __init__(self, line: int = 0) -> None:
+        self.line = line
+        self.written: dict[Any, str] = {}
+
+
+class WrittenList(list[Any]):
+    """A sequence whose `written` attribute has the source text of its numbers and booleans, by index."""
+
+    __slots__ = ("written",)
+
+    def __init__(self) -> None:
+        self.written: dict[int, str] = {}
+
+
+def written_in(value: object) -> Mapping[Any, str]:
+    """Return the source text of the numbers and booleans directly in *value*; empty unless it came from YAML or CSV."""
+    return value.written if isinstance(value, (WrittenDict, WrittenList)) else {}
+
+
+def as_written(value: Any) -> Any:
+    """Return *value* with all numbers and booleans recursively replaced by their source text."""
+    written = written_in(value)
+    if isinstance(value, dict):
+        return {name: written.get(name) or as_written(item) for name, item in value.items()}
+    if isinstance(value, list):
+        return [written.get(index) or as_written(item) for index, item in enumerate(value)]
+    return value
+
+
+def field_as_written(entry: Mapping[Any, Any], name: str) -> Any:
+    """Return the field *name* of *entry* like `as_written`."""
+    return written_in(entry).get(name) or as_written(entry[name])
+
+
+class Readings:
+    """
+    Chooses between the parsed value and the source text of scalars, by the rules of this module.
+
+    Args:
+        entries: The whole list.
+        held: Returns the definition that the source holds under an id, or None.
+
+    Attributes:
+        kept: A message for each value that keeps its old, parsed form. It shows both forms.
+    """
+
+    def __init__(self, entries: Sequence[Any] = (), held: Callable[[str], Definition | None] = lambda id: None) -> None:
+        self.kept: list[str] = []
+        self._entries = entries
+        self._held = held
+
+    def id_of(self, entry: object) -> str | None:
+        """Return the id of *entry*, or None if it has no valid id."""
+        read, written = _id_as_read(entry), _id_as_written(entry)
+        if read is None or written is None or read == written:
+            return written or read
+        if self._held(written) is None and self._held(read) is not None and read not in self._ids:
+            self.kept.append(f"{written} is held as {read!r}")
+            return read
+        return written
+
+    def accepted(
+        self, id: str, flat: dict[str, Any], entry: Mapping[Any, Any], define: Callable[[dict[str, Any]], T]
+    ) -> T:
+        """
+        Call *define* on *flat*, with the fields of *entry* interpreted by the rules, and return its result.
+
+        Raises:
+            InvalidResource: A field is invalid in both forms.
+        """
+        if not isinstance(entry, WrittenDict):
+            return define(flat)
+        flat = flat | self._texts(id, flat, entry)
+        refused: dict[str, InvalidResource] = {}
+        while True:
+            try:
+                return define(flat)
+            except InvalidResource as error:
+                name = error.field
+                if name in refused or name not in entry or name == "id":
+                    raise refused.get(name, error) from None
+                refused[name] = error
+                flat = {**flat, name: field_as_written(entry, name)}
+
+    def _texts(self, id: str, flat: Mapping[str, Any], entry: Mapping[Any, Any]) -> dict[str, str]:
+        """Return the source text of the fields that are used in templates."""
+        texts: dict[str, str] = {}
+        written = written_in(entry)
+        if not written:
+            return texts
+        for name in {name for template in _strings(flat) for name in _NAME_IN_TEMPLATE.findall(template)}:
+            text = written.get(name)
+            if text is None or name == "id" or text == _in_template(entry[name]):
+                continue
+            held = self._held(id)
+            if held is not None and _is_same(resource_of(held).get(name), entry[name]):
+                self.kept.append(f"{name} {text} of {id!r} is held as {_in_template(entry[name])}")
+            else:
+                texts[name] = text
+        return texts
+
+    @cached_property
+    def _ids(self) -> frozenset[str | None]:
+        """The source text of all ids in the list."""
+        return frozenset(map(_id_as_written, self._entries))
+
+
+def _id_as_read(entry: object) -> str | None:
+    """Return the parsed id of *entry* as a string. Many APIs use numeric ids."""
+    id = entry.get("id") if isinstance(entry, Mapping) else None
+    if isinstance(id, int) and not isinstance(id, bool):
+        return str(id)
+    return id if isinstance(id, str) and id else None
+
+
+def _id_as_written(entry: object) -> str | None:
+    return written_in(entry).get("id") or _id_as_read(entry)
+
+
+def _strings(value: object) -> Iterator[str]:
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, (Mapping, list)):
+        for item in value.values() if isinstance(value, Mapping) else value:
+            yield from _strings(item)
+
+
+def _in_template(value: object) -> str:
+    return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+def _is_same(one: object, other: object) -> bool:
+    """Return whether the values are equal and of the same type, so that 1, 1.0 and True differ."""
+    return type(one) is type(other) and one == other
