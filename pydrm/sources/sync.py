@@ -37,7 +37,7 @@ from pydrm.results import Refreshed
 from pydrm.sources.diff import Baseline, Comparison, compare, kept_definition
 from pydrm.sources.entries import SourceEntries
 from pydrm.sources.fetching import NO_SECRETS, FetchedList, Fetcher, FetchFailed, Origin
-from pydrm.sources.formats.yaml_loader import Readings
+from pydrm.sources.formats.readings import Readings
 from pydrm.sources.options import SourceOptions
 from pydrm.sources.refresh import PendingRefreshes
 from pydrm.system.clock import Clock, Random

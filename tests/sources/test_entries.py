@@ -14,7 +14,8 @@ from pydrm.core.state.records.definitions import Definition
 from pydrm.engine import definition_of
 from pydrm.handlers.fields.reader import FieldReader
 from pydrm.sources.diff import Comparison, compare
-from pydrm.sources.entries import SourceEntries, list_at
+from pydrm.sources.entries import SourceEntries
+from pydrm.sources.formats.reader import list_at
 from pydrm.sources.options import SourceOptions
 from tests.core.build import Cluster, add, cluster, numbered, remove
 

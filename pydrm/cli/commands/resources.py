@@ -33,7 +33,10 @@ STATES = (
 
 
 def configure_add(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("file", metavar="FILE", help="JSON or JSON lines; - reads stdin")
+    parser.add_argument("file", metavar="FILE", help="JSON, JSON Lines, YAML, TOML or CSV; - reads stdin")
+    parser.add_argument(
+        "--format", choices=("json", "jsonl", "yaml", "toml", "csv"), help="default: the file extension, or json"
+    )
     add_client_options(parser)
 
 
@@ -41,7 +44,7 @@ def run_add(arguments: argparse.Namespace) -> Exit:
     from pydrm.cli.definitions import read_definitions, send_definitions  # imports the state machine
 
     client = client_of(arguments)
-    found = read_definitions(arguments.file)
+    found = read_definitions(arguments.file, arguments.format)
     if not found.resources:
         print(f"{found.name} contains no resources", file=sys.stderr)
     print_count(arguments, "added", send_definitions(found, client.add))

@@ -163,6 +163,12 @@ def _suggestion(name: str, known: frozenset[str]) -> str:
 
 
 @cache
+def built_in_fields() -> frozenset[str]:
+    """Return the names of all fields that a built-in kind has."""
+    return frozenset(COMMON_FIELDS).union(*map(fields_of, _KINDS))
+
+
+@cache
 def _fields_of_other_kinds(kind: str) -> Mapping[str, str]:
     """Map each field that *kind* does not have to the name of a kind that has it."""
     own = next((fields_of(described) for described in _KINDS if kind == described.KIND), frozenset())
