@@ -68,6 +68,9 @@ class Budget:
     def lost(self) -> None:
         pass
 
+    def succeeded(self) -> None:
+        pass
+
     def answered(self) -> None:
         pass
 
@@ -204,17 +207,16 @@ def test_a_429_that_a_websocket_gets_holds_its_group_back() -> None:
 
 
 @pytest.mark.parametrize("of_second", [{}, {"budget": "another"}, {"budget": ""}])
-@pytest.mark.parametrize("of_first", [{}, {"budget": "mine"}])
-def test_one_resource_that_is_told_to_wait_makes_all_wait_that_talk_to_its_third_party(
-    of_first: dict[str, str], of_second: dict[str, str]
+def test_a_resource_without_a_group_of_its_own_makes_all_wait_that_talk_to_its_third_party(
+    of_second: dict[str, str],
 ) -> None:
     """Through the whole node, and whichever groups their budgets name."""
 
     async def scene() -> None:
         async with site() as at, site() as other, ResourceManager(cluster="orders", node="a") as drm:
             at.answer = says(b"no", 429, Retry_After="10")
-            await drm.add(polled(at, "first", **of_first))
-            await until(lambda: held_back(drm) == {urlsplit(at.url).netloc, *of_first.values()})
+            await drm.add(polled(at, "first"))
+            await until(lambda: held_back(drm) == {urlsplit(at.url).netloc})
 
             await drm.add(polled(at, "second", **of_second), polled(other, "third"))
             await until(lambda: len(other.asked) >= 5)

@@ -14,6 +14,8 @@ Keeps the connections and requests of this node's handlers within the budgets of
     Rule 6.  A handle that takes over from another holder waits for the rate first. It then reports that it is ready,
              and takes its permit once the other holder has closed the resource. With overlap, it takes the permit
              immediately if one is free.
+    Rule 7.  A rate-limit response starts a cooldown for the narrowest known scope: the group that the resource names,
+             or else the webhook itself, or else the third party. See `widening` for limits that affect all scopes.
 """
 
 from __future__ import annotations
@@ -24,18 +26,30 @@ from collections.abc import Callable
 from functools import partial
 from itertools import count
 from math import inf
+from zlib import crc32
 
 import msgspec
 
-from pydrm.agent.budgets.holdbacks import Holdbacks, default_backoff_s
+from pydrm.agent.budgets.holdbacks import DEFAULT_BACKOFF_FIRST_S, Holdbacks, default_backoff_s
 from pydrm.agent.budgets.outages import HostHealth, Outages
 from pydrm.agent.budgets.permits import Permits
-from pydrm.agent.budgets.queues import GroupQueue, GroupState, QueuedHandle, RequestQueues, StateOf, poll_s
+from pydrm.agent.budgets.queues import (
+    GroupQueue,
+    GroupState,
+    QueuedHandle,
+    RequestQueues,
+    StateOf,
+    cooldown_text,
+    poll_s,
+)
 from pydrm.agent.budgets.reconnect_spread import ReconnectSpread
 from pydrm.agent.budgets.shares import Shares, TokenBucket
+from pydrm.agent.budgets.wait_notice import Detailed, WaitNotice
+from pydrm.agent.budgets.widening import Widening
 from pydrm.agent.cluster import Cluster
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.commands.budgets import Take
+from pydrm.core.decide.budgets import GROUP_CHARACTERS_MAX
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey
 from pydrm.core.state.records.budgets import Budget, host_of
 from pydrm.core.state.records.definitions import Definition
@@ -61,16 +75,17 @@ class Gate(msgspec.Struct, eq=False):
         group: The group's name, or "" for none.
         priority: Among the handles waiting on this node, the highest priority goes first.
         held_back_as: The name used for the third party's cooldowns. Defaults to the group.
-        own_group: The group that the resource names explicitly, which shares its cooldowns; "" if there is none.
+        scope: The name of its cooldowns if they are narrower than the third party's (rule 7), or "".
         works: Whether the resource is open.
         answers: Whether the open resource proves that the third party is healthy.
         pause_s: The minimum delay before the next attempt, after the third party dropped many connections at once.
-        refused: Whether this resource has been rate limited since it was last open.
+        refused: Whether this resource has been rate limited since its last success.
         refusals: The number of consecutive rate-limit responses without a delay, while other resources were open.
         inside: Whether the handle may have an open connection.
         gives_back: Whether the next attempt is too far off for the handle to keep its permit.
         overlaps: Whether the handle may connect while the previous holder is still connected.
         former: Completes when the previous holder has closed the resource; None if there is no need to wait.
+        notice: Shows why requests are waiting; None if none is.
     """
 
     _limiter: Limiter
@@ -79,7 +94,7 @@ class Gate(msgspec.Struct, eq=False):
     group: str
     priority: int
     held_back_as: str
-    own_group: str = ""
+    scope: str = ""
     works: bool = False
     answers: bool = False
     pause_s: float = 0.0
@@ -89,6 +104,7 @@ class Gate(msgspec.Struct, eq=False):
     gives_back: bool = False
     overlaps: bool = False
     former: asyncio.Future[None] | None = None
+    notice: WaitNotice | None = None
 
     def follow(self, *, overlaps: bool) -> None:
         """Also wait for the previous holder. Call `is_holder` once it has closed the resource."""
@@ -116,6 +132,11 @@ class Gate(msgspec.Struct, eq=False):
     def answered(self) -> None:
         """Record that the third party is healthy. Call this before reporting the resource as open."""
         self.answers = True
+
+    def succeeded(self) -> None:
+        """Record that the third party accepted a connection or a request."""
+        self.refused, self.refusals = False, 0
+        self._limiter.widening.succeeded(self.held_back_as, self.scope or self.key[0])
 
     def lost(self) -> None:
         """Record that an open connection was lost, rather than closed by this node."""
@@ -146,14 +167,14 @@ class Gate(msgspec.Struct, eq=False):
 
     @property
     def limits(self) -> bool:
-        return self._limiter.limits(self.group) or self._limiter.held_back(self.held_back_as)
+        return self._limiter.limits(self.group) or self.held_back
 
     async def may_request(self) -> None:
         await self._limiter.may_request(self)
 
     @property
     def held_back(self) -> bool:
-        return self._limiter.held_back(self.group) or self._limiter.held_back(self.held_back_as)
+        return bool(self._limiter.cooldown_of(self))
 
     def hold_back(self, seconds: float | None, reason: str, *, spares_others: bool = False) -> float:
         """
@@ -170,9 +191,9 @@ class Gate(msgspec.Struct, eq=False):
         if works != self.works:
             self.works = works
             self._limiter.count_working(self)
-        if works:
-            self.refused, self.refusals = False, 0
-        else:
+            if works:
+                self.succeeded()
+        if not works:
             self.answers = False
 
 
@@ -183,12 +204,14 @@ class Limiter:
         on_wait: Called with a token when its handle starts waiting. Returns whether the handle had an opening slot.
         on_resume: Called with the token after the wait, if the handle had a slot.
         third_party_of: Returns the name used for the cooldowns of a definition's third party, or "" for none.
+        status_of: Returns the status of the handle with a key and a token, or None if it has exited.
 
     Attributes:
         holdbacks: The cooldowns of third parties.
         permits: The connections and sessions that the cluster grants to this node.
         reconnects: The number of handler retries, by third party.
         refusals: The number of rate-limit responses, by third party.
+        widening: Decides when the cooldowns of scopes widen to their third party.
     """
 
     def __init__(
@@ -203,12 +226,15 @@ class Limiter:
         on_wait: Callable[[int], bool],
         on_resume: Callable[[int], None],
         third_party_of: Callable[[Definition], str] = lambda definition: "",
+        status_of: Callable[[AssignmentKey, int], Detailed | None] = lambda key, token: None,
     ) -> None:
         self._cluster = cluster
         self._clock = clock
         self._random = random
         self._on_wait = on_wait
         self._on_resume = on_resume
+        self._status_of = status_of
+        self.widening = Widening()
         self._numbers = count()
         self._tasks: asyncio.TaskGroup | None = None
         self._queues: dict[str, GroupQueue] = {}
@@ -249,6 +275,7 @@ class Limiter:
         held_back_as: str = "",
         *,
         names_group: bool = False,
+        is_webhook: bool = False,
         waits: bool = False,
     ) -> Gate | None:
         """
@@ -261,8 +288,10 @@ class Limiter:
         if not group and not held_back_as and not waits:
             return None
         priority = priority if isinstance(priority, int) else 0
-        own_group = group if names_group and held_back_as and group != host_of(held_back_as) else ""
-        gate = Gate(self, key, token, group, priority, held_back_as or group, own_group)
+        scope = group if names_group and held_back_as and group not in (held_back_as, host_of(held_back_as)) else ""
+        if is_webhook and held_back_as and not group:
+            scope = _scope_of_webhook(key[0], held_back_as)
+        gate = Gate(self, key, token, group, priority, held_back_as or group, scope)
         self._gates[token] = self._of_group.setdefault(group, {})[token] = gate
         return gate
 
@@ -445,12 +474,37 @@ class Limiter:
 
     async def may_request(self, gate: Gate) -> None:
         """Wait until this node may send another request for the resource of *gate*. Callers are served in order."""
-        while True:
-            await self._request_queues.until_not_held_back(gate.held_back_as)
-            if gate.group:
-                await self._within_rate(gate.group)
-            if not self.held_back(gate.held_back_as):
-                return
+        if gate.notice is None and (status := self._status_of(gate.key, gate.token)) is not None:
+            gate.notice = WaitNotice(status, gate.group, partial(self._describe_cooldown, gate))
+        notice = gate.notice
+        if notice is not None:
+            notice.requests += 1
+        try:
+            while True:
+                if gate.scope:
+                    await self._request_queues.until_not_held_back(gate.scope)
+                await self._request_queues.until_not_held_back(gate.held_back_as)
+                if gate.group:
+                    await self._within_rate(gate.group)
+                if not gate.held_back:
+                    return
+        finally:
+            if notice is not None:
+                notice.requests -= 1
+                if not notice.requests:
+                    gate.notice = None
+                    notice.end()
+
+    def cooldown_of(self, gate: Gate) -> str:
+        """Return the name of an active cooldown that applies to *gate*, or ""."""
+        for name in (gate.scope, gate.group, gate.held_back_as):
+            if name and self.held_back(name):
+                return name
+        return ""
+
+    def _describe_cooldown(self, gate: Gate) -> str:
+        name = self.cooldown_of(gate)
+        return cooldown_text(name, self._cluster.state.budgets.get(name)) if name else ""
 
     async def _within_rate(self, group: str) -> None:
         if self.permits.state_of(group) is None:
@@ -483,20 +537,39 @@ class Limiter:
 
     def hold_back(self, gate: Gate, seconds: float | None, reason: str, *, spares_others: bool) -> float:
         """See `Gate.hold_back`."""
-        name = gate.held_back_as
-        gate.refused = True
-        self.refusals.note(name)
+        host = gate.held_back_as
+        name = gate.scope or host
+        again, gate.refused = gate.refused, True
+        self.refusals.note(host)
         if seconds is not None:
             self.holdbacks.begin(name, seconds, reason)
-            if gate.own_group:
-                self.holdbacks.begin(gate.own_group, seconds, reason)
-            return seconds
-        if not self.held_back(name):
-            if spares_others and (self._working[name] > gate.works or self._host_health.work(name, gate.key[0])):
+        elif not self.held_back(name):
+            if spares_others and (self._working[host] > gate.works or self._host_health.work(host, gate.key[0])):
                 gate.refusals += 1
                 return default_backoff_s(gate.refusals - 1, self._random)
             self.holdbacks.begin_default(name, reason)
-        left_s = self.holdbacks.left_s(name)
-        if gate.own_group and not self.held_back(gate.own_group):
-            self.holdbacks.begin(gate.own_group, left_s, reason)
-        return max(left_s - _BEFORE_THE_END_S, _BEFORE_THE_END_S)
+        if gate.scope:
+            self._widen(gate, seconds, reason, again=again)
+        if seconds is not None:
+            return seconds
+        return max(self.holdbacks.left_s(name) - _BEFORE_THE_END_S, _BEFORE_THE_END_S)
+
+    def _widen(self, gate: Gate, seconds: float | None, reason: str, *, again: bool) -> None:
+        """Start a cooldown for the whole host if the limit seems to apply to every scope (rule 7)."""
+        host, requested_s = gate.held_back_as, DEFAULT_BACKOFF_FIRST_S if seconds is None else seconds
+        wide_s = self.widening.refused(host, gate.scope, requested_s, again=again, now=self._clock.now())
+        if not wide_s:
+            return
+        reason = f"{reason} (several groups or webhooks are rate limited, and none succeeds)"
+        if seconds is not None:
+            self.holdbacks.begin(host, wide_s, reason)
+        elif not self.held_back(host):
+            self.holdbacks.begin_default(host, reason)
+
+
+def _scope_of_webhook(resource: str, third_party: str) -> str:
+    """Return the name of a webhook's own cooldown. It includes the host, so it doesn't apply after a move elsewhere."""
+    name = f"{resource}@{third_party}"
+    if len(name) > GROUP_CHARACTERS_MAX:
+        return f"{name[: GROUP_CHARACTERS_MAX - 9]}~{crc32(name.encode()):08x}"
+    return name

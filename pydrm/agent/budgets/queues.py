@@ -58,6 +58,12 @@ def poll_s(waited_s: float) -> float:
     return min(max(_POLL_S, waited_s / 20), _POLL_MAX_S)
 
 
+def cooldown_text(name: str, budget: Budget | None) -> str:
+    """Return the detail of a resource that is waiting for the cooldown of *name*."""
+    reasons = [holdback.reason for holdback in budget.holdbacks if holdback.reason] if budget is not None else []
+    return f"waiting for the cooldown of {name}{f': {reasons[-1]}' if reasons else ''}"
+
+
 class SlowStart:
     """
     Ramps up traffic after a cooldown: one waiter goes first, and the others follow at a growing rate. Sans I/O.
@@ -229,8 +235,7 @@ class GroupQueue:
     def _wait_reason(self) -> str:
         state = self._state_of(self._group)
         if state is not None and state.held_back:
-            reasons = [holdback.reason for holdback in state.budget.holdbacks if holdback.reason]
-            return f"waiting for the cooldown of {self._group}{f': {reasons[-1]}' if reasons else ''}"
+            return cooldown_text(self._group, state.budget)
         if self._slow_start.runs:
             return f"waiting while {self._group} ramps up after a cooldown"
         return f"waiting for the budget of {self._group}"

@@ -380,6 +380,7 @@ class Dispatcher:
             self._hold.retrying(outcome.reason)
             return
         self._hold.untested = False
+        self._hold.succeeded()
         stranded, self._stranded = self._stranded, []
         self._retry_now(stranded)
         if self._failing_since is not None:

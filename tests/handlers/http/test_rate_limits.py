@@ -14,7 +14,7 @@ import pytest
 from websockets.utils import accept_key
 
 from pydrm import Resource, ResourceManager
-from pydrm.agent.budgets import holdbacks
+from pydrm.agent.budgets import holdbacks, widening
 from tests.counterparts import haproxy
 from tests.waiting import until
 
@@ -96,10 +96,12 @@ async def refuse(exchange: Exchange, told: str, transport: Any, least_s: float) 
     """Have a resource of the kind *told* refused, and add one of each kind: at the same port, and at another one."""
     drm = ResourceManager(cluster="orders", node="a", websocket_transport=transport)
     async with served(exchange), served(Exchange()) as other, drm:
-        await drm.add(resource(told, exchange.url, "first"))
+        # The cooldown of a webhook widens to its host only if several are rate limited.
+        first = ["1st", "2nd", "3rd"] if told == "webhook" else ["1st"]
+        await drm.add(resource(told, exchange.url, name) for name in first)
         await drm.publish("x", b"")
         await until(lambda: any(row["group"] == exchange.url and row["held_back"] for row in drm.budgets.list()))
-        (row,) = drm.budgets.list()
+        row = max(drm.budgets.list(), key=lambda row: row["held_back"]["seconds"])
         assert least_s - 5 < row["held_back"]["seconds"] < 1.3 * least_s
 
         await drm.add(
@@ -107,7 +109,7 @@ async def refuse(exchange: Exchange, told: str, transport: Any, least_s: float) 
         )
         await drm.publish("x", b"")
         await until(lambda: {f"/{kind}" for kind in KINDS} <= set(other.asked))
-        assert exchange.asked == [f"/{told}"]
+        assert exchange.asked == [f"/{told}"] * len(first)
 
 
 @pytest.mark.parametrize("refusal", REFUSALS)
@@ -116,6 +118,7 @@ def test_whatever_the_words_and_whoever_is_told_everything_waits(
     told: str, refusal: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(holdbacks, "DEFAULT_BACKOFF_FIRST_S", 60.0)
+    monkeypatch.setattr(widening, "FIRST_S", 60.0)
     words, seconds = REFUSALS[refusal]
 
     asyncio.run(refuse(Exchange(words), *kind_and_transport(told), seconds or 60))
@@ -146,7 +149,10 @@ def test_haproxy_is_heeded(status: int, told: str, tmp_path: Path) -> None:
             await until(lambda: f"status {status}" in drm.resources()[0]["detail"])
 
             (row,) = drm.budgets.list()
-            assert (row["group"], row["held_back"]["seconds"] > 500) == (url, True)
+            assert (row["group"], row["held_back"]["seconds"] > 500) == (
+                f"r-webhook@{url}" if kind == "webhook" else url,
+                True,
+            )
 
     with haproxy(tmp_path, rule) as server:
         asyncio.run(scene(f"127.0.0.1:{server.port}"))

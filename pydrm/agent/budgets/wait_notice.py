@@ -1,0 +1,61 @@
+"""`WaitNotice`: shows in a resource's detail why its requests are waiting."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Protocol
+
+# Each change of a detail costs a Raft log entry, and short waits for a rate are normal. So they aren't shown.
+COOLDOWN_SHOWN_S = 1.0
+RATE_SHOWN_S = 10.0
+
+
+class Detailed(Protocol):
+    """The status of a resource. Implemented by `Handle`."""
+
+    detail: str
+
+    def remark(self, detail: str) -> None: ...
+
+
+class WaitNotice:
+    """
+    Created when a resource's first request starts to wait, and ended when none is waiting.
+
+    Args:
+        cooldown: Describes the cooldown that applies to the resource, or returns "".
+
+    Attributes:
+        requests: The number of waiting requests.
+    """
+
+    def __init__(self, status: Detailed, group: str, cooldown: Callable[[], str]) -> None:
+        self.requests = 0
+        self._status = status
+        self._group = group
+        self._cooldown = cooldown
+        self._waited_s = 0.0
+        self._before = self._shown = ""
+        self._look_after(COOLDOWN_SHOWN_S)
+
+    def end(self) -> None:
+        """Restore the previous detail, unless the handler has set a new one."""
+        self._timer.cancel()
+        if self._shown and self._status.detail == self._shown:
+            self._status.remark(self._before)
+
+    def _look_after(self, delay_s: float) -> None:
+        self._waited_s += delay_s
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self._look)
+
+    def _look(self) -> None:
+        reason = self._cooldown()
+        if not reason and self._group and self._waited_s >= RATE_SHOWN_S:
+            reason = f"waiting for the budget of {self._group}"
+        if reason:
+            if self._status.detail != self._shown:
+                self._before = self._status.detail
+            self._status.remark(f"{self._before}; {reason}" if self._before and self._before not in reason else reason)
+            self._shown = self._status.detail
+        self._look_after(RATE_SHOWN_S)

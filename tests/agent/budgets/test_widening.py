@@ -1,0 +1,113 @@
+"""A rate limit stops one customer, unless it turns out to apply to the whole host."""
+
+from __future__ import annotations
+
+import asyncio
+
+from aiohttp import web
+
+from pydrm import HttpPoll, ResourceManager, Webhook
+from pydrm.agent.budgets.limiter import Gate, Limiter
+from pydrm.agent.budgets.widening import FIRST_S
+from tests.agent.budgets.test_limiter import API, Clock, limiter
+from tests.handlers.http_server import site
+from tests.waiting import until
+
+HOUR_S = 3600.0
+
+
+def accounts(subject: Limiter, count: int) -> list[Gate]:
+    gates = [subject.gate((f"r{n}", 0), n, f"account-{n}", None, API, names_group=True) for n in range(count)]
+    return [gate for gate in gates if gate is not None]
+
+
+def test_a_rate_limit_stops_only_the_group_that_the_resource_names() -> None:
+    subject = limiter(Clock())
+    ann, bob, eve = accounts(subject, 3)
+
+    bob.hold_back(HOUR_S, "429")
+    eve.hold_back(None, "429")
+
+    assert (ann.held_back, bob.held_back, eve.held_back) == (False, True, True)
+
+
+def test_a_hundred_accounts_behind_one_limit_do_not_each_run_into_it() -> None:
+    clock = Clock()
+    waiting, end = accounts(limiter(clock), 100), clock.time + HOUR_S
+
+    while clock.time < end:
+        if not waiting[-1].held_back:
+            waiting.pop().hold_back(end - clock.time, "429")
+        clock.time += 1
+
+    assert 100 - len(waiting) == 7
+    clock.time += 1
+    assert not waiting[-1].held_back
+
+
+def test_a_success_in_between_shows_that_the_limits_are_per_account() -> None:
+    healthy, *limited = accounts(limiter(Clock()), 50)
+
+    for gate in limited:
+        gate.hold_back(HOUR_S, "429")
+        assert not healthy.held_back
+        healthy.succeeded()
+
+
+def test_three_limited_accounts_delay_the_others_briefly_and_once() -> None:
+    clock = Clock()
+    healthy, *limited = accounts(limiter(clock), 4)
+
+    for gate in limited:
+        gate.hold_back(60.0, "429")
+    assert healthy.held_back
+    clock.time += FIRST_S
+    assert not healthy.held_back
+
+    clock.time += 60
+    for gate in limited:
+        gate.hold_back(60.0, "429")
+    assert not healthy.held_back
+
+
+def test_a_connection_that_is_accepted_and_then_rate_limited_is_no_success() -> None:
+    other, *limited = accounts(limiter(Clock()), 4)
+
+    for gate in limited:
+        gate.note(works=True)
+        gate.hold_back(None, "1013")
+        gate.note(works=False)
+
+    assert other.held_back
+
+
+def test_other_webhooks_at_the_host_continue_and_a_waiting_poll_says_why() -> None:
+    async def answer(request: web.Request) -> web.Response:
+        if request.path == "/limited":
+            return web.Response(status=429, headers={"Retry-After": "3600"})
+        return web.Response(text="ok")
+
+    async def scenario() -> None:
+        async with site() as server, ResourceManager(cluster="test", node="a") as drm:
+            server.answer = answer
+
+            def row(id: str) -> tuple[str, str]:
+                return next((row["state"], row["detail"]) for row in drm.resources() if row["id"] == id)
+
+            for id in ("limited", "healthy"):
+                secret = "whsec_" + "A" * 32
+                await drm.add(Webhook(id, url=server.url + id, topics=id, secret=secret, allow=["127.0.0.0/8"]))
+            await drm.add(HttpPoll("same", url=server.url + "same", interval=0.1, budget="bob"))
+            await until(lambda: row("same")[0] == "open")
+            await drm.publish("limited", 1)
+            await until(lambda: row("limited")[0] == "retrying")
+            await drm.publish("healthy", 2)
+            await until(lambda: "/healthy" in [asked.path for asked in server.asked])
+
+            await drm.add(HttpPoll("bob", url=server.url + "limited", interval=0.1, budget="bob"))
+            await until(lambda: row("same") == ("open", "waiting for the cooldown of bob: HTTP status 429"))
+            assert [budget["group"] for budget in drm.budgets.list()] == ["bob", f"limited@{server.url[7:-1]}"]
+            await drm.budgets.resume("bob")
+            await until(lambda: row("same") == ("open", ""))
+
+    asyncio.run(scenario())
