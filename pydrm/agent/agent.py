@@ -186,6 +186,7 @@ class Agent:
             on_wait=self._free_open_slot,
             on_resume=self._take_open_slot,
             third_party_of=lambda definition: kinds.held_back_as(resource_of(definition)) or definition.group,
+            status_of=lambda key, token: self._handles.get(key, {}).get(token),
         )
 
     # --- called by the supervisor ------------------------------------------------------------------------------------
@@ -434,6 +435,7 @@ class Agent:
             resource.get("priority"),
             self._kinds.held_back_as(resource),
             names_group="budget" in resource.fields,
+            is_webhook=bool(record.definition.topics),
             waits=follows and not resource.overlap,
         )
         if gate is not None and follows:

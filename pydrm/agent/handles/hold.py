@@ -340,6 +340,15 @@ class Hold:
         if self._budget is not None:
             self._budget.answered()
 
+    def succeeded(self) -> None:
+        """
+        Record that the third party accepted a request, which shows that a rate limit doesn't apply to everybody.
+
+        :meta private:
+        """
+        if self._budget is not None:
+            self._budget.succeeded()
+
     def refused(self, reason: str, *, spares_others: bool = False) -> float | None:
         """
         Start a cooldown for a third party that didn't specify a delay, and return the seconds until the next attempt.

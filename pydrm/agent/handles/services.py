@@ -84,3 +84,6 @@ class GroupBudget(Protocol):
 
     def answered(self) -> None:
         """Record that the third party is known to be healthy."""
+
+    def succeeded(self) -> None:
+        """Record that the third party accepted a request."""

@@ -273,6 +273,7 @@ class Poller:
             self._circuits.succeeded(self._host, plan.url)
         if not (200 <= fetched.status < 300 or (fetched.status == 304 and conditions)):
             raise self._refused(fetched, f"HTTP status {fetched.status}")
+        self._hold.succeeded()
         return fetched
 
     def _response(self, position: PollPosition, fetched: HttpResponse, changed: bool) -> Response:
@@ -361,7 +362,7 @@ class Poller:
         usual_s = max(interval_s, self._regular_due_s - self._clock.wall())
         if asked_s is None:
             return self._failed(detail, wait_s=None if is_transient(fetched.status) else usual_s)
-        # Rate limits rarely apply to a single URL or client address, so all resources using this server wait.
+        # Rate limits rarely apply to a single URL or client address, so others wait too: see `Gate.hold_back`.
         if asked_s:
             self._hold.hold_back(max(asked_s, self._least_wait_s), detail)
             return self._failed(detail, delay_s=max(asked_s, usual_s))
