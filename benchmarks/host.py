@@ -1,0 +1,215 @@
+"""
+Measures what a node costs the web app in whose process it runs.
+
+    python benchmarks/host.py [--resources 0 3000] [--requests 2000] [--rounds 5] [--route async|sync] [--untuned]
+
+The app is FastAPI under uvicorn. Each request parses an XML document into a tree with reference cycles, as an ORM or an
+HTML parser would build. One client sends requests back to back. The floor is the same app without pydrm; in the other
+rows its process is also one of three voters, and holds all websockets. Each round starts a new process for each row.
+The rows take turns in short batches of requests, because the speed of a shared machine drifts by more than the aim.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import http.client
+import json
+import os
+import platform
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from statistics import median
+from typing import Any, NamedTuple
+
+TIMEOUT_S = 120.0
+SAMPLES = 100
+WARM_UP_REQUESTS = 100
+DOCUMENT = "<r>" + "".join(f'<i id="{i}"><t>title {i}</t><p>{i}.5</p></i>' for i in range(100)) + "</r>"
+
+MEMORY_AIM_MB = 20
+CPU_AIM_PERCENT = 5
+
+
+class Cost(NamedTuple):
+    """
+    Attributes:
+        memory_mb: The median resident memory during the requests.
+        growth_mb: The highest memory in the second half of the requests, minus that in the first half.
+        cpu_ms: The CPU time of the whole process, per request.
+        cpu_percent: How much more that is than for the app alone in the same round.
+    """
+
+    memory_mb: float
+    growth_mb: float
+    cpu_ms: float
+    cpu_percent: float
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description="What a node costs a web app that makes cyclic garbage.")
+    parser.add_argument("--resources", type=int, nargs="+", default=[0, 3000], metavar="N")
+    parser.add_argument("--requests", type=int, default=2000, metavar="N", help="in each round")
+    parser.add_argument("--rounds", type=int, default=5, metavar="N")
+    parser.add_argument("--route", choices=["async", "sync"], default="async", help="sync runs in a thread pool")
+    parser.add_argument("--untuned", action="store_true", help="set tune_interpreter = false")
+    options = parser.parse_args()
+    # The stack is unwound, and so the children end.
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda number, frame: sys.exit(128 + number))
+    print(f"{options.requests} requests to the {options.route} route, medians of {options.rounds} rounds")
+    print(f"{os.cpu_count()} cores, {platform.machine()}, {platform.system()}, Python {platform.python_version()}\n")
+
+    costs: dict[int | None, list[Cost]] = {resources: [] for resources in (None, *options.resources)}
+    for _ in range(options.rounds):
+        with contextlib.ExitStack() as running:
+            apps = [running.enter_context(web_app(None))]
+            apps += [running.enter_context(with_node(count, tunes=not options.untuned)) for count in options.resources]
+            for rounds, cost in zip(costs.values(), measure(apps, f"/{options.route}", options.requests), strict=True):
+                rounds.append(cost)
+
+    print("| | memory | above the app alone | growth | CPU time per request | above the app alone (range) |")
+    print("|---|---|---|---|---|---|")
+    floor = Cost(*map(median, zip(*costs[None], strict=True)))
+    for resources, rounds in costs.items():
+        cost = Cost(*map(median, zip(*rounds, strict=True)))
+        name = "the app alone" if resources is None else f"{resources} resources" if resources else "an idle node"
+        percents = [one.cpu_percent for one in rounds]
+        print(
+            f"| {name} | {cost.memory_mb:.0f} MB | {cost.memory_mb - floor.memory_mb:+.1f} MB "
+            f"| {cost.growth_mb:+.1f} MB | {cost.cpu_ms:.2f} ms "
+            f"| {cost.cpu_percent:+.1f} % ({min(percents):+.1f} to {max(percents):+.1f}) |"
+        )
+    print(f"\nAims: an idle node adds at most {MEMORY_AIM_MB} MB and {CPU_AIM_PERCENT} %. Memory grows in no row.")
+    return 0
+
+
+Get = Callable[[str], Any]
+
+
+def measure(apps: list[Get], route: str, requests: int) -> list[Cost]:
+    """Return the cost of each of *apps*, of which the first is the floor."""
+    for get in apps:
+        batch(get, route, WARM_UP_REQUESTS)
+    turns = [[batch(get, route, max(requests // SAMPLES, 1)) for get in apps] for _ in range(SAMPLES)]
+    costs, floor_ms = [], sum(turn[0][1] for turn in turns)
+    for batches in zip(*turns, strict=True):
+        memory_mb, cpu_ms = zip(*batches, strict=True)
+        growth_mb = max(memory_mb[SAMPLES // 2 :]) - max(memory_mb[: SAMPLES // 2])
+        # Sums, because a median would leave out the batches with a full collection.
+        costs.append(Cost(median(memory_mb), growth_mb, sum(cpu_ms) / SAMPLES, 100 * (sum(cpu_ms) / floor_ms - 1)))
+    return costs
+
+
+def batch(get: Get, route: str, requests: int) -> tuple[float, float]:
+    """Send *requests*, and return the app's memory in MB and its CPU time per request in ms."""
+    before = get("/usage")
+    for _ in range(requests):
+        get(route)
+    after = get("/usage")
+    return after["memory_mb"], 1000 * (after["cpu_s"] - before["cpu_s"]) / requests
+
+
+@contextlib.contextmanager
+def with_node(resources: int, *, tunes: bool) -> Iterator[Get]:
+    """Run the app as node a of a cluster, and check afterwards that it held all *resources* throughout."""
+    # Imported here, because the app alone runs this file too.
+    from pydrm import Client, Resource
+    from pydrm.config.config import LEASE_TTL_DEFAULT
+    from pydrm.testing.processes import ProcessCluster
+    from pydrm.testing.witness import Witness
+
+    with (
+        tempfile.TemporaryDirectory(prefix="pydrm-host-") as name,
+        Witness(Path(name)) as witness,
+        ProcessCluster("abc", lease_ttl_s=LEASE_TTL_DEFAULT, directory=Path(name)) as cluster,
+    ):
+        labels = {"app": "web"}
+        settings = cluster.settings("a") | {"data_dir": f"{name}/web", "labels": labels, "tune_interpreter": tunes}
+        del settings["admin"]
+        cluster.start("b", "c")
+        with web_app(settings) as get:
+            cluster.wait_ready("b", "c", timeout_s=TIMEOUT_S)
+            while not get("/joined"):
+                time.sleep(0.1)
+            if resources:
+                definitions = [Resource.from_dict({**one, "requires": labels}) for one in witness.resources(resources)]
+                Client(cluster.admins["b"], timeout=TIMEOUT_S).add(*definitions)
+            if not witness.wait_until(lambda diary: len(diary.held()) == resources, timeout_s=TIMEOUT_S):
+                raise SystemExit(f"not all resources are held:\n{cluster.log_tails()}")
+            began_s = time.monotonic()
+            yield get
+            if closed := sum(not stay.lasts and stay.until_s > began_s for stay in witness.diary().stays()):
+                print(f"{closed} connections were closed during a round with {resources} resources", flush=True)
+
+
+@contextlib.contextmanager
+def web_app(settings: dict[str, Any] | None) -> Iterator[Get]:
+    """Run the app in a new process, with a node if it has *settings*, and yield a function that requests a path."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        command = [sys.executable, __file__, "app", str(listener.fileno()), json.dumps(settings)]
+        process = subprocess.Popen(command, pass_fds=[listener.fileno()])
+        connection = http.client.HTTPConnection(*listener.getsockname(), timeout=TIMEOUT_S)
+
+    def get(path: str) -> Any:
+        connection.request("GET", path)
+        return json.load(connection.getresponse())
+
+    try:
+        yield get
+    finally:
+        connection.close()
+        process.kill()
+        process.wait()
+
+
+def run_app(descriptor: int, settings: dict[str, Any] | None) -> None:
+    import resource
+    from xml.dom import minidom
+
+    import uvicorn
+    from fastapi import FastAPI
+
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    if settings is None:
+        app = FastAPI()
+    else:
+        from pydrm import ResourceManager
+
+        drm = ResourceManager(**settings)
+        app = FastAPI(lifespan=drm.lifespan)
+
+        @app.get("/joined")
+        async def joined() -> bool:
+            return any(node["node"] == "a" and node["state"] == "alive" for node in drm.status()["nodes"])
+
+    @app.get("/sync")
+    def parse() -> int:
+        return len(minidom.parseString(DOCUMENT).getElementsByTagName("i"))
+
+    @app.get("/async")
+    async def parse_on_the_loop() -> int:
+        return parse()
+
+    @app.get("/usage")
+    async def usage() -> dict[str, float]:
+        return {"cpu_s": time.process_time(), "memory_mb": resident_mb()}
+
+    config = uvicorn.Config(app, log_level="warning", timeout_keep_alive=3600)
+    uvicorn.Server(config).run([socket.socket(fileno=descriptor)])
+
+
+def resident_mb() -> float:
+    """Return the resident memory of this process. Linux only."""
+    return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 1e6
+
+
+if __name__ == "__main__":
+    sys.exit(run_app(int(sys.argv[2]), json.loads(sys.argv[3])) if sys.argv[1:2] == ["app"] else main())
