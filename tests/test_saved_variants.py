@@ -151,6 +151,7 @@ def in_a_fence(text: str) -> str:
             lambda text: text.replace(": 2\n", ": 2,\n"),
             "line 8 is not valid JSON: trailing comma before }",
         ),
+        ("list.yaml", lambda text: text.replace("id: ", "id:\u00a0", 1), "the line before has a no-break space"),
         ("list.json", lambda text: "\n", "it is empty"),
         (
             "list.toml",

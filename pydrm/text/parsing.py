@@ -70,8 +70,12 @@ def parse_problem(error: Exception, data: bytes) -> str:
     if not named:
         return message
     number = int(named[-1])
-    line = "".join(data.decode(errors="replace").splitlines()[number - 1 : number])
+    lines = data.decode(errors="replace").splitlines()
+    line = "".join(lines[number - 1 : number])
     oddity = typo_hint(line, is_json=False)
+    if not oddity and ":\u00a0" in "".join(lines[number - 2 : number - 1]):
+        # YAML reads such a line as text, and fails only on the next.
+        oddity = "the line before has a no-break space; use a regular space instead"
     if "cannot start any token" in message and line.lstrip(" ").startswith("\t"):
         oddity = "it is indented with a tab, but YAML requires spaces"
     return f"{message}: {oddity}" if oddity else message

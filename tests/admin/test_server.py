@@ -132,6 +132,8 @@ def test_a_bad_definition_adds_nothing_and_its_field_is_named() -> None:
         ("/v1/resources", "[{"),
         ("/v1/resources", "\xff"),
         ("/v1/resources", "[3]"),
+        ("/v1/resources", '[{"id": "r1", "kind": "k", "id": "r2"}]'),
+        pytest.param("/v1/resources", '{"id": "r1", "kind": "k", "a": "' + "x" * 80_000 + '"}', id="too large"),
         ("/v1/resources?timeout=0", "[]"),
         ("/v1/resources?timeout=nan", "[]"),
         ("/v1/resources?timeout=soon", "[]"),

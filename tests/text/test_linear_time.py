@@ -160,7 +160,7 @@ LOOPS: dict[str, tuple[Callable[[Any], object], Callable[[int], Any]]] = {
     "a template": (lambda text: render(text, {"id": "r"}, in_url), lambda n: "{id}" * n),
     "a url": (as_sent, lambda n: "http://h/" + "../é%" * n),
     "references in a host": (validate, lambda n: {"url": "{env:A}" * (n // 2)}),
-    "typos": (validate, lambda n: {f"max_age{chr(0x4E00 + i)}": 0 for i in range(n // 4)}),
+    "typos": (validate, lambda n: {f"max_age{chr(0x4E00 + i)}": 0 for i in range(n // 2)}),
     "links": (
         lambda text: next_link(text, "http://h/" + "a/" * len(text)),
         lambda n: "".join(f"<a>;anchor={i}," for i in range(n // 4)),

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from pydrm import Resource
+from pydrm import Resource, Webhook
 from pydrm.handlers.fields.secrets import read_reference
 from pydrm.text.redaction import redact
 from tests.sources.build import manager
@@ -121,6 +121,13 @@ def test_a_key_that_the_server_echoes_is_not_shown(
 
     shown = run(lambda url: {"url": url + query, "headers": {"X-Key": "{env:KEY}"}, **fields}, response, caplog)
 
+    assert not pieces_in(shown)
+
+
+def test_the_repr_of_a_resource_has_no_literal_secret() -> None:
+    shown = repr(Webhook("w", url="https://a.example/", topics=["t"], secret=f"whsec_{KEY}"))
+
+    assert "https://a.example/" in shown
     assert not pieces_in(shown)
 
 

@@ -23,7 +23,7 @@ from pydrm.handlers.fields.reader import InvalidField, plain_headers
 from pydrm.handlers.fields.secrets import Secrets
 from pydrm.handlers.websocket.connect_hook import Connect
 from pydrm.handlers.websocket.endpoint import Endpoint, message_text, url_parts
-from pydrm.text.redaction import redact
+from pydrm.text.redaction import REDACTED_CHARACTERS_MAX, redact
 
 # Shorter strings, such as "1", would match too much unrelated text.
 _HIDDEN_CHARACTERS_MIN = 4
@@ -72,7 +72,7 @@ class HookSecrets(Secrets):
         known = {endpoint.url, *_url_texts(endpoint.url), *endpoint.headers.values(), *endpoint.subscribe}
         return cls(values=secrets.values, connect=connect, known=frozenset(known))
 
-    def redact(self, text: str) -> str:
+    def redact(self, text: str, most: int = REDACTED_CHARACTERS_MAX) -> str:
         """Redact the secrets and all values set by the hook from *text*."""
         text = _QUERY.sub(lambda url: f"{url[1]}?..." if url[2] else url[0], super().redact(text))
         hidden = {
@@ -80,7 +80,7 @@ class HookSecrets(Secrets):
         }
         # Fragments of a JSON message would include its public parts. Its strings are values of their own.
         messages = {value: hidden.pop(value) for value in [*hidden] if value.startswith(("{", "["))}
-        return redact(redact(text, messages, parts=False), hidden)
+        return redact(redact(text, messages, parts=False), hidden, most=most)
 
     def _texts(self) -> Iterator[str]:
         connect = self.connect
