@@ -11,8 +11,10 @@ import msgspec
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
-from pydrm.core.state.records.resource import Resource
-from pydrm.errors import ConfigurationError
+from pydrm.core.codec import check_size
+from pydrm.core.state.records.resource import FIELDS_BYTES_MAX, Resource
+from pydrm.errors import ConfigurationError, InvalidResource
+from pydrm.sources.formats.json_values import RepeatedKey, reject_repeated_keys
 from pydrm.system.incremental_free import free_in_parts
 from pydrm.text.parsing import as_utf8
 
@@ -173,7 +175,7 @@ async def resources_in(request: web.Request) -> list[Resource]:
         pieces = _pieces(request.content_type, as_utf8(body))
         for start in range(0, len(pieces), PART_MAX):
             await asyncio.sleep(0)
-            found.extend(Resource.from_dict(_decoder.decode(piece)) for piece in pieces[start : start + PART_MAX])
+            found.extend(map(_resource, pieces[start : start + PART_MAX]))
         await free_in_parts(pieces)
     except _UNREADABLE as error:
         where = f", after {len(found)} resources" if found else ""
@@ -217,6 +219,20 @@ async def _read(request: web.Request) -> bytes:
         hint = f", or is not valid {encoding} as its Content-Encoding says" if encoding else " or malformed"
         raise ConfigurationError(f"the body is incomplete{hint}") from error
     raise web.HTTPRequestEntityTooLarge(BODY_BYTES_MAX, len(content))
+
+
+def _resource(piece: bytes | msgspec.Raw) -> Resource:
+    data, flat = bytes(piece), _decoder.decode(piece)
+    if isinstance(flat, dict):
+        id = str(flat.get("id", "?"))
+        if len(data) > FIELDS_BYTES_MAX:
+            check_size(id, flat)
+        try:
+            if data.count(b'"id"') > 1:
+                reject_repeated_keys(data, {"id"})
+        except RepeatedKey:
+            raise InvalidResource('is given twice; is a "}, {" missing?', resource=id, field="id") from None
+    return Resource.from_dict(flat)
 
 
 def _cause(error: Exception) -> str:
