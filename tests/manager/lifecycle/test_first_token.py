@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import time
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from pydrm import ConfigurationError, Hold, Resource, ResourceManager
+from pydrm import ConfigurationError, Hold, Resource, ResourceManager, Unavailable
+from pydrm.agent.leader.upgrade import UpgradeWait
 from pydrm.config.config import Config
 from pydrm.core.commands.nodes import Join
 from pydrm.core.commands.request import Request
@@ -18,6 +20,8 @@ from pydrm.core.machine import apply
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.state import State
+from pydrm.manager.lifecycle.first_token import FirstToken
+from pydrm.system.clock import SystemClock
 from pydrm.testing.ports import Ports
 
 
@@ -81,6 +85,22 @@ def test_resources_that_are_configured_or_added_during_the_start_get_high_tokens
         tokens = asyncio.run(scenario({name: f"127.0.0.1:{ports.reserve()}" for name in "abc"}))
 
     assert all(token is not None and 10**9 <= token < 10**9 + 100 for token in tokens)
+
+
+def test_changes_wait_for_the_last_voter_but_not_for_an_older_one(caplog: pytest.LogCaptureFixture) -> None:
+    engine: Any = SimpleNamespace(state=State())
+    apply(engine.state, Request(Form("orders", (Voter("a", "id-a"), Voter("b", "id-b")), 2000)))
+    apply(engine.state, Request(Join("a", "nonce", 0, 2000, protocol=3)))
+    config = Config.load(cluster="orders", node="a", first_token=500)
+    first_token = FirstToken(config, engine, UpgradeWait("a"), SystemClock())
+
+    with pytest.raises(Unavailable, match="until every voter has joined"):
+        asyncio.run(first_token.apply(0))
+    apply(engine.state, Request(Join("b", "nonce", 0, 2000, protocol=2)))
+    asyncio.run(first_token.apply(0))
+
+    assert not first_token.is_pending
+    assert "fencing tokens continue at 1" in caplog.text
 
 
 def test_the_command_needs_protocol_3_and_takes_effect_once() -> None:
