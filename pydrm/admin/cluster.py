@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import attrs
 from aiohttp import web
 
 from pydrm.admin.answers import MANAGER, answer, answer_of
-from pydrm.admin.bodies import SettingsChange, Voter, body, timeout_of
+from pydrm.admin.bodies import Init, Recovery, SettingsChange, Voter, body, timeout_of
 
 __all__ = ["ROUTES"]
 
@@ -30,6 +31,21 @@ async def _change_voters(request: web.Request) -> web.Response:
     changes = {"add": voters.add, "remove": voters.remove, "replace": voters.replace}
     await changes[request.match_info["change"]](name, timeout=timeout)
     return await answer_of(lambda: {"voters": request.app[MANAGER].status()["voters"]})
+
+
+@ROUTES.post("/v1/replicas/init")
+async def _init(request: web.Request) -> web.Response:
+    timeout = timeout_of(request)
+    init = await body(request, Init, '{"replicas": 3}')
+    founded = await request.app[MANAGER].replicas.init(init.replicas, replaces=init.replaces, timeout=timeout)
+    return answer(attrs.asdict(founded))
+
+
+@ROUTES.post("/v1/replicas/recover")
+async def _recover(request: web.Request) -> web.Response:
+    timeout = timeout_of(request)
+    force = (await body(request, Recovery, '{"force": true}')).force
+    return answer(attrs.asdict(await request.app[MANAGER].replicas.recover(force=force, timeout=timeout)))
 
 
 @ROUTES.post("/v1/balance")

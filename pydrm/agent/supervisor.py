@@ -170,6 +170,7 @@ class Supervisor:
         self._port = port
         self._membership = membership
         self._keeper.directory = membership.directory
+        self._keeper.address = self._keeper.address or membership.address
 
     def applied(self, request: Request, outcome: Outcome, now: float) -> None:
         # Before its changes: a Join that replaces this process must be seen while the lease has its incarnation.

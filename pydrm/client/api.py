@@ -13,7 +13,7 @@ from pydrm.text.timeouts import Timeout
 
 if TYPE_CHECKING:
     from pydrm.core.state.records.resource import Resource
-    from pydrm.results import BudgetRow, FailedDelivery, SharedSettings
+    from pydrm.results import BudgetRow, FailedDelivery, Founded, SharedSettings
 
 # The maximum number of ids per request.
 PART_IDS_MAX = 2000
@@ -176,6 +176,26 @@ class Voters:
     def replace(self, name: str, *, timeout: Timeout = 60) -> None:
         """Restore a voter that lost its data directory, under the same name."""
         self._nodes.post("/v1/voters/replace", {"name": name}, timeout)
+
+
+class Replicas:
+    """Creates a cluster of identical replicas, available as `Client.replicas`. Mirrors `ResourceManager.replicas`."""
+
+    def __init__(self, nodes: Nodes) -> None:
+        self._nodes = nodes
+
+    def init(self, replicas: int, *, replaces: str = "", timeout: Timeout = OF_CLIENT) -> Founded:
+        """Form a new cluster from exactly *replicas* new replicas, discarding the cluster with the id *replaces*."""
+        return self._found("init", {"replicas": replicas, "replaces": replaces}, timeout)
+
+    def recover(self, *, force: bool = False, timeout: Timeout = OF_CLIENT) -> Founded:
+        """Replace a cluster that has lost its quorum permanently. Without *force*, only raise a warning."""
+        return self._found("recover", {"force": force}, timeout)
+
+    def _found(self, command: str, body: object, timeout: Timeout) -> Founded:
+        from pydrm.results import Founded
+
+        return Founded(**self._nodes.post(f"/v1/replicas/{command}", body, timeout, may_repeat=False).value)
 
 
 class Webhooks:

@@ -22,6 +22,9 @@ class EngineConfig(msgspec.Struct, frozen=True):
         nonce: A random value that distinguishes this process from others with the same node name.
         security: How peers are authenticated. By default they are not, and the node only uses loopback.
         role: "voter", or "worker" for a non-voting node.
+        discover: The "host:port" at which identical replicas find each other; see `discovery`. If set, `voters` is
+            empty, `data_dir` is None, and `bind` and `advertise` may be "".
+        voters_wanted: The number of voters among identical replicas.
     """
 
     cluster: str
@@ -33,6 +36,8 @@ class EngineConfig(msgspec.Struct, frozen=True):
     nonce: str
     role: str = "voter"
     security: Security = msgspec.field(default_factory=Security)
+    discover: tuple[str, ...] = ()
+    voters_wanted: int = 0
 
 
 class EngineStatus(msgspec.Struct, frozen=True):
@@ -45,6 +50,7 @@ class EngineStatus(msgspec.Struct, frozen=True):
         voters: The names of all voters.
         elections_won: How often this node has become the leader.
         problem: Why this node cannot participate normally; "" if no problem is known.
+        missing_voters: How many voters a cluster of identical replicas lacks.
     """
 
     leader: str | None = None
@@ -58,3 +64,4 @@ class EngineStatus(msgspec.Struct, frozen=True):
     voters: tuple[str, ...] = ()
     elections_won: int = 0
     problem: str = ""
+    missing_voters: int = 0

@@ -8,9 +8,9 @@ mailboxes. The app reads `state`, whose records are immutable, and `status()` wi
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from pydrm.core.codec import CodecError, encode_command
 from pydrm.core.command_table import rejection_reason
@@ -19,6 +19,7 @@ from pydrm.core.commands.settings import AddVoter, RemoveVoter
 from pydrm.core.state.answers import Answer, Done, Refused
 from pydrm.core.state.state import State
 from pydrm.engine.config import EngineConfig, EngineStatus
+from pydrm.engine.discovery.discovery import Discovery
 from pydrm.engine.links.rpc import MESSAGE_BYTES_MAX, RpcRequest
 from pydrm.engine.participant import Participant
 from pydrm.engine.raft.raft import ENTRY_BYTES_MAX
@@ -28,6 +29,7 @@ from pydrm.engine.runtime.host import Host, LoopThread
 from pydrm.engine.runtime.mailbox import Futures, Mailbox
 from pydrm.errors import ClusterRefused, DrmError, Unavailable
 from pydrm.monitoring.instruments import Histogram
+from pydrm.results import Founded
 from pydrm.system.log import event, get_logger
 
 # Takes the sending node, the request payload, and a function to call once with the response. Runs on the app's loop.
@@ -199,6 +201,35 @@ class Engine:
         finally:
             for one in attempts:
                 one.cancel()
+
+    async def give_up_vote(self) -> bool:
+        """Ask the leader to move this identical replica's vote, and return whether it may exit now. Idempotent."""
+        return await self._ask(lambda replica: replica.give_up_vote())
+
+    async def found(self, command: Callable[[Discovery], Coroutine[Any, Any, Founded]], *, timeout: float) -> Founded:
+        """
+        Run *command*, an `init` or a `recover` of identical replicas, on the engine's loop.
+
+        Raises:
+            ClusterRefused, Unavailable: As in `discovery.founding`. Unavailable is also raised after *timeout* seconds.
+        """
+        done: asyncio.Future[Founded] = self._futures.future()
+
+        async def run(discovery: Discovery) -> None:
+            try:
+                async with asyncio.timeout(timeout):
+                    self._futures.give(done, await command(discovery))
+            except TimeoutError:
+                self._futures.give(done, Unavailable("the replicas did not respond in time. Repeat the command"))
+            except Exception as error:  # noqa: BLE001 (passed on to the caller)
+                self._futures.give(done, error)
+
+        def begin(replica: Replica) -> asyncio.Task[None]:
+            assert replica.discovery is not None
+            return asyncio.get_running_loop().create_task(run(replica.discovery))
+
+        _task = await self._ask(begin)  # the loop keeps only a weak reference
+        return await self._futures.wait(done, timeout + _ANSWER_LATE_S)
 
     async def read(self, look: Callable[[State], T]) -> T:
         """Run *look* on the engine's thread, between two log entries, and return its result."""

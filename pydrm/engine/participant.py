@@ -24,6 +24,7 @@ class Membership(msgspec.Struct, frozen=True):
     cluster_id: str
     voters: tuple[Voter, ...]
     directory: str  # DataDirectory.on_this_host
+    address: str = ""  # of this node, if it was not configured
 
 
 class RaftStatus(msgspec.Struct, frozen=True):

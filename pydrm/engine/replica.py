@@ -11,7 +11,8 @@ A replica ticks after each event, at each deadline, and at least every `IDLE_S`.
 never misses one event while waiting for another.
 
 Its parts are `storage` and `transport`; `raft_member`, which has the consensus core; `submitter`, which puts requests
-into the log; and `applier`, which applies committed entries to the state.
+into the log; and `applier`, which applies committed entries to the state. An identical replica also has `discovery`
+and `vote_keeper`.
 """
 
 from __future__ import annotations
@@ -19,16 +20,32 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from functools import partial
 
+from msgspec.structs import replace
+
 from pydrm.core.commands.nodes import Join, Renew
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.settings import AddVoter, Form, RemoveVoter
 from pydrm.core.state.records.nodes import Incarnation
+from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.state import State
 from pydrm.engine.applier import Applier
 from pydrm.engine.config import EngineConfig, EngineStatus
+from pydrm.engine.discovery.discovery import Discovery
+from pydrm.engine.discovery.vote_keeper import VoteKeeper
+from pydrm.engine.disk.recovery import recover_running
 from pydrm.engine.disk.slow_disk import FollowerLatency
 from pydrm.engine.disk.snapshots import Heading
-from pydrm.engine.links.frames import Append, Forward, Frame, Hello, NextIndex, RpcChunk, StateDigest
+from pydrm.engine.links.frames import (
+    Append,
+    Forward,
+    Frame,
+    Hello,
+    NextIndex,
+    Probe,
+    ProbeAnswer,
+    RpcChunk,
+    StateDigest,
+)
 from pydrm.engine.links.rpc import Rpc, RpcRequest
 from pydrm.engine.links.transport import Transport
 from pydrm.engine.membership.divergence import DigestExchange
@@ -100,7 +117,8 @@ class Replica:
             unlinked=self._unlinked,
             receive=self._receive,
             rejection_reason=self._stale_disks.rejection_reason,
-            knows_voters=lambda: self._member.knows_voters,
+            knows_voters=self._may_link,
+            probed=self._probed if config.discover else None,
             clock=host.clock,
             random=host.random,
             security=config.security,
@@ -131,6 +149,11 @@ class Replica:
         self._leader_tracker = LeaderTracker()
         self._follower_latency = FollowerLatency()
         self._digests = DigestExchange(config.node, state, self._members, send=self._send_to_all, failed=self._fail)
+        self.discovery: Discovery | None = None
+        self._vote_keeper: VoteKeeper | None = None
+        if config.discover:
+            self.discovery = Discovery(config, self, self._members, self._storage.directory, self._transport, host)
+            self._vote_keeper = VoteKeeper(config.node, state, self._members, self._transport, self.submit)
         self._ticks = Ticks(self._tick, at_latest_s=self._until_next_tick)
 
     async def start(self) -> None:
@@ -149,7 +172,9 @@ class Replica:
             failed=self._fail,
         )
         self._stale_disks.read(self._storage.directory.journal)
-        if self._config.voters:
+        if self.discovery is not None:
+            self.discovery.start()
+        elif self._config.voters:
             await self._transport.start()
         self._try_to_form()
         self.wake()
@@ -161,6 +186,8 @@ class Replica:
         self._ticks.stop()
         self._storage.stop()
         await self._participant.stopped()
+        if self.discovery is not None:
+            await self.discovery.stop()
         await self._transport.stop()
         await self._storage.close()
 
@@ -181,11 +208,57 @@ class Replica:
         """See `Members`."""
         return self._members.removal(name)
 
+    # --- identical replicas ------------------------------------------------------------------------------------------
+
+    def give_up_vote(self) -> bool:
+        """Tell the peers that this node is stopping, and return whether it may exit now. Idempotent."""
+        if self._vote_keeper is None:
+            return True
+        if not self._members.stopping:
+            self._members.stopping = True
+            self._transport.announce()
+            self.wake()
+        return not self._vote_keeper.is_needed
+
+    def join(self, cluster_id: str, voters: Collection[Voter], revision: int) -> None:
+        """Become a member of the cluster that has these *voters*."""
+        self._members.hint(voters, revision)
+        self._storage.directory.form(cluster_id, {voter.name: voter.replica_id for voter in voters})
+        self._try_to_form()
+        self.wake()
+
+    def take_over(self, cluster_id: str, me: Voter) -> None:
+        """Become the only voter of a new cluster that continues with this node's log."""
+        assert self._member.raft is not None
+        self._storage.snapshotter.close()
+        directory, applied = self._storage.directory, self._member.raft.applied
+        try:
+            index = recover_running(self.state, directory, applied, cluster_id, me, wall_s=self._clock.wall())
+        except Exception as error:  # noqa: BLE001 (the state is unknown now)
+            self._fail(error)
+            return
+        self._members.forget_hint()
+        self._member.start_raft(index)
+        self._participant.restored(self._clock.now())
+        self.wake()
+
+    def fail(self, error: BaseException) -> None:
+        self._fail(error)
+
+    def _probed(self, probe: Probe) -> ProbeAnswer:
+        assert self.discovery is not None
+        return self.discovery.respond(probe)
+
+    def _may_link(self) -> bool:
+        if self.discovery is not None and (self._member.raft is None or self.discovery.is_suspended):
+            return False
+        return self._member.knows_voters
+
     # --- the Port ----------------------------------------------------------------------------------------------------
 
     def submit(self, command: Command) -> None:
         if isinstance(command, Form):
-            self._form = command  # `_submit_form` decides when
+            self._form = replace(command, identical=self.discovery is not None)  # `_submit_form` decides when
         else:
             self._submitter.add(command)
         if isinstance(command, (Join, Renew)) and self._member.raft is not None:
@@ -217,6 +290,8 @@ class Replica:
             self._fail(self._storage.failure(error))
             return
         self._member.linked(peer, hello)
+        if self._vote_keeper is not None:
+            self._vote_keeper.linked(hello)
         self.wake()
 
     def _members_linked(self) -> Collection[str]:
@@ -240,6 +315,8 @@ class Replica:
         if isinstance(frame, RpcChunk):
             self.questions.receive(peer, frame)  # needs no tick
             return
+        if self._vote_keeper is not None:
+            self._vote_keeper.received(peer, frame, raft, self._clock.now())
         has_news = True
         try:
             match frame:
@@ -297,7 +374,7 @@ class Replica:
 
     def _fail_if_replaced(self) -> None:
         """Stop a non-voting node whose voters have formed another cluster."""
-        if not self.status.votes and not self.status.has_majority:
+        if self.discovery is None and not self.status.votes and not self.status.has_majority:
             replacement = self._transport.other_clusters.replacement(self.status.voters)
             if replacement is not None:
                 self._fail(replacement)
@@ -343,6 +420,8 @@ class Replica:
             self.proposals.retry_now()
             self.wake()
         self._participant.tick(now, self._leader_tracker.raft_status(raft))
+        if self._vote_keeper is not None:
+            self._vote_keeper.tick(raft, now)
         self._member.hand_over_if_unfit(raft, now, quicker=self._quicker_disks(now))
         self._storage.snapshotter.tick(raft, self.state)
         self._send_messages(raft)
@@ -373,6 +452,8 @@ class Replica:
         raft = self._member.raft
         if raft is not None and raft.outbox:
             self._send_messages(raft)  # the commit index, so that the followers need not wait for this node
+        if self._vote_keeper is not None:
+            self._vote_keeper.applying(entry)
         self._applier.apply(entry, index)
         if not self._stopped:
             self._digests.applied(index)
@@ -399,18 +480,21 @@ class Replica:
     def _publish(self, now: float) -> None:
         raft = self._member.raft
         applied = raft.applied if raft else 0
+        has_majority = raft is not None and self._leader_tracker.has_majority(raft, now)
+        problem = self.discovery.problem(now, has_quorum=has_majority) if self.discovery is not None else ""
         self.status = EngineStatus(
             leader=raft.leader if raft else None,
             term=raft.term if raft else 0,
             applied=applied,
             digest=self.status.digest if applied == self.status.applied else self.state.digest,
-            has_majority=raft is not None and self._leader_tracker.has_majority(raft, now),
+            has_majority=has_majority,
             formed=raft is not None,
             linked=tuple(self._transport.hellos()),
             votes=raft is not None and raft.votes,
             voters=tuple(self._members.voters),
             elections_won=self._elections_won,
-            problem=self._transport.problem or self._storage.problem(now),
+            problem=problem or self._transport.problem or self._storage.problem(now),
+            missing_voters=self._vote_keeper.missing(raft.leader) if self._vote_keeper and raft else 0,
         )
 
     def _fail(self, error: BaseException) -> None:

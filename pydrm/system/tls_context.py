@@ -16,7 +16,10 @@ from typing import Any
 
 from pydrm.errors import ConfigurationError
 
-_NODE = re.compile(r"pydrm://([A-Za-z0-9._-]{1,64})/([A-Za-z0-9._-]{1,64})")
+# The node name in the certificate that identical replicas share.
+ANY_REPLICA = "*"
+
+_NODE = re.compile(r"pydrm://([A-Za-z0-9._-]{1,64})/([A-Za-z0-9._-]{1,64}|\*)")
 _CLIENT = re.compile(r"pydrm-client://([A-Za-z0-9._-]{1,64})/([A-Za-z0-9._-]{1,64})")
 _CERTIFICATE = b"BEGIN CERTIFICATE"
 _KEY = b"PRIVATE KEY"

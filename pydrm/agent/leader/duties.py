@@ -161,7 +161,7 @@ class LeaderDuties:
         if now - leads_since >= wait_s and now - self._end_recovery_at >= _END_RECOVERY_AGAIN_S:
             self._end_recovery_at = now
             _log.info(
-                "recovered as cluster %s; resuming resource assignment",
+                "the leases of any former cluster have expired; cluster %s assigns resources now",
                 settings.cluster_id,
                 extra=event("cluster.recovered"),
             )

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.listing import repeated
 from pydrm.cli.options import add_watch
+from pydrm.system.tls_context import ANY_REPLICA
 from pydrm.text.parsing import unquoted
 
 if TYPE_CHECKING:
@@ -46,6 +47,9 @@ def configure_certs(parser: argparse.ArgumentParser) -> None:
     node = actions.add_parser("node", help="create a certificate for a node, signed by the CA")
     node.add_argument("name", metavar="NAME", help="the node's name")
     _add_write_options(node, NODE_DAYS)
+    replicas = actions.add_parser("replicas", help="create the certificate that all identical replicas share")
+    replicas.set_defaults(name="replicas")
+    _add_write_options(replicas, NODE_DAYS)
     client = actions.add_parser("client", help="create a certificate for an admin API client")
     client.add_argument("name", metavar="NAME", help="a descriptive name, such as the operator's")
     _add_write_options(client, NODE_DAYS)
@@ -65,7 +69,7 @@ def run_certs(arguments: argparse.Namespace) -> Exit:
     match arguments.action:
         case "init":
             return _init(arguments)
-        case "node" | "client":
+        case "node" | "replicas" | "client":
             return _issue(arguments)
         case _:
             return repeated(arguments, lambda: _show(arguments))
@@ -102,7 +106,8 @@ def _issue(arguments: argparse.Namespace) -> Exit:
     authority = _read_or_fail(lambda: _read_authority(directory), directory / "ca.pem")
     _check_overwrite(directory, name, arguments.force)
     until = datetime.now(UTC) + timedelta(days=arguments.days)
-    _write(directory, name, authority.sign(name, until=until, of_client=of_client))
+    is_shared = arguments.action == "replicas"
+    _write(directory, name, authority.sign(ANY_REPLICA if is_shared else name, until=until, of_client=of_client))
     until = min(until, authority.until)
     files = {"tls_cert": f"{name}.pem", "tls_key": f"{name}.key", "tls_ca": "ca.pem"}
     # Environment variables must work from any directory; settings are relative to the node's directory.
@@ -112,7 +117,8 @@ def _issue(arguments: argparse.Namespace) -> Exit:
         named = {arguments.action: name, "cluster": authority.cluster, "until": until.isoformat()}
         print(json.dumps(named | paths, ensure_ascii=False))
         return Exit.OK
-    print(f"# {arguments.action} {name} of cluster {authority.cluster}, valid until {_date(until)}")
+    holder = "all replicas" if is_shared else f"{arguments.action} {name}"
+    print(f"# {holder} of cluster {authority.cluster}, valid until {_date(until)}")
     for field, path in paths.items():
         if of_client:
             print(f"export PYDRM_{field.upper()}={shlex.quote(path)}")

@@ -13,6 +13,7 @@ from pydrm.engine import TlsFiles
 from pydrm.engine.links.tls import Tls
 from pydrm.errors import ConfigurationError
 from pydrm.manager.manager import ResourceManager
+from pydrm.system.tls_context import ANY_REPLICA
 from pydrm.system.token_file import tokens_in
 
 
@@ -35,7 +36,8 @@ def run_check(arguments: argparse.Namespace) -> Exit:
             load_app(arguments.app)(manager)
         manager.validate()
         if config.tls_cert is not None and config.tls_key is not None and config.tls_ca is not None:
-            Tls(TlsFiles(config.tls_cert, config.tls_key, config.tls_ca), config.cluster, config.node).load()
+            certified = ANY_REPLICA if config.discover else config.node
+            Tls(TlsFiles(config.tls_cert, config.tls_key, config.tls_ca), config.cluster, certified).load()
         for field in ("admin_token_file", "admin_read_token_file"):
             if config.admin is not None and (path := getattr(config, field)) is not None:
                 tokens_in(path, field)

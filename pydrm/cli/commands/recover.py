@@ -1,4 +1,4 @@
-"""`pydrm recover --force-new-cluster`: create a new cluster from one node's data after a permanent loss of quorum."""
+"""Commands that create a cluster: `init` for identical replicas, and `recover` after a permanent loss of quorum."""
 
 from __future__ import annotations
 
@@ -8,12 +8,15 @@ from pathlib import Path
 
 import attrs
 
+from pydrm.cli.client import client_of
 from pydrm.cli.exits import Exit, Failed
-from pydrm.cli.options import seconds
+from pydrm.cli.options import add_client_options, seconds
 from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.engine.disk.recovery import Recovered, recover
 from pydrm.engine.runtime.host import SystemHost
-from pydrm.errors import ConfigurationError, DiskFailed
+from pydrm.errors import ClusterRefused, ConfigurationError, DiskFailed
+from pydrm.results import Founded
+from pydrm.text.escaping import one_line
 
 _WARNING = """\
 this creates a new cluster from the data in {directory}, and cannot be undone.
@@ -24,10 +27,40 @@ Use it only if a majority of the voters is permanently lost. If a voter can be r
 Back up the directory, then run: pydrm recover --force-new-cluster {directory}"""
 
 
+def configure_init(parser: argparse.ArgumentParser) -> None:
+    parser.description = (
+        "Form a new, empty cluster from replicas that use `discover`. Run it once, by hand. Never put it in a start "
+        "script or use it to repair an outage: it cannot see replicas that DNS hides."
+    )
+    parser.add_argument("--replicas", metavar="N", type=int, required=True, help="how many new replicas are running")
+    parser.add_argument("--replaces", metavar="ID", default="", help="discard this cluster, which has lost its quorum")
+    add_client_options(parser)
+
+
+def run_init(arguments: argparse.Namespace) -> Exit:
+    return _show(arguments, client_of(arguments).replicas.init(arguments.replicas, replaces=arguments.replaces))
+
+
+def _show(arguments: argparse.Namespace, founded: Founded) -> Exit:
+    if arguments.json:
+        print(json.dumps(attrs.asdict(founded), indent=2, ensure_ascii=False))
+        return Exit.OK
+    before = f"; it replaces {founded.replaces}, whose other replicas exit" if founded.replaces else ""
+    print(one_line(f"cluster  {founded.cluster_id}{before}"))
+    print(one_line(f"voters   {', '.join(founded.voters)}"))
+    print("It assigns resources after one lease_ttl. New replicas join automatically.")
+    if founded.unreachable:
+        print(one_line(f"Make sure that these replicas are stopped: {', '.join(founded.unreachable)}"))
+    return Exit.OK
+
+
 def configure_recover(parser: argparse.ArgumentParser) -> None:
-    parser.description = "Create a new cluster from one node's data. The data directory must not be in use."
+    parser.description = (
+        "Create a new cluster from one node's data. With DATA_DIR, the directory must not be in use. Without it, "
+        "identical replicas are recovered while they run, through the admin API of any of them."
+    )
     parser.add_argument(
-        "directory", metavar="DATA_DIR", help="data directory of the surviving voter with the longest log"
+        "directory", metavar="DATA_DIR", nargs="?", help="data directory of the surviving voter with the longest log"
     )
     parser.add_argument(
         "--force-new-cluster", action="store_true", help="confirm the recovery; otherwise only a warning is printed"
@@ -40,10 +73,12 @@ def configure_recover(parser: argparse.ArgumentParser) -> None:
         help="the cluster's highest recent lease_ttl, in case this directory missed a change "
         "(default: the stored value)",
     )
-    parser.add_argument("--json", action="store_true", help="print JSON")
+    add_client_options(parser)
 
 
 def run_recover(arguments: argparse.Namespace) -> Exit:
+    if arguments.directory is None:
+        return _recover_running(arguments)
     if not arguments.force_new_cluster:
         raise Failed(_WARNING.format(directory=arguments.directory), exit=Exit.USAGE)
     if Path(arguments.directory).exists() and not Path(arguments.directory).is_dir():
@@ -63,6 +98,17 @@ def run_recover(arguments: argparse.Namespace) -> Exit:
     for line in [*_summary(done), "", *_next_steps(done)]:
         print(line)
     return Exit.OK
+
+
+def _recover_running(arguments: argparse.Namespace) -> Exit:
+    if arguments.longest_lease:
+        raise Failed("--longest-lease needs DATA_DIR; wait that long before you recover instead", exit=Exit.USAGE)
+    try:
+        return _show(arguments, client_of(arguments).replicas.recover(force=arguments.force_new_cluster))
+    except ClusterRefused as error:
+        if error.reason not in ("unconfirmed", "unsupported"):
+            raise
+        raise Failed(one_line(str(error)), exit=Exit.USAGE) from error
 
 
 def _summary(done: Recovered) -> list[str]:

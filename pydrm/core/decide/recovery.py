@@ -21,10 +21,12 @@ from pydrm.core.commands.settings import EndRecovery
 from pydrm.core.decide.decision import Decision, refused
 from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.changes import RecoveryBegun, RecoveryEnded
+from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.state import State
 
 # More numbers than a lost part of the log can have allocated. The counters have room for 2**32 such skips.
 SKIPPED_NUMBERS = 2**32
+_SKIPPED_BEYOND_CLOCK = 2**24
 
 
 def decide_begin_recovery(
@@ -59,6 +61,24 @@ def decide_begin_recovery(
         lost_lease_ms=longest_lease_ms,
     )
     return Decision(Done(), (begun,))
+
+
+def taken_over(state: State, voter: Voter, cluster_id: str, *, wall_us: int) -> RecoveryBegun:
+    """
+    Like `decide_begin_recovery`, for an identical replica, which need not have been a voter.
+
+    Such clusters take their tokens from the clock. Skipping `SKIPPED_NUMBERS` would put the counter over an hour ahead
+    of it, and the tokens of a cluster that is formed in that hour would be too low.
+    """
+    settings = state.settings
+    assert settings is not None
+    revision = settings.voters_revision + 1
+    return RecoveryBegun(
+        replace(settings, cluster_id=cluster_id, voters=(voter,), voters_revision=revision, recovering=True),
+        max(wall_us, state.next_number + _SKIPPED_BEYOND_CLOCK),
+        state.next_incarnation + SKIPPED_NUMBERS,
+        lost_lease_ms=round(longest_lease_s(state) * 1000),
+    )
 
 
 def longest_lease_s(state: State) -> float:

@@ -20,11 +20,14 @@ from pathlib import Path
 import attrs
 
 from pydrm.core.codec import CodecError, decode_entry
+from pydrm.core.commands.nodes import Resign
+from pydrm.core.commands.request import Request
 from pydrm.core.decide.protocol import PROTOCOL, exceeds
-from pydrm.core.decide.recovery import decide_begin_recovery, longest_lease_s
+from pydrm.core.decide.recovery import decide_begin_recovery, longest_lease_s, taken_over
 from pydrm.core.machine import apply
 from pydrm.core.snapshot import take
 from pydrm.core.state.answers import Refused
+from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.state import State, evolve
 from pydrm.engine.disk.data_directory import DataDirectory, read_identity
 from pydrm.engine.disk.disk import Disk
@@ -149,6 +152,35 @@ def _recover(path: Path, directory: DataDirectory, cluster_id: str, longest_leas
         longest_lease_s=longest_lease_s(state),
         passed_over=tuple(passed_over),
     )
+
+
+def recover_running(
+    state: State, directory: DataDirectory, applied: int, cluster_id: str, me: Voter, *, wall_s: float
+) -> int:
+    """
+    Turn the *state* and in-memory *directory* of a running replica into those of a new cluster.
+
+    Returns the index of the new snapshot. Blocks while it is written.
+
+    Args:
+        applied: The last entry that *state* includes.
+        wall_s: The current Unix time.
+    """
+    journal = directory.journal
+    for command, _, _ in journal[applied + 1 - journal.base[0] :]:
+        for request in decode_entry(command[1:]) if command[:1] == REGULAR else ():
+            apply(state, request)
+    evolve(state, taken_over(state, me, cluster_id, wall_us=int(wall_s * 1_000_000)))
+    # This process could otherwise renew its old lease, and reopen resources that the lost entries gave to others.
+    for name, node in sorted(state.nodes.items()):
+        if node.lives:
+            apply(state, Request(Resign(name, node.incarnation)))
+    index, term = journal.last_index + 1, journal.getCurrentTerm() + 1
+    _write(directory.snapshots, state, index, term)
+    directory.snapshots.add(index, term)
+    journal.reset(index, term)
+    directory.form(cluster_id, {me.name: me.replica_id})
+    return index
 
 
 def _newest_good(snapshots: Snapshots) -> tuple[Heading | None, State, list[str]]:

@@ -8,7 +8,7 @@ Retries use capped exponential backoff, a long delay after a rejection, and a sh
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 from pydrm.engine.links.link import Link
 from pydrm.engine.links.link_problems import LinkProblems
@@ -64,7 +64,7 @@ class Dialler:
         self._tls_policy = tls_policy
         self._clock = clock
         self._random = random
-        self._tasks: list[asyncio.Task[None]] = []
+        self._tasks: dict[str, asyncio.Task[None]] = {}
 
     def __contains__(self, name: str) -> bool:
         """Return whether the node *name* is expected."""
@@ -83,19 +83,25 @@ class Dialler:
         self._stored.update(addresses)
         self._dial_all(new)
 
+    def forget_others(self, names: Collection[str]) -> None:
+        """Stop dialling the nodes from `expect` that are not in *names*. Their links stay open."""
+        for name in [name for name in self._stored if name not in names]:
+            del self._stored[name]
+            self._tasks.pop(name).cancel()
+
     def note_address(self, name: str, address: str) -> None:
         """Record the address that *name* has in its Hello. It is tried first."""
         self._noted[name] = address
 
     async def stop(self) -> None:
-        for task in self._tasks:
+        for task in self._tasks.values():
             task.cancel()
         if self._tasks:
-            await asyncio.gather(*self._tasks, return_exceptions=True)
+            await asyncio.gather(*self._tasks.values(), return_exceptions=True)
 
     def _dial_all(self, names: list[str]) -> None:
         loop = asyncio.get_running_loop()
-        self._tasks += [loop.create_task(self._keep_linked(name)) for name in names]
+        self._tasks |= {name: loop.create_task(self._keep_linked(name)) for name in names}
 
     async def _keep_linked(self, name: str) -> None:
         yields = self._node > name

@@ -9,6 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from pydrm.core.codec import UNREADABLE, CodecError
+from pydrm.core.state.records.settings import Voter
 
 _encoder = msgspec.msgpack.Encoder()
 
@@ -32,6 +33,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
         log_end: The last entry of the node's log; -1 if not provided.
         lease_ttl_ms: The longest lease in the node's cluster; 0 if unknown or not provided.
         former_lease_ms: See `OtherClusters`.
+        voters_wanted, host, stopping: Only with `discover`: the setting `voters`, the id of the node's machine, and
+            whether the node has been asked to stop.
     """
 
     version: int
@@ -50,6 +53,9 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
     log_end: int = -1
     lease_ttl_ms: int = 0
     former_lease_ms: int = 0
+    voters_wanted: int = 0
+    host: str = ""
+    stopping: bool = False
 
 
 class Refusal(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -189,6 +195,65 @@ class RpcChunk(msgspec.Struct, frozen=True, array_like=True, tag=30):
     problem: str = ""
 
 
+class Standing(msgspec.Struct, frozen=True):
+    """
+    A replica's description of itself and its cluster; see `discovery`. The first fields are as in `Hello`.
+
+    Attributes:
+        replaces: The ids of the clusters that its cluster has replaced.
+        leads: Whether it is the leader and has quorum.
+        voters, revision: The voter list that it has applied. The revision is 0 if it has no state yet.
+        log_end: The term and index of its last entry.
+        nodes: The name and address of each node with a lease. Only in a response, and only without quorum.
+    """
+
+    cluster: str
+    node: str
+    replica_id: str
+    role: str
+    address: str
+    host: str = ""
+    stopping: bool = False
+    cluster_id: str = ""
+    replaces: tuple[str, ...] = ()
+    has_quorum: bool = False
+    leads: bool = False
+    voters: tuple[Voter, ...] = ()
+    revision: int = 0
+    log_end: tuple[int, int] = (0, 0)
+    nodes: tuple[tuple[str, str], ...] = ()
+
+
+class Charter(msgspec.Struct, frozen=True):
+    """
+    The description of a cluster that is about to be created; see `founding`.
+
+    Attributes:
+        replaces: The ids of the clusters whose replicas must exit, newest first.
+        recovers: Whether its only voter continues with the state of the first of them.
+    """
+
+    cluster_id: str
+    voters: tuple[Voter, ...]
+    replaces: tuple[str, ...] = ()
+    recovers: bool = False
+
+
+class Probe(msgspec.Struct, frozen=True, array_like=True, tag=40):
+    """Sent instead of a Hello. With a *charter*, it asks the receiver to promise it or, with *commit*, to apply it."""
+
+    standing: Standing
+    charter: Charter | None = None
+    commit: bool = False
+
+
+class ProbeAnswer(msgspec.Struct, frozen=True, array_like=True, tag=41):
+    """The response to a `Probe`. *refusal* is the reason for rejecting its charter, or ""."""
+
+    standing: Standing
+    refusal: str = ""
+
+
 Frame = (
     Hello
     | Refusal
@@ -207,6 +272,8 @@ Frame = (
     | TimeoutNow
     | StateDigest
     | RpcChunk
+    | Probe
+    | ProbeAnswer
 )
 
 _frame_decoder: msgspec.msgpack.Decoder[Frame] = msgspec.msgpack.Decoder(Frame)

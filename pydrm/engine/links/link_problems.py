@@ -8,6 +8,8 @@ removed.
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 
@@ -40,6 +42,10 @@ class LinkProblems:
 
     def settled(self, name: str) -> None:
         self._problems.pop(name, None)
+
+    def forget_others(self, names: Collection[str]) -> None:
+        """Drop the problems of all peers that are not in *names*."""
+        self._problems = {name: problem for name, problem in self._problems.items() if name in names}
 
     def log(self, about: tuple[str, str], message: str) -> None:
         """Log *message*, at most once a minute for the same *about*."""

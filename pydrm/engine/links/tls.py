@@ -3,7 +3,8 @@ Loads and reloads this node's certificate, key and trusted CAs, and decides whic
 
     Rule 1.  Both ends present a certificate signed by a CA in `ca`, over TLS 1.3. Older versions are never needed,
              because both ends are pydrm. Sessions are not resumed: that would skip the certificate.
-    Rule 2.  The certificate names the node; see `channel`.
+    Rule 2.  The certificate names the node; see `channel`. Identical replicas share one for `ANY_REPLICA`, and
+             accept no other. Named nodes never accept that one.
     Rule 3.  The files are checked before each new link and at least every second. New files are first tested with an
              in-memory handshake. If they do not match, belong to another node, or would be rejected by peers, a warning
              is logged and the previous files stay in use.
@@ -27,7 +28,7 @@ from pydrm.errors import ConfigurationError
 from pydrm.system.address import is_loopback, split_address
 from pydrm.system.dns import numeric_host, resolve
 from pydrm.system.log import event, get_logger
-from pydrm.system.tls_context import context_of, stamp
+from pydrm.system.tls_context import ANY_REPLICA, context_of, stamp
 from pydrm.text.doc_pages import see
 
 _log = get_logger("pydrm.engine.tls")
@@ -80,6 +81,7 @@ class Tls:
         self._files = files
         self._cluster = cluster
         self._node = node
+        self._command = "pydrm certs replicas" if node == ANY_REPLICA else f"pydrm certs node {node}"
         self._wall = wall
         self._stamps: object = None
         self._credentials: _Credentials | None = None
@@ -123,7 +125,9 @@ class Tls:
             return f"its certificate does not name one node: pydrm://{self._cluster}/NODE must be a subjectAltName"
         if theirs.cluster != self._cluster:
             return f"{named}; this node belongs to cluster {self._cluster!r}"
-        if expected and theirs.node != expected:
+        if (theirs.node == ANY_REPLICA) != (self._node == ANY_REPLICA):
+            return f"{named}; nodes with `discover`, and only these, use the certificate from `pydrm certs replicas`"
+        if expected and theirs.node not in (expected, ANY_REPLICA):
             return f"{named}; {expected!r} was expected there"
         return ""
 
@@ -164,7 +168,7 @@ class Tls:
             return _Credentials(dialling, answering, None, failure.fault or f"cannot be used: {failure}")
         if rejection_reason := self.rejection_reason(mine, self._node):
             raise ConfigurationError(
-                f"{files.cert}: {rejection_reason}. Make one with `pydrm certs node {self._node}`", field="tls_cert"
+                f"{files.cert}: {rejection_reason}. Make one with `{self._command}`", field="tls_cert"
             )
         return _Credentials(dialling, answering, mine, "")
 
@@ -222,17 +226,17 @@ class Tls:
         elif left_s < notice_s:
             self._warned_at = now
             _log.warning(
-                "this node's certificate (%s) is valid until %s only; renew it with `pydrm certs node %s --force`",
+                "this node's certificate (%s) is valid until %s only; renew it with `%s --force`",
                 self._files.cert,
                 moment(certificate.expires),
-                self._node,
+                self._command,
                 extra=event("tls.expires_soon", node=self._node),
             )
 
     def _expired(self, certificate: Certificate) -> str:
         return (
             f"this node's certificate ({self._files.cert}) has expired on {moment(certificate.expires)}; "
-            f"renew it with `pydrm certs node {self._node} --force`"
+            f"renew it with `{self._command} --force`"
         )
 
 

@@ -28,6 +28,8 @@ from pydrm.engine.links.frames import (
     Frame,
     Hello,
     Ping,
+    Probe,
+    ProbeAnswer,
     Refusal,
 )
 from pydrm.engine.links.handshake import rejection_reason
@@ -35,6 +37,7 @@ from pydrm.engine.links.link import Link
 from pydrm.engine.links.link_problems import LinkProblems, printable
 from pydrm.engine.links.other_clusters import OtherClusters
 from pydrm.engine.links.pending import PendingConnections
+from pydrm.engine.links.prober import Prober
 from pydrm.engine.links.tls import Security, Tls, TlsPolicy
 from pydrm.errors import ConfigurationError
 from pydrm.system.address import split_address
@@ -42,6 +45,7 @@ from pydrm.system.clock import Clock, Random
 from pydrm.system.dns import numeric_host, resolve
 from pydrm.system.forks import keep_from_children
 from pydrm.system.log import event, get_logger
+from pydrm.system.tls_context import ANY_REPLICA
 
 _log = get_logger("pydrm.engine.transport")
 
@@ -70,6 +74,7 @@ class Transport:
         receive: Callable[[str, Frame], None],
         rejection_reason: Callable[[Hello], str] = _accept_all,
         knows_voters: Callable[[], bool] = lambda: True,
+        probed: Callable[[Probe], ProbeAnswer] | None = None,
         clock: Clock,
         random: Random,
         security: Security = _ON_LOOPBACK,
@@ -85,6 +90,8 @@ class Transport:
             rejection_reason: Returns an additional reason to reject the sender of a Hello, or "".
             knows_voters: Returns False while this node's Hello has an outdated list of voters. Meanwhile new
                 connections are closed without a reason, and the dialler retries.
+            probed: Returns the response to a probe. Only set for identical replicas, which share one certificate and
+                never reuse a name.
         """
         self.other_clusters = OtherClusters(clock)
         self._bind = bind
@@ -94,13 +101,16 @@ class Transport:
         self._receive = receive
         self._rejection_reason = rejection_reason
         self._knows_voters = knows_voters
+        self._probed = probed
         self._clock = clock
         self._links: dict[str, Link] = {}
         self._pending = PendingConnections()
         self._problems = LinkProblems(clock)
         self._newest_boot: dict[str, tuple[int, str]] = {}
-        self._tls = Tls(security.tls, hello().cluster, hello().node) if security.tls is not None else None
+        certified = hello().node if probed is None else ANY_REPLICA
+        self._tls = Tls(security.tls, hello().cluster, certified) if security.tls is not None else None
         self._tls_policy = TlsPolicy(tls=self._tls is not None, insecure=security.insecure)
+        self.prober = Prober(self._tls, self._tls_policy)
         self._dialler = Dialler(
             hello().node,
             addresses,
@@ -119,8 +129,13 @@ class Transport:
         self._stopping = False
         self._urgent_until = float("-inf")
 
-    async def start(self) -> None:
-        """Start listening and dialling. Raises ConfigurationError if the address or the TLS settings cannot be used."""
+    async def start(self, bind: str = "") -> None:
+        """
+        Start listening, on *bind* if given, and dialling.
+
+        Raises ConfigurationError if the address or the TLS settings cannot be used.
+        """
+        self._bind = bind or self._bind
         if self._tls is not None:
             self._tls.load()
         try:
@@ -153,6 +168,9 @@ class Transport:
     def expect(self, addresses: Mapping[str, str]) -> None:
         """Also connect to these nodes, at *addresses* or at their configured addresses."""
         self._dialler.expect(addresses)
+        if self._probed is not None:
+            self._dialler.forget_others(addresses)
+            self._problems.forget_others(addresses)
 
     def send(self, peer: str, frame: Frame) -> None:
         """Send *frame* if *peer* is linked. If it cannot be sent the link is closed, so the stream never has gaps."""
@@ -214,7 +232,8 @@ class Transport:
     # --- before the Hello --------------------------------------------------------------------------------------------
 
     def link_opened(self, link: Link) -> None:
-        if self._stopping or not self._knows_voters() or not self._pending.admit(link, self._clock.now()):
+        is_useful = self._knows_voters() or (self._probed is not None and not link.dialled)
+        if self._stopping or not is_useful or not self._pending.admit(link, self._clock.now()):
             link.abort()
         elif self._tls is not None:
             link.secure(self._tls.channel(dials=bool(link.dialled)))
@@ -283,6 +302,9 @@ class Transport:
                 self._received_refusal(link, reason)
             case Ping():
                 pass
+            case Probe() if link.hello is None:
+                link.send(self._probed(frame) if self._probed is not None else Refusal("`discover` is not set there"))
+                link.hang_up()
             case _ if link.hello is None:
                 raise CodecError("received a frame before the Hello")
             case _ if self._links.get(link.hello.node) is link:
@@ -303,7 +325,7 @@ class Transport:
             return
         if link.dialled and link.dialled != theirs.node:
             reason = f"{link.dialled!r} was expected there"
-        if (certificate := _certificate(link)) is not None and certificate.node != theirs.node:
+        if (certificate := _certificate(link)) is not None and certificate.node not in (theirs.node, ANY_REPLICA):
             reason = f"it claims to be {theirs.node!r}, but its certificate is for node {certificate.node!r}"
             self._refuse(link, theirs.node, reason)
             return
@@ -319,8 +341,9 @@ class Transport:
             link.refuse("")
             return
         link.hello = theirs
-        self._newest_boot[theirs.replica_id] = (theirs.boot, theirs.nonce)
-        self._dialler.note_address(theirs.node, theirs.address)
+        if self._probed is None:
+            self._newest_boot[theirs.replica_id] = (theirs.boot, theirs.nonce)
+            self._dialler.note_address(theirs.node, theirs.address)
         self._problems.settled(theirs.node)
         self.other_clusters.linked(theirs.node)
         if theirs.node in dict(mine.members):

@@ -7,13 +7,14 @@ replicated state once the first entry is applied.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from pydrm.core.commands.settings import AddVoter, RemoveVoter
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.state import State
 from pydrm.engine.config import EngineConfig
+from pydrm.engine.discovery.addresses import machine_id
 from pydrm.engine.disk.data_directory import DataDirectory
 from pydrm.engine.links.frames import Hello
 from pydrm.engine.links.handshake import WIRE_FORMAT, WIRE_FORMAT_OLDEST, formation
@@ -22,7 +23,17 @@ from pydrm.errors import ClusterRefused
 
 
 class Members:
+    """
+    Attributes:
+        address: Where peers reach this node.
+        stopping: Whether this identical replica has been asked to stop.
+    """
+
     def __init__(self, config: EngineConfig, directory: DataDirectory, state: State) -> None:
+        self.address = config.advertise
+        self.stopping = False
+        self._host = machine_id() if config.discover else ""
+        self._hinted: tuple[int, tuple[Voter, ...]] = (0, ())
         self._config = config
         self._directory = directory
         self._state = state
@@ -53,11 +64,26 @@ class Members:
         return [name for name, id in self.voters.items() if name != self._config.node or id == mine]
 
     @property
-    def addresses(self) -> dict[str, str]:
-        """The addresses of the other voters by name, where the state has them."""
+    def listed(self) -> tuple[Voter, ...]:
+        """The voters in the state; before it has any, those from `hint`."""
         settings = self._state.settings
-        voters = settings.voters if settings is not None else ()
+        return settings.voters if settings is not None else self._hinted[1]
+
+    @property
+    def addresses(self) -> dict[str, str]:
+        """The addresses of the other voters by name, from the state or from a newer `hint`."""
+        voters = self._hinted[1] if self._hinted[0] > self.revision else self.listed
         return {voter.name: voter.address for voter in voters if voter.address and voter.name != self._config.node}
+
+    def hint(self, voters: Collection[Voter], revision: int) -> bool:
+        """Record another node's voter list, and return whether it is newer. It only determines whom to dial."""
+        is_newer = revision > max(self.revision, self._hinted[0])
+        if is_newer:
+            self._hinted = (revision, tuple(voters))
+        return is_newer
+
+    def forget_hint(self) -> None:
+        self._hinted = (0, ())
 
     def hello(self) -> Hello:
         """Return this node's current Hello."""
@@ -72,13 +98,16 @@ class Members:
             cluster_id=identity.cluster_id,
             boot=identity.boot,
             nonce=config.nonce,
-            address=config.advertise,
+            address=self.address,
             voters=tuple(sorted({*config.voters} | me)),
             members=tuple(sorted(self.voters.items())),
             members_revision=self.revision,
             oldest_version=WIRE_FORMAT_OLDEST,
             log_end=self._directory.journal.last_index,
             lease_ttl_ms=round(self._state.lease_ttls_s()[1] * 1000),
+            voters_wanted=config.voters_wanted,
+            host=self._host,
+            stopping=self.stopping,
         )
 
     def form(self, hellos: Mapping[str, Hello]) -> bool:
@@ -89,7 +118,7 @@ class Members:
         """
         if not self._directory.empty:
             return True
-        formed = formation(self.hello(), hellos)
+        formed = None if self._config.discover else formation(self.hello(), hellos)
         if formed is None:
             return False
         self._directory.form(formed.cluster_id, formed.members)
@@ -140,7 +169,8 @@ class Members:
     def membership(self, hellos: Mapping[str, Hello]) -> Membership:
         """Return the voters that the data directory records, with their addresses, for the participant."""
         identity = self._directory.identity
-        addresses = {name: hello.address for name, hello in hellos.items()} | dict(self._config.voters)
-        addresses[self._config.node] = self._config.advertise
+        addresses = {voter.name: voter.address for voter in self._hinted[1]}
+        addresses |= {name: hello.address for name, hello in hellos.items()} | dict(self._config.voters)
+        addresses[self._config.node] = self.address
         voters = tuple(Voter(name, id, addresses.get(name, "")) for name, id in sorted(identity.members.items()))
-        return Membership(identity.cluster_id, voters, self._directory.on_this_host)
+        return Membership(identity.cluster_id, voters, self._directory.on_this_host, self.address)

@@ -118,7 +118,7 @@ class Batches:
     def add_forwarded(self, requests: Iterable[bytes]) -> None:
         """Add requests that another node sent to this one, the leader."""
         for request in requests:
-            if has_no_id(request):
+            if has_no_id(request) and not is_voters_change(request):
                 self._urgent.append(request)
             else:
                 self.add((request,))

@@ -55,6 +55,7 @@ class Voters:
             Unavailable: No quorum before the timeout, or the node is still catching up with the Raft log; retry the
                 call.
         """
+        self._reject_identical()
         self._reject_self(name)
         await self._change(
             lambda node, left_s: node.engine.add_voter(name, timeout=left_s),
@@ -74,6 +75,7 @@ class Voters:
                 the remaining voters are connected and not shutting down to form a quorum ("conflict").
             Unavailable: No quorum before the timeout; retry the call.
         """
+        self._reject_identical()
         await self._change(partial(self._remove, name), seconds_of(timeout), done=lambda voters: name not in voters)
 
     async def _remove(self, name: str, node: RunningNode, timeout: float) -> Answer:
@@ -125,6 +127,13 @@ class Voters:
                         f"{name} was removed from the voters but not added again yet: {refused}"
                     ) from refused
             await self._clock.sleep(_RETRY_S)
+
+    def _reject_identical(self) -> None:
+        if self._running().is_identical:
+            raise ClusterRefused(
+                "with `discover`, votes move automatically: start or stop replicas, or change the setting `voters`",
+                reason="unsupported",
+            )
 
     def _reject_self(self, name: str) -> None:
         if name == self._running().name:

@@ -76,5 +76,13 @@ def missing_votes(state: State) -> dict[str, str]:
     }
 
 
+def too_few_voters(status: EngineStatus) -> str:
+    """Return a warning if a cluster of identical replicas has fewer voters than configured, or ""."""
+    if not status.missing_voters or not status.has_majority:
+        return ""
+    wanted = len(status.voters) + status.missing_voters
+    return f"only {len(status.voters)} of {wanted} voters: start more replicas, or lower the setting `voters`"
+
+
 def _needed(voters: int) -> int:
     return voters // 2 + 1

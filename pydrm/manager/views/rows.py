@@ -220,7 +220,8 @@ def recovery_problem(state: State, leader: str | None) -> str:
         return ""
     # The wait starts when the leader was elected, a time that other nodes don't know.
     until = f"{leader or 'a leader'} has led for {longest_lease_s(state):g} s"
-    return f"recovered as a new cluster: no resource gets a holder or is moved until {until}; no action is needed"
+    what = "recovered as a new cluster" if settings.voters_revision > 1 else "a new cluster"
+    return f"{what}: no resource gets a holder or is moved until {until}; no action is needed"
 
 
 def _view(assignment: Assignment, state: State, fenced: str, unheld: Unassigned) -> AssignmentView:

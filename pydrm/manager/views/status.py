@@ -14,7 +14,7 @@ from pydrm.core.state.state import State
 from pydrm.core.suspects import suspicion
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.manager.lifecycle.node import RunningNode
-from pydrm.manager.views.quorum import missing_votes
+from pydrm.manager.views.quorum import missing_votes, too_few_voters
 from pydrm.manager.views.rows import node_rows, recovery_problem, resource_counts
 from pydrm.monitoring.probes import Health
 from pydrm.results import ClusterStatus
@@ -66,7 +66,8 @@ def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: 
         own_problem,
         recovery_problem(state, engine.leader),
         str(suspicion(state) or ""),
-        *(missing_votes(state).values() if has_lease else ()),
+        *(missing_votes(state).values() if has_lease and not node.is_identical else ()),
+        too_few_voters(engine),
         unmet_constraints(state),
     ]
     status.update(
@@ -110,7 +111,9 @@ def _unready(node: RunningNode | None, process_stops: bool) -> str:
         return "the node was never started: use `drm.lifespan` in the web server's outermost app"
     if process_stops or node.is_leaving:
         return "the node is stopping or has stopped"
-    return "" if node.has_joined else f"the node is joining: {node.waits_for}"
+    if not node.has_joined:
+        return f"the node is joining: {node.waits_for}"
+    return "the cluster lacks a voter, and this replica has not become one yet" if node.lacks_vote else ""
 
 
 def unmet_constraints(state: State) -> str:

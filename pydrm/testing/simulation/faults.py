@@ -20,6 +20,8 @@ from pydrm.testing.simulation.cluster import SimulatedCluster
 from pydrm.testing.simulation.host import SimHost
 from pydrm.testing.simulation.listing import LIES, REMOVED, TAKEN
 from pydrm.testing.simulation.profiles import PROFILES
+from pydrm.testing.simulation.replica_faults import ReplicaFaults
+from pydrm.testing.simulation.replicas import SimulatedReplicas
 from pydrm.testing.simulation.stage import SOURCE
 from pydrm.testing.simulation.voter_faults import VoterFaults
 
@@ -67,7 +69,14 @@ def live(
         set_up, kind: A function that registers your own handler, and that handler's kind; see `check_handler`.
     """
     nodes = voter_count(nodes, profile)
-    with SimulatedCluster(seed, nodes=nodes, workers=workers, set_up=set_up) as cluster:
+    cluster: SimulatedCluster
+    if "rollout" in PROFILES[profile]:
+        cluster = SimulatedReplicas(seed, replicas=nodes + workers, voters=min(nodes | 1, 7), set_up=set_up)
+        cluster.is_calm = "crash" not in PROFILES[profile]
+        cluster.run(_SLICE_S)
+    else:
+        cluster = SimulatedCluster(seed, nodes=nodes, workers=workers, set_up=set_up)
+    with cluster:
         RandomFaults(cluster, PROFILES[profile], kind=kind).run(seconds)
         cluster.settle()
         cluster.stay_at_rest(rest_s)
@@ -85,7 +94,7 @@ class RandomFaults:
 
     Args:
         rates: The average number of times per second that each fault occurs, keyed by the name of its method in this
-            class (without the underscore) or in `VoterFaults`.
+            class (without the underscore) or in `VoterFaults` or `ReplicaFaults`.
         kind: The kind of the resources that are added.
     """
 
@@ -102,7 +111,9 @@ class RandomFaults:
         self._revoting = False
         self._forgotten = ""
         self._takes: bool | None = None
-        self._voter_faults = VoterFaults(cluster, self._random) if "resize" in rates else None
+        self._voter_faults: object = VoterFaults(cluster, self._random) if "resize" in rates else None
+        if isinstance(cluster, SimulatedReplicas):
+            self._voter_faults = ReplicaFaults(cluster, self._random)
         if "change_traits" in rates:
             for name in sorted(cluster.nodes):
                 self._change(name)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Callable, Coroutine
 from random import Random
 from typing import Any
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.engine.runtime.host import Check, LoopThread, RepeatedCalls
+from pydrm.system.dns import Address
 from pydrm.testing.simulation.disk import SimDisk
 from pydrm.testing.simulation.network import SimNetwork
 from pydrm.testing.simulation.scheduler import Scheduler, SimLoop
@@ -34,6 +36,7 @@ class SimHost:
         sync_s: The approximate duration of a disk sync.
         died: Called after the process has terminated.
         exits: Called with the exit code and the reason before the process exits on its own.
+        look_up: Returns the IP addresses of a DNS name.
     """
 
     def __init__(
@@ -53,6 +56,7 @@ class SimHost:
         self.sync_s = _SYNC_S
         self.died: Callable[[], None] = lambda: None
         self.exits: Callable[[int, str], None] = lambda code, why: None
+        self.look_up: Callable[[str], list[str]] = lambda name: []
         self._engine_stepped: Callable[[], None] = lambda: None
         self.clock = _Clock(self)
         self.disk = SimDisk(Random(random.random()))
@@ -183,6 +187,9 @@ class SimHost:
 
     def new_id(self) -> str:
         return f"{self.random.getrandbits(64):016x}"
+
+    async def resolve(self, name: str, port: int) -> list[Address]:
+        return [(socket.AF_INET, (ip, port)) for ip in self.look_up(name)]
 
     def run_aside(self, main: Callable[[], Coroutine[Any, Any, None]], name: str) -> LoopThread:
         return _SimLoopThread(self.app, self.aside, main)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 from pydrm.errors import DrmError
 from pydrm.manager.manager import ResourceManager
@@ -27,11 +28,7 @@ class Machines(Stage):
         node.failure = None
         node.manager = node.version.manager_class(
             cluster="simulated",
-            node=name,
-            bind=self._addresses[name],
-            role="voter" if name in self._peers else "worker",
-            peers=self._peers,
-            data_dir=Path("/data"),
+            **self._addressing(name),
             lease_ttl=self._lease_ttl,
             even_after=self._even_after,
             # Low values, so that resources are given up and quarantined within a run.
@@ -147,6 +144,11 @@ class Machines(Stage):
         disk.full = disk.broken = False
 
     # --- internals ---------------------------------------------------------------------------------------------------
+
+    def _addressing(self, name: str) -> dict[str, Any]:
+        """Return the settings that identify the node and its peers."""
+        role, bind = "voter" if name in self._peers else "worker", self._addresses[name]
+        return {"node": name, "bind": bind, "role": role, "peers": self._peers, "data_dir": Path("/data")}
 
     def _begin(self, node: SimulatedNode, manager: ResourceManager) -> None:
         node.host.app.create_task(self._live(node, manager))

@@ -108,5 +108,16 @@ PROFILES: Mapping[str, Mapping[str, float]] = {
         "refuse": 0.03,
     },
     "old_lists": {"list_changes": 4.0, "list_late": 0.5, "pause": 0.5},
+    # Identical replicas: planned changes alone, and with faults.
+    "rollouts": {"rollout": 0.15, "scale": 0.15, "stale_dns": 0.05, "init_again": 0.2},
+    "replicas": {
+        "rollout": 0.15,
+        "scale": 0.1,
+        "stale_dns": 0.05,
+        "init_again": 0.5,
+        "crash": 0.08,
+        "freeze": 0.05,
+        "split": 0.1,
+    },
     "calm": {},
 }

@@ -56,17 +56,18 @@ class RaftJudge:
         key = (term, vote, leads, committed, raft.applied)
         if before is not None and before.key == key:
             return
-        stands, cluster = vote == node.name, directory.identity.cluster_id
+        name = directory.identity.node
+        stands, cluster = vote == name, directory.identity.cluster_id
         now = _Seen(key, term if stands else None, term if leads else None, raft.applied, replica._members.voters)
         self._seen[replica] = now
         before = before or now
         if vote is not None:
-            self._votes[cluster, term, vote].add((node.name, replica.replica_id))
+            self._votes[cluster, term, vote].add((name, replica.replica_id))
         wins = leads and before.led_in != term
         if (wins or (stands and before.stood_in != term)) and _proves_newer_voters(journal, before.applied):
             self._violated(f"{node.name} campaigns in term {term} with an outdated voter list")
         if wins:
-            self._check_leader(node.name, cluster, term, before.voters, journal)
+            self._check_leader(name, cluster, term, before.voters, journal)
         if committed > max(journal.base[0], self._committed[cluster].get(term, (0, 0))[0]):
             self._committed[cluster][term] = journal[committed - journal.base[0]][1:]
 

@@ -1,0 +1,58 @@
+"""The settings of identical replicas: `discover`, `voters`, and the defaults that they imply."""
+
+from __future__ import annotations
+
+import re
+import socket
+from typing import Any
+
+from pydrm.config.values import RawSettings
+from pydrm.errors import ConfigurationError
+from pydrm.system.address import checked_address, is_wildcard
+
+_SUFFIX_CHARACTERS = 8
+_PREFIX_CHARACTERS_MAX = 64 - 1 - _SUFFIX_CHARACTERS
+
+
+def check_identical(raw: RawSettings) -> None:
+    """Reject the settings that need `discover`, or that cannot be combined with it."""
+    if "discover" not in raw:
+        if "voters" in raw:
+            raise ConfigurationError("needs discover; named voters are listed in peers", field="voters")
+        return
+    if raw.get("peers"):
+        raise ConfigurationError("cannot be combined with discover; remove one of them", field="peers")
+    if "data_dir" in raw:
+        message = "cannot be combined with discover: identical replicas keep their state in memory. Remove it"
+        raise ConfigurationError(message, field="data_dir")
+
+
+def identical_settings(raw: RawSettings) -> dict[str, Any]:
+    """Return the name prefix, the addresses and the implied defaults. An address of "" is determined at the start."""
+    bind = checked_address(raw["bind"], "bind", wildcard=True) if "bind" in raw else ""
+    advertise = checked_address(raw["advertise"], "advertise") if "advertise" in raw else ""
+    host_name = re.sub(r"[^A-Za-z0-9._-]", "-", socket.gethostname().partition(".")[0]) or "replica"
+    return {
+        "node": raw.name("node") if "node" in raw else host_name[:_PREFIX_CHARACTERS_MAX],
+        "bind": bind,
+        "advertise": advertise or ("" if not bind or is_wildcard(bind) else bind),
+        "first_token": "clock",
+    }
+
+
+def replica_name(prefix: str, random_id: str) -> str:
+    """Return the name for one start of a replica. A name is never reused, so no voter can have forgotten its votes."""
+    return f"{prefix[:_PREFIX_CHARACTERS_MAX]}-{random_id[:_SUFFIX_CHARACTERS]}"
+
+
+def read_discover(raw: RawSettings, field: str) -> tuple[str, ...]:
+    addresses = tuple(checked_address(text, field) for text in raw.texts(field))
+    if not addresses:
+        raise ConfigurationError('must be host:port or a list of them, such as "orders:7001"', field=field)
+    return addresses
+
+
+def read_voters(raw: RawSettings, field: str) -> int:
+    if str(raw[field]) not in ("1", "3", "5", "7"):
+        raise ConfigurationError(f"must be 1, 3, 5 or 7, not {raw[field]!r}", field=field)
+    return int(raw[field])

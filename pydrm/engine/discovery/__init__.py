@@ -1,0 +1,10 @@
+"""
+Clusters of identical replicas, which have random names and no volumes. Only used if `discover` is set.
+
+    discovery     finds the cluster and joins it; responds to probes
+    addresses     resolves `discover`, and determines the own address
+    survey        the responses to one round of probes
+    founding      `pydrm init` and `pydrm recover`, the only ways to create a cluster
+    votes         the pure decision which vote to move next
+    vote_keeper   collects the input of that decision on the leader, and tells a stopping voter when it may exit
+"""

@@ -1,0 +1,328 @@
+"""
+Finds the cluster of an identical replica, and responds to the probes of other replicas.
+
+    Rule 1.  Discovery only joins. To a new replica, a first start looks the same as a partition from a running cluster,
+             so only an operator's command creates one; see `founding`.
+    Rule 2.  A replica joins only through a leader with quorum, and only if it finds no second cluster.
+    Rule 3.  Probing never ends. A member without quorum looks for newer voters. A member with quorum probes unknown
+             addresses, which reveals other clusters and introduces it to replicas whose DNS records are stale.
+    Rule 4.  A replica exits when it learns that its cluster was replaced. Nothing else discards its state.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Collection
+from contextlib import asynccontextmanager
+from typing import Protocol
+
+from msgspec.structs import replace
+
+from pydrm.core.state.records.settings import Voter
+from pydrm.core.state.state import State
+from pydrm.engine.config import EngineConfig, EngineStatus
+from pydrm.engine.discovery import founding
+from pydrm.engine.discovery.addresses import Addresses
+from pydrm.engine.discovery.survey import Survey
+from pydrm.engine.disk.data_directory import DataDirectory
+from pydrm.engine.links.frames import Charter, Probe, ProbeAnswer, Standing
+from pydrm.engine.links.link_problems import printable
+from pydrm.engine.links.prober import SILENT
+from pydrm.engine.links.transport import Transport
+from pydrm.engine.membership.members import Members
+from pydrm.engine.runtime.host import Host
+from pydrm.errors import DrmError, Unavailable
+from pydrm.results import Founded
+from pydrm.system.log import event, get_logger
+
+_log = get_logger("pydrm.engine.discovery")
+
+_SEARCH_S = 1.0  # between surveys without quorum
+_WATCH_S = 5.0  # with quorum
+_PROBE_TIMEOUT_S = 2.0
+_COMMIT_TIMEOUT_S = 30.0  # a recovery writes a snapshot
+_REPORT_AFTER_S = 3.0  # without quorum; an election takes less
+_RESPOND_S = 0.5
+_HOPS = 3
+_NODES_MAX = 100  # in a response, which must fit into a small frame
+
+
+class Owner(Protocol):
+    """The part of `Replica` that discovery uses."""
+
+    state: State
+    status: EngineStatus
+
+    def join(self, cluster_id: str, voters: Collection[Voter], revision: int) -> None: ...
+
+    def take_over(self, cluster_id: str, me: Voter) -> None: ...
+
+    def fail(self, error: BaseException) -> None: ...
+
+
+class Discovery:
+    """Runs on the engine's loop."""
+
+    def __init__(
+        self,
+        config: EngineConfig,
+        owner: Owner,
+        members: Members,
+        directory: DataDirectory,
+        transport: Transport,
+        host: Host,
+    ) -> None:
+        self._config = config
+        self._owner = owner
+        self._members = members
+        self._directory = directory
+        self._transport = transport
+        self._clock = host.clock
+        self._addresses = Addresses(config, host)
+        self._task: asyncio.Task[None] | None = None
+        self._listens = False
+        self._survey: Survey | None = None
+        self._known: dict[str, Standing] = {}  # the members of any cluster, by address
+        self._replaces: tuple[str, ...] = ()
+        self._promised: Charter | None = None
+        self._promised_at = self._exits_after = float("-inf")
+        self._quorum_at = 0.0
+        self._commands = 0
+        self._logged = ""
+
+    def start(self) -> None:
+        self._task = asyncio.get_running_loop().create_task(self._run())
+
+    async def stop(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    @property
+    def is_suspended(self) -> bool:
+        """Whether this node has promised a recovery, and must not take part in its old cluster."""
+        promise = self._promise()
+        return promise is not None and promise.recovers and promise.cluster_id != self._cluster_id
+
+    def problem(self, now: float, *, has_quorum: bool) -> str:
+        """Return why this node is not in exactly one working cluster, or ""."""
+        survey = self._survey
+        if has_quorum:
+            self._quorum_at = now
+        if survey is not None and survey.conflict:
+            return printable(survey.conflict)
+        if not self._cluster_id:
+            return self._addresses.problem or (_why_not_joined(survey) if survey else "looking for the cluster")
+        if now - self._quorum_at < _REPORT_AFTER_S:
+            return ""
+        missing = sorted(self._members.addresses.keys() - self._transport.hellos())
+        cause = f": the voters {', '.join(missing)} cannot be reached" if missing else ""
+        return f"cluster {self._cluster_id} has no quorum{cause}. {_REMEDY}"
+
+    @property
+    def _cluster_id(self) -> str:
+        return self._directory.identity.cluster_id
+
+    # --- searching ---------------------------------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        try:
+            while (own := await self._addresses.own()) is None:
+                await self._clock.sleep(_SEARCH_S)
+            bind, self._members.address = own
+            await self._transport.start(bind)
+            self._listens = True
+            watch_at = 0.0
+            while True:
+                if not self._owner.status.has_majority or self._clock.now() >= watch_at:
+                    self._conclude(await self.survey(everyone=not self._owner.status.has_majority))
+                    watch_at = self._clock.now() + _WATCH_S
+                await self._clock.sleep(_SEARCH_S)
+        except Exception as error:  # noqa: BLE001 (top level of the task)
+            self._owner.fail(error)
+
+    async def survey(self, *, everyone: bool = True) -> Survey:
+        """Probe the listed and the known addresses. Unless *everyone* is set, skip the members that have a lease."""
+        listed = await self._addresses.listed()
+        mine = self._standing(with_nodes=True)
+        survey = Survey(listed, {mine.address: mine}, {})
+        wanted = {*listed, *self._known}
+        if everyone:
+            wanted |= _addresses_in(mine)
+        else:
+            living = {node.name: node.address for node in self._owner.state.nodes.values() if node.lives}
+            wanted -= {*living.values(), *(address for address, one in self._known.items() if one.node in living)}
+        for _ in range(_HOPS if everyone else 1):
+            addresses = sorted(wanted - survey.found.keys() - survey.failed.keys())
+            probe = Probe(replace(mine, nodes=()))
+            answers = await asyncio.gather(*(self._probe(address, probe, _PROBE_TIMEOUT_S) for address in addresses))
+            for address, answer in zip(addresses, answers, strict=True):
+                if isinstance(answer, str):
+                    survey.failed[address] = answer
+                else:
+                    survey.found[address] = answer.standing
+                    wanted |= _addresses_in(answer.standing)
+        return survey
+
+    async def _probe(self, address: str, probe: Probe, timeout_s: float) -> ProbeAnswer | str:
+        if address == self._members.address:
+            return self.respond(probe)
+        answer = await self._transport.prober.probe(address, probe, timeout_s)
+        self._known.pop(address, None)
+        if isinstance(answer, str):
+            return answer
+        if answer.standing.cluster != self._config.cluster:
+            return printable(f"it belongs to cluster {answer.standing.cluster!r}")
+        self._learn(address, answer.standing)
+        return answer
+
+    def _learn(self, address: str, other: Standing) -> None:
+        if not other.cluster_id or other.node == self._config.node:
+            return
+        self._known[address] = other
+        if self._cluster_id in other.replaces:
+            self._exit(other.cluster_id)
+        elif other.cluster_id == self._cluster_id and self._members.hint(other.voters, other.revision):
+            self._transport.expect(self._members.addresses)
+
+    def _conclude(self, survey: Survey) -> None:
+        self._survey = survey
+        leader = survey.leader_to_join()
+        if leader is not None and not self._cluster_id and not self._members.stopping:
+            self._join(leader.cluster_id, leader.voters, leader.revision, leader.replaces)
+        # Until it has joined, the node logs its progress anyway.
+        problem = self.problem(self._clock.now(), has_quorum=self._owner.status.has_majority)
+        if problem and problem != self._logged and self._cluster_id:
+            _log.error("%s", problem, extra=event("cluster.problem", node=self._config.node))
+        self._logged = problem
+
+    def _join(self, cluster_id: str, voters: Collection[Voter], revision: int, replaces: tuple[str, ...]) -> None:
+        _log.info("joining cluster %s", cluster_id, extra=event("cluster.found", node=self._config.node))
+        self._replaces, self._quorum_at = replaces, self._clock.now()
+        self._owner.join(cluster_id, voters, revision)
+
+    def _exit(self, successor: str) -> None:
+        # The operator who sent the command to this node should get the response first.
+        if self._owner.status.has_majority or (not self._commands and self._clock.now() >= self._exits_after):
+            message = f"cluster {self._cluster_id} was replaced by {successor}. Restart this replica to join it"
+            self._owner.fail(DrmError(printable(message)))
+
+    # --- responding --------------------------------------------------------------------------------------------------
+
+    def respond(self, probe: Probe) -> ProbeAnswer:
+        """Return the response to a probe from an authenticated peer."""
+        refusal = ""
+        if probe.standing.cluster == self._config.cluster:
+            self._learn(probe.standing.address, probe.standing)
+            if probe.charter is not None and probe.charter.cluster_id != self._cluster_id:
+                refusal = self._carry_out(probe.charter) if probe.commit else self._make_promise(probe.charter)
+        return ProbeAnswer(self._standing(with_nodes=True), refusal)
+
+    def _standing(self, *, with_nodes: bool) -> Standing:
+        hello, status, journal = self._members.hello(), self._owner.status, self._directory.journal
+        nodes = self._owner.state.nodes.values() if with_nodes and not status.has_majority else ()
+        return Standing(
+            cluster=hello.cluster,
+            node=hello.node,
+            replica_id=hello.replica_id,
+            role=hello.role,
+            address=hello.address,
+            host=hello.host,
+            stopping=hello.stopping,
+            cluster_id=hello.cluster_id,
+            replaces=self._replaces,
+            has_quorum=status.has_majority,
+            leads=status.has_majority and status.leader == hello.node and self._members.revision > 0,
+            voters=self._members.listed,
+            revision=self._members.revision,
+            log_end=(journal[-1][2], journal[-1][1]) if len(journal) else (0, 0),
+            nodes=tuple((node.name, node.address) for node in nodes if node.lives)[:_NODES_MAX],
+        )
+
+    def _promise(self) -> Charter | None:
+        if self._promised is not None and self._clock.now() - self._promised_at >= founding.PROMISE_S:
+            self._promised = None
+        return self._promised
+
+    def _make_promise(self, charter: Charter) -> str:
+        promise = self._promise()
+        if promise is not None and promise.cluster_id not in (charter.cluster_id, self._cluster_id):
+            return f"it takes part in another init or recover. Try again in {founding.PROMISE_S:g} s"
+        if self._cluster_id != (charter.replaces[0] if charter.recovers and charter.replaces else ""):
+            return f"it belongs to cluster {self._cluster_id}"
+        if self._owner.status.has_majority:
+            return "it has quorum"
+        if self._members.stopping and not charter.recovers:
+            return "it is stopping"
+        self._promised, self._promised_at = charter, self._clock.now()
+        for peer in self._transport.hellos():
+            self._transport.link_anew(peer)
+        return ""
+
+    def _carry_out(self, charter: Charter) -> str:
+        me = next((voter for voter in charter.voters if voter.replica_id == self._directory.identity.replica_id), None)
+        if me is None and self._cluster_id in charter.replaces:
+            self._exit(charter.cluster_id)
+        elif self._promise() != charter or self._clock.now() - self._promised_at > founding.COMMIT_S:
+            return "its promise has expired"
+        elif charter.recovers and me is not None:
+            _log.warning(
+                "recovering cluster %s as %s",
+                self._cluster_id,
+                charter.cluster_id,
+                extra=event("cluster.recovering", node=me.name),
+            )
+            self._replaces, self._quorum_at = charter.replaces, self._clock.now()
+            self._owner.take_over(charter.cluster_id, me)
+        elif self._cluster_id:
+            return f"it has joined cluster {self._cluster_id}"
+        else:
+            self._join(charter.cluster_id, charter.voters, 1, charter.replaces)
+        return ""
+
+    # --- the operator's commands -------------------------------------------------------------------------------------
+
+    async def init(self, replicas: int, replaces: str) -> Founded:
+        async with self._command():
+            voters = self._config.voters_wanted
+            return await founding.init(self, self._clock, replicas=replicas, voters=voters, replaces=replaces)
+
+    async def recover(self, *, force: bool) -> Founded:
+        async with self._command():
+            return await founding.recover(self, self._clock, force=force)
+
+    async def request(self, address: str, charter: Charter, *, commit: bool) -> str:
+        probe = Probe(self._standing(with_nodes=False), charter, commit)
+        is_long = commit and charter.recovers and address == charter.voters[0].address
+        answer = await self._probe(address, probe, _COMMIT_TIMEOUT_S if is_long else _PROBE_TIMEOUT_S)
+        return answer if isinstance(answer, str) else printable(answer.refusal)
+
+    @asynccontextmanager
+    async def _command(self) -> AsyncIterator[None]:
+        if not self._listens:
+            raise Unavailable(self._addresses.problem or "this replica is still starting; try again")
+        self._commands += 1
+        try:
+            yield
+        finally:
+            self._commands -= 1
+            self._exits_after = self._clock.now() + _RESPOND_S
+
+
+_REMEDY = "If a majority of its voters is gone permanently, run `pydrm recover`"
+
+
+def _addresses_in(standing: Standing) -> set[str]:
+    return {*(voter.address for voter in standing.voters), *(address for _, address in standing.nodes)} - {""}
+
+
+def _why_not_joined(survey: Survey) -> str:
+    if survey.cluster_ids:
+        return printable(f"cannot join cluster {survey.cluster_ids[0]}: it has no leader with quorum. {_REMEDY}")
+    for address, reason in survey.failed.items():
+        if reason != SILENT:
+            return f"cannot connect to {address}: {reason}"
+    return (
+        f"the cluster is not formed yet (replicas found: {len(survey.replicas)}). If this is the first deployment, "
+        "run `pydrm init --replicas N` once; otherwise check that `discover` leads to the running replicas"
+    )

@@ -1,0 +1,195 @@
+"""
+Creates a cluster of identical replicas on an operator's command: `pydrm init` or `pydrm recover`.
+
+The replica that receives the command surveys the others and derives a `Charter`. It then collects a promise from every
+replica involved, and finally tells them to carry the charter out.
+
+    Rule 1.  The cluster id is a hash of the charter's inputs, so a repeated command completes the same cluster.
+    Rule 2.  A replica promises one charter at a time, for `PROMISE_S`. It carries a charter out only within `COMMIT_S`
+             of its promise, and all promises are collected within `_COLLECT_S`. So none of them has expired by then.
+    Rule 3.  `init` needs a promise from every replica that `discover` lists, and the operator must state their number.
+    Rule 4.  A survivor that has promised a recovery leaves its old cluster, which therefore cannot regain quorum
+             through it and grant leases that outlast the new cluster's wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Sequence
+from hashlib import blake2b
+from typing import Protocol
+
+from pydrm.core.state.records.settings import Voter
+from pydrm.engine.discovery.survey import Survey
+from pydrm.engine.discovery.votes import Peer, best_spare
+from pydrm.engine.links.frames import Charter, Standing
+from pydrm.errors import ClusterRefused, Unavailable
+from pydrm.results import Founded
+from pydrm.system.clock import Clock
+
+PROMISE_S = 15.0
+COMMIT_S = 8.0
+_COLLECT_S = 5.0
+_REPLACED_KEPT = 16
+
+
+class Coordinator(Protocol):
+    """The part of `Discovery` that the commands use."""
+
+    async def survey(self) -> Survey: ...
+
+    async def request(self, address: str, charter: Charter, *, commit: bool) -> str:
+        """Ask the replica at *address* to promise or carry out *charter*. Return why it did not, or ""."""
+
+
+async def init(via: Coordinator, clock: Clock, *, replicas: int, voters: int, replaces: str) -> Founded:
+    """Form a new cluster. Raises ClusterRefused if nothing was formed, or Unavailable if it may be incomplete."""
+    survey = await via.survey()
+    charter, founders = plan_init(survey, replicas=replicas, voters=voters, replaces=replaces)
+    await _collect(via, clock, charter, founders)
+    await _commit(via, charter, founders)
+    former = survey.members(replaces) if replaces else {}
+    await _ask_all(via, charter, former, commit=True)
+    return Founded(charter.cluster_id, [voter.name for voter in charter.voters], replaces, [])
+
+
+async def recover(via: Coordinator, clock: Clock, *, force: bool) -> Founded:
+    """Create a new cluster from the survivor with the longest log. Raises as `init` does."""
+    survey = await via.survey()
+    charter, chosen, unreachable = plan_recovery(survey)
+    former, name = charter.replaces[0], charter.voters[0].name
+    if not force:
+        raise ClusterRefused(_warning(former, name, unreachable), reason="unconfirmed")
+    survivors = survey.members(former)
+    await _collect(via, clock, charter, survivors)
+    await _commit(via, charter, [chosen])
+    # A survivor that misses this learns it from its next probe.
+    await _ask_all(via, charter, [address for address in survivors if address != chosen], commit=True)
+    return Founded(charter.cluster_id, [name], former, unreachable)
+
+
+# --- deciding --------------------------------------------------------------------------------------------------------
+
+
+def plan_init(survey: Survey, *, replicas: int, voters: int, replaces: str) -> tuple[Charter, list[str]]:
+    """Return the charter of a new cluster and the addresses of its founders. Raises ClusterRefused."""
+    former = survey.members(replaces) if replaces else {}
+    if any(one.has_quorum for one in former.values()):
+        raise _refused(f"cluster {replaces} has quorum, so it cannot be replaced. Stop its replicas first")
+    listed = {survey.found[address].replica_id for address in survey.listed if address in survey.found}
+    founders = {at: one for at, one in survey.replicas.items() if one.replica_id in listed and at not in former}
+    cluster_id = _cluster_id(list(founders.values()), replaces)
+    for other in survey.cluster_ids:
+        if other not in (cluster_id, replaces):
+            raise _refused(_already_formed(other, survey.members(other).values()))
+    for address in survey.listed:
+        if address in survey.failed:
+            raise _refused(
+                f"{address} is listed by `discover` but cannot be asked ({survey.failed[address]}). It may belong to "
+                "a running cluster. Try again when it responds or is no longer listed"
+            )
+    if len(founders) != replicas:
+        raise _refused(
+            f"expected {replicas} new replicas, but `discover` lists {len(founders)}: "
+            f"{', '.join(sorted(founders)) or 'none'}. It must list all replicas, including those that are not ready"
+        )
+    chosen = _spread([one for one in founders.values() if one.role == "voter"], voters)
+    if not chosen:
+        raise _refused('all replicas have role = "worker", so none can vote')
+    return Charter(cluster_id, chosen, (replaces,) if replaces else ()), sorted(founders)
+
+
+def plan_recovery(survey: Survey) -> tuple[Charter, str, list[str]]:
+    """
+    Return the charter, the address of the chosen survivor, and a description of each member that did not respond.
+
+    Raises ClusterRefused.
+    """
+    if survey.conflict:
+        raise _refused(survey.conflict)
+    if not survey.cluster_ids:
+        raise _refused("no replica has the state of a cluster. To form an empty one: pydrm init --replicas N")
+    (former,) = survey.cluster_ids
+    survivors = survey.members(former)
+    names = {one.node for one in survivors.values()}
+    voters = max(survivors.values(), key=lambda one: one.revision).voters
+    if any(one.has_quorum for one in survivors.values()):
+        raise _refused(f"cluster {former} has quorum and needs no recovery")
+    if 2 * sum(voter.name in names for voter in voters) > len(voters):
+        raise _refused(
+            f"a quorum of the voters of {former} is reachable. If they elect no leader, check the network between them"
+        )
+    able = {at: one for at, one in survivors.items() if one.revision and one.role == "voter" and not one.stopping}
+    if not able:
+        raise _refused(f"no survivor of {former} can take over. Restart them, then: pydrm init --replicas N")
+    address, chosen = max(able.items(), key=lambda item: (item[1].log_end, item[1].node))
+    known = {voter.name: voter.address for voter in voters}
+    known |= {name: at for one in survivors.values() for name, at in one.nodes}
+    unreachable = [f"{name} ({at})" for name, at in sorted(known.items()) if name not in names]
+    unreachable += sorted({*survey.listed} & survey.failed.keys() - {*known.values()})
+    replaces = (former, *chosen.replaces)[:_REPLACED_KEPT]
+    return Charter(_cluster_id([chosen], former), (_voter(chosen),), replaces, recovers=True), address, unreachable
+
+
+def _spread(candidates: Sequence[Standing], count: int) -> tuple[Voter, ...]:
+    """Choose up to *count* voters, on different hosts if possible."""
+    left = [Peer(one.node, host=one.host) for one in candidates]
+    chosen: list[Peer] = []
+    while len(chosen) < count and (best := best_spare(left, chosen)) is not None:
+        left.remove(best)
+        chosen.append(best)
+    names = {peer.name for peer in chosen}
+    return tuple(_voter(one) for one in sorted(candidates, key=lambda one: one.node) if one.node in names)
+
+
+def _voter(replica: Standing) -> Voter:
+    return Voter(replica.node, replica.replica_id, replica.address)
+
+
+def _cluster_id(founders: Sequence[Standing], replaces: str) -> str:
+    inputs = repr((sorted(one.replica_id for one in founders), replaces)).encode()
+    return f"{founders[0].cluster}-{blake2b(inputs, digest_size=8).hexdigest()}" if founders else ""
+
+
+def _already_formed(cluster_id: str, members: Collection[Standing]) -> str:
+    if any(one.has_quorum for one in members):
+        return f"the cluster is already formed, as {cluster_id}. New replicas join it automatically"
+    return (
+        f"cluster {cluster_id} exists but has no quorum. To keep its data, run `pydrm recover`. To discard it, add "
+        f"--replaces {cluster_id}"
+    )
+
+
+def _warning(former: str, chosen: str, unreachable: Sequence[str]) -> str:
+    return (
+        f"nothing was changed. A recovery replaces cluster {former} with a new one that has the data of {chosen}, and "
+        "cannot be undone. Changes that this replica has not received are lost, and the other survivors exit. "
+        f"First make sure that these unreachable replicas are stopped, or they may hold the same resources: "
+        f"{', '.join(unreachable)}. Then run: pydrm recover --force-new-cluster"
+    )
+
+
+def _refused(message: str) -> ClusterRefused:
+    return ClusterRefused(message, reason="conflict")
+
+
+# --- asking ----------------------------------------------------------------------------------------------------------
+
+
+async def _collect(via: Coordinator, clock: Clock, charter: Charter, addresses: Collection[str]) -> None:
+    began = clock.now()
+    if failure := await _ask_all(via, charter, addresses, commit=False):
+        raise _refused(f"no cluster was created, because of {failure}")
+    if clock.now() - began > _COLLECT_S:
+        raise _refused("no cluster was created, because the replicas took too long to respond. Try again")
+
+
+async def _commit(via: Coordinator, charter: Charter, addresses: Collection[str]) -> None:
+    if failure := await _ask_all(via, charter, addresses, commit=True):
+        raise Unavailable(f"cluster {charter.cluster_id} may be incomplete, because of {failure}. Repeat the command")
+
+
+async def _ask_all(via: Coordinator, charter: Charter, addresses: Collection[str], *, commit: bool) -> str:
+    """Send the request to all *addresses* at once. Return the first failure, or ""."""
+    reasons = await asyncio.gather(*(via.request(address, charter, commit=commit) for address in addresses))
+    return next((f"{address}: {reason}" for address, reason in zip(addresses, reasons, strict=True) if reason), "")

@@ -1,0 +1,151 @@
+"""
+Carries out the decisions of `votes` on the leader, and removes the records of replicas that are gone.
+
+    Rule 1.  A change names the revision of the voter list that it was decided on, and is never retried.
+    Rule 2.  A promotion names the spare's incarnation. The state machine rejects it once the spare has begun to drain,
+             so a spare that has seen its own `Drain` or `Resign` applied can exit.
+    Rule 3.  A removed voter stays until it has applied a later voter change, which it proposes itself. Only then does a
+             quorum of the remaining voters know that they no longer need it; see rule 3 in `voter_changes`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from pydrm.core.codec import changes_voters, encode_entry, encode_request
+from pydrm.core.commands.nodes import ForgetNode
+from pydrm.core.commands.request import Command, Request
+from pydrm.core.commands.settings import AddVoter, RemoveVoter
+from pydrm.core.decide.nodes import decide_forget_node
+from pydrm.core.state.answers import Refused
+from pydrm.core.state.records.nodes import NodeState
+from pydrm.core.state.state import State
+from pydrm.engine.discovery.votes import Demote, Peer, Promote, Transfer, next_step
+from pydrm.engine.links.frames import Frame, Hello, NextIndex, SnapshotWant
+from pydrm.engine.links.transport import Transport
+from pydrm.engine.membership.members import Members
+from pydrm.engine.raft.raft import Raft
+from pydrm.engine.raft.voter_changes import LACKING_MAX
+
+FORGET_S = 10.0
+_PROVE_AGAIN_S = 0.2
+
+
+class VoteKeeper:
+    """Runs on the engine's loop."""
+
+    def __init__(
+        self, me: str, state: State, members: Members, transport: Transport, submit: Callable[[Command], None]
+    ) -> None:
+        """*submit* sends a command to the log once."""
+        self._me = me
+        self._state = state
+        self._members = members
+        self._transport = transport
+        self._submit = submit
+        self._term = 0  # in which this node last led
+        self._heard_at: dict[str, float] = {}
+        self._acknowledged: dict[str, int] = {}
+        self._gone_since: dict[str, float] = {}
+        self._stopping: set[str] = set()
+        self._owes_proof = False
+        self._prove_at = float("-inf")
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether the cluster could lose its quorum or its state if this node exited now."""
+        if self._members.voting == [self._me]:
+            # Stay for a replica that can take the vote, or that waits for the proof of its removal.
+            return any(hello.role == "voter" for hello in self._transport.hellos().values())
+        return self._owes_proof or self._me in self._members.voters
+
+    def missing(self, leader: str | None) -> int:
+        """Return how many voters the cluster lacks, by the setting of the *leader*; 0 without one."""
+        hello = self._members.hello() if leader == self._me else self._transport.hello_of(leader or "")
+        return max(hello.voters_wanted - len(self._members.voters), 0) if hello is not None else 0
+
+    def linked(self, hello: Hello) -> None:
+        """Remember a stopping voter, since it may be killed before its vote has moved."""
+        voters = self._members.voters
+        self._stopping = {name for name in self._stopping if name in voters}
+        if hello.stopping:
+            self._stopping.add(hello.node)
+
+    def received(self, peer: str, frame: Frame, raft: Raft, now: float) -> None:
+        """Record a response to this leader."""
+        if isinstance(frame, (NextIndex, SnapshotWant)) and raft.is_leader and frame.term == raft.term == self._term:
+            self._heard_at[peer] = now
+            has = frame.next_index - 1 if isinstance(frame, NextIndex) and frame.success else 0
+            self._acknowledged[peer] = has
+
+    def applying(self, entry: bytes) -> None:
+        """Track the proof of this node's removal (rule 3). Call it before *entry* is applied."""
+        if changes_voters(entry):
+            self._owes_proof = self._me in self._members.voters
+
+    def tick(self, raft: Raft, now: float) -> None:
+        if raft.is_leader:
+            self._lead(raft, now)
+        elif raft.votes:
+            self._owes_proof = True  # in case a snapshot brings the removal
+        elif self._members.stopping and self._owes_proof and raft.leader is not None and now >= self._prove_at:
+            self._prove_at = now + _PROVE_AGAIN_S
+            _change(raft, RemoveVoter(self._me, "", revision=0))
+
+    def _lead(self, raft: Raft, now: float) -> None:
+        if raft.term != self._term:
+            self._term, self._heard_at, self._acknowledged = raft.term, {}, {}
+        settings = self._state.settings
+        if settings is None or raft.handing_over:
+            return
+        mine = self._members.hello()
+        hellos = {name: hello for name, hello in self._transport.hellos().items() if hello.cluster_id} | {
+            self._me: mine
+        }
+        voters = self._members.voters
+        names = sorted({*hellos, *voters})
+        self._heard_at = {name: self._heard_at.get(name, now) for name in names} | {self._me: now}
+        self._acknowledged = {name: index for name, index in self._acknowledged.items() if name in hellos}
+        self._acknowledged[self._me] = mine.log_end
+        peers = [self._peer(name, hellos.get(name), name in voters, mine.log_end, now) for name in names]
+        match next_step(peers, self._me, mine.voters_wanted):
+            case Promote(name=name):
+                hello, incarnation = hellos[name], self._state.nodes[name].incarnation
+                _change(raft, AddVoter(name, hello.replica_id, hello.address, settings.voters_revision, incarnation))
+            case Demote(name=name):
+                _change(raft, RemoveVoter(name, voters[name], settings.voters_revision))
+            case Transfer(candidates=candidates):
+                raft.transfer_leadership(candidates, waits=True)
+        self._forget_nodes(names, now)
+
+    def _peer(self, name: str, hello: Hello | None, votes: bool, log_end: int, now: float) -> Peer:
+        node = self._state.nodes.get(name)
+        state = node.state if node is not None else None
+        is_current = log_end - self._acknowledged.get(name, 0) <= LACKING_MAX
+        return Peer(
+            name,
+            votes=votes,
+            stopping=state is NodeState.DRAINING or (hello.stopping if hello is not None else name in self._stopping),
+            linked=name in self._acknowledged,
+            silent_s=now - self._heard_at[name],
+            fit=hello is not None and hello.role == "voter" and state is NodeState.ALIVE and is_current,
+            zone=self._state.traits.zones.get(name, ""),
+            host=hello.host if hello is not None else "",
+            incarnation=node.incarnation if node is not None else 0,
+        )
+
+    def _forget_nodes(self, present: list[str], now: float) -> None:
+        """Delete the records of replicas that have been down for `FORGET_S`, since their names are never used again."""
+        gone = [node for node in self._state.nodes.values() if not node.lives and node.name not in present]
+        self._gone_since = {node.name: self._gone_since.get(node.name, now) for node in gone}
+        for node in gone:
+            if now - self._gone_since[node.name] >= FORGET_S:
+                self._gone_since[node.name] = now
+                command = ForgetNode(node.name, node.incarnation)
+                if not isinstance(decide_forget_node(self._state, command).answer, Refused):
+                    self._submit(command)
+
+
+def _change(raft: Raft, command: AddVoter | RemoveVoter) -> None:
+    """Submit *command* in an entry of its own. The leader drops it if another change is in progress."""
+    raft.submit(encode_entry([encode_request(Request(command))]))

@@ -1,0 +1,128 @@
+"""
+Decides which vote to move next in a cluster of identical replicas. Pure.
+
+A replica that exits never returns, so its vote must be moved first. The leader calls `next_step` after each tick, makes
+at most that one change, and keeps no plan. A new leader therefore finishes whatever its predecessor began.
+
+    Rule 1.  No change is made unless a quorum of the new voters is responding.
+    Rule 2.  If a voter stops and there is a spare, the spare is added first. Without a spare the voter is removed
+             anyway, down to a single voter.
+    Rule 3.  If another voter is silent when one stops, the silent one is removed first.
+    Rule 4.  A stopping leader moves the other votes first, and then transfers leadership to a voter that stays.
+    Rule 5.  A voter is dead after `DEAD_S` of silence. It is only removed if there is a spare to replace it.
+    Rule 6.  With too few voters a spare is added; with too many, one is removed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+import msgspec
+
+SILENT_S = 1.0
+DEAD_S = 30.0
+
+
+class Peer(msgspec.Struct, frozen=True):
+    """
+    A replica, as seen by the leader.
+
+    Attributes:
+        linked: Whether it is connected and has responded to this leader.
+        silent_s: The time since its last response, or since this leader first expected one.
+        fit: Whether it has a lease, has nearly the whole log, and is not configured as a worker.
+        zone, host: Where it runs; "" if unknown.
+        incarnation: Higher for replicas that joined later.
+    """
+
+    name: str
+    votes: bool = False
+    stopping: bool = False
+    linked: bool = True
+    silent_s: float = 0.0
+    fit: bool = True
+    zone: str = ""
+    host: str = ""
+    incarnation: int = 0
+
+    @property
+    def responds(self) -> bool:
+        return self.linked and self.silent_s < SILENT_S
+
+    @property
+    def is_spare(self) -> bool:
+        return not self.votes and not self.stopping and self.fit and self.responds
+
+
+class Promote(msgspec.Struct, frozen=True):
+    name: str
+
+
+class Demote(msgspec.Struct, frozen=True):
+    name: str
+
+
+class Transfer(msgspec.Struct, frozen=True):
+    """Transfer leadership to one of *candidates*."""
+
+    candidates: tuple[str, ...]
+
+
+Step = Promote | Demote | Transfer
+
+
+def next_step(peers: Sequence[Peer], leader: str, wanted: int) -> Step | None:
+    """Return the next step towards *wanted* healthy voters, or None. *peers* includes the *leader*."""
+    voters = [peer for peer in peers if peer.votes]
+    spare = best_spare([peer for peer in peers if peer.is_spare], [voter for voter in voters if _stays(voter)])
+    stops = any(voter.stopping for voter in voters)
+    steps = (_while_stopping if stops else _at_rest)(voters, spare, leader, wanted)
+    return next((step for step in steps if keeps_quorum(step, peers)), None)
+
+
+def best_spare(spares: Sequence[Peer], voters: Sequence[Peer]) -> Peer | None:
+    """Prefer a zone and a host without *voters*, and then the newest replica, which a rollout replaces last."""
+    return min(spares, key=lambda spare: (_crowding(spare, voters), -spare.incarnation, spare.name), default=None)
+
+
+def keeps_quorum(step: Step, peers: Sequence[Peer]) -> bool:
+    """Return whether a quorum of the voters after *step* is responding (rule 1)."""
+    changed = "" if isinstance(step, Transfer) else step.name
+    after = [peer for peer in peers if peer.votes != (peer.name == changed)]
+    return 2 * sum(peer.responds for peer in after) > len(after)
+
+
+def _while_stopping(voters: Sequence[Peer], spare: Peer | None, leader: str, wanted: int) -> Iterator[Step]:
+    others = [voter for voter in voters if voter.name != leader]
+    silent = [voter for voter in others if voter.silent_s >= SILENT_S]
+    for voter in sorted(silent, key=lambda voter: (not voter.stopping, -voter.silent_s)):
+        yield Demote(voter.name)
+    if spare is not None and len(voters) <= wanted:
+        yield Promote(spare.name)
+    stopping = [voter for voter in others if voter.stopping]
+    for voter in sorted(stopping, key=lambda voter: voter.responds):
+        yield Demote(voter.name)
+    if not stopping and (staying := tuple(voter.name for voter in others if _stays(voter))):
+        yield Transfer(staying)
+
+
+def _at_rest(voters: Sequence[Peer], spare: Peer | None, leader: str, wanted: int) -> Iterator[Step]:
+    others = [voter for voter in voters if voter.name != leader]
+    if len(voters) > wanted:
+        yield Demote(max(others, key=lambda one: (not one.responds, _crowding(one, voters), -one.incarnation)).name)
+    elif spare is not None:
+        # After a removal the number is even, so the spare is added before another dead voter is removed.
+        if len(voters) % 2:
+            yield from (Demote(voter.name) for voter in others if voter.silent_s >= DEAD_S)
+        if len(voters) < wanted:
+            yield Promote(spare.name)
+
+
+def _stays(voter: Peer) -> bool:
+    return voter.responds and not voter.stopping
+
+
+def _crowding(peer: Peer, voters: Sequence[Peer]) -> tuple[int, int]:
+    """Return how many of *voters* share the zone of *peer*, and how many share its host."""
+    zone = sum(voter.zone == peer.zone for voter in voters) if peer.zone else 0
+    return zone, sum(voter.host == peer.host for voter in voters)
