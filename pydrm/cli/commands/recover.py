@@ -1,4 +1,4 @@
-"""Commands that create a cluster: `init` for identical replicas, and `recover` after a permanent loss of quorum."""
+"""`pydrm recover --force-new-cluster`: create a new cluster from one node's data after a permanent loss of quorum."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from pathlib import Path
 import attrs
 
 from pydrm.cli.client import client_of
+from pydrm.cli.commands.init import print_founded
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.options import add_client_options, seconds
 from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.engine.disk.recovery import Recovered, recover
 from pydrm.engine.runtime.host import SystemHost
 from pydrm.errors import ClusterRefused, ConfigurationError, DiskFailed
-from pydrm.results import Founded
 from pydrm.text.escaping import one_line
 
 _WARNING = """\
@@ -25,33 +25,6 @@ Use it only if a majority of the voters is permanently lost. If a voter can be r
   - Stop all nodes of the old cluster: otherwise both clusters would hold the resources.
   - Afterwards, empty the data directories of all other nodes: the new cluster rejects them.
 Back up the directory, then run: pydrm recover --force-new-cluster {directory}"""
-
-
-def configure_init(parser: argparse.ArgumentParser) -> None:
-    parser.description = (
-        "Form a new, empty cluster from replicas that use `discover`. Run it once, by hand. Never put it in a start "
-        "script or use it to repair an outage: it cannot see replicas that DNS hides."
-    )
-    parser.add_argument("--replicas", metavar="N", type=int, required=True, help="how many new replicas are running")
-    parser.add_argument("--replaces", metavar="ID", default="", help="discard this cluster, which has lost its quorum")
-    add_client_options(parser)
-
-
-def run_init(arguments: argparse.Namespace) -> Exit:
-    return _show(arguments, client_of(arguments).replicas.init(arguments.replicas, replaces=arguments.replaces))
-
-
-def _show(arguments: argparse.Namespace, founded: Founded) -> Exit:
-    if arguments.json:
-        print(json.dumps(attrs.asdict(founded), indent=2, ensure_ascii=False))
-        return Exit.OK
-    before = f"; it replaces {founded.replaces}, whose other replicas exit" if founded.replaces else ""
-    print(one_line(f"cluster  {founded.cluster_id}{before}"))
-    print(one_line(f"voters   {', '.join(founded.voters)}"))
-    print("It assigns resources after one lease_ttl. New replicas join automatically.")
-    if founded.unreachable:
-        print(one_line(f"Make sure that these replicas are stopped: {', '.join(founded.unreachable)}"))
-    return Exit.OK
 
 
 def configure_recover(parser: argparse.ArgumentParser) -> None:
@@ -104,7 +77,7 @@ def _recover_running(arguments: argparse.Namespace) -> Exit:
     if arguments.longest_lease:
         raise Failed("--longest-lease needs DATA_DIR; wait that long before you recover instead", exit=Exit.USAGE)
     try:
-        return _show(arguments, client_of(arguments).replicas.recover(force=arguments.force_new_cluster))
+        return print_founded(arguments, client_of(arguments).replicas.recover(force=arguments.force_new_cluster))
     except ClusterRefused as error:
         if error.reason not in ("unconfirmed", "unsupported"):
             raise
