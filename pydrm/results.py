@@ -17,6 +17,7 @@ __all__ = [
     "Delivered",
     "Explanation",
     "FailedDelivery",
+    "Founded",
     "HistoryEntry",
     "HoldbackRow",
     "LeaseRow",
@@ -400,3 +401,20 @@ class Explanation(TypedDict):
     here: str
     because: str
     remedy: str
+
+
+@attrs.frozen
+class Founded:
+    """
+    A cluster of identical replicas that `replicas.init` or `replicas.recover` has created.
+
+    Attributes:
+        voters: The names of its first voters.
+        replaces: The id of the cluster that it replaces, or "".
+        unreachable: The names and addresses of that cluster's replicas that did not respond. They must be stopped.
+    """
+
+    cluster_id: str
+    voters: list[str]
+    replaces: str
+    unreachable: list[str]

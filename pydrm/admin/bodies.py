@@ -27,9 +27,11 @@ __all__ = [
     "EventToPublish",
     "Group",
     "Ids",
+    "Init",
     "Move",
     "Pause",
     "Reconnection",
+    "Recovery",
     "Refresh",
     "Release",
     "Replay",
@@ -68,6 +70,15 @@ T = TypeVar("T")
 
 class SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
     lease_ttl: float | str
+
+
+class Init(msgspec.Struct, forbid_unknown_fields=True):
+    replicas: int
+    replaces: str = ""
+
+
+class Recovery(msgspec.Struct, forbid_unknown_fields=True):
+    force: bool = False
 
 
 class Voter(msgspec.Struct, forbid_unknown_fields=True):

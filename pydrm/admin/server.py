@@ -26,6 +26,7 @@ from pydrm.monitoring.probes import Probes
 from pydrm.results import (
     ClusterStatus,
     Explanation,
+    Founded,
     HistoryEntry,
     LeftRow,
     Plan,
@@ -63,6 +64,12 @@ class ManagerVoters(Protocol):
     async def remove(self, name: str, *, timeout: float) -> None: ...
 
     async def replace(self, name: str, *, timeout: float) -> None: ...
+
+
+class ManagerReplicas(Protocol):
+    async def init(self, replicas: int, *, replaces: str, timeout: float) -> Founded: ...
+
+    async def recover(self, *, force: bool, timeout: float) -> Founded: ...
 
 
 class ManagerBudgets(Protocol):
@@ -110,6 +117,9 @@ class Manager(Protocol):
 
     @property
     def voters(self) -> ManagerVoters: ...
+
+    @property
+    def replicas(self) -> ManagerReplicas: ...
 
     @property
     def settings(self) -> ManagerSettings: ...

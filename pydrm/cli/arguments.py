@@ -25,6 +25,7 @@ COMMANDS = {
     "demo": Command("demo", "run three local nodes, kill one, and measure the failover"),
     "check": Command("check", "validate a configuration without starting a node"),
     "run": Command("run", "run a node; on SIGTERM or SIGINT it hands over its resources and exits"),
+    "init": Command("init", "form a cluster of identical replicas, once"),
     "status": Command("status", "show the cluster status as seen by one node"),
     "add": Command("resources", "add resources, or replace their definitions"),
     "apply": Command("apply", "apply the resources, sources and budgets of a configuration file"),

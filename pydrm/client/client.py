@@ -12,7 +12,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Self
 from urllib.parse import quote, urlencode
 
-from pydrm.client.api import PART_IDS_MAX, Applied, Budgets, Settings, Voters, Webhooks, id_of
+from pydrm.client.api import PART_IDS_MAX, Applied, Budgets, Replicas, Settings, Voters, Webhooks, id_of
 from pydrm.client.connection import Address, Credentials
 from pydrm.client.failover import OF_CLIENT, Nodes
 from pydrm.errors import ConfigurationError, Unavailable
@@ -97,6 +97,7 @@ class Client:
         self.applied = Applied(self._nodes)
         self.budgets = Budgets(self._nodes)
         self.voters = Voters(self._nodes)
+        self.replicas = Replicas(self._nodes)
         self.settings = Settings(self._nodes)
         self.webhooks = Webhooks(self._nodes)
 

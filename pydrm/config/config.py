@@ -15,6 +15,7 @@ from typing import Any, Literal
 
 import attrs
 
+from pydrm.config.identical import check_identical, identical_settings
 from pydrm.config.readers import READERS
 from pydrm.config.values import RawSettings
 from pydrm.core.commands.budgets import SetBudget
@@ -86,6 +87,10 @@ class Config:
         readable_directories: Absolute paths of the directories whose files definitions may refer to. None allows all.
         websocket_transport: The library for websockets: "websockets", or "picows", which needs the extra "fast".
         peers: The host:port of each voter, by name. This node may be omitted. Empty for a single-node cluster.
+        discover: The host:port, or a list of them, at which identical replicas find each other; a DNS name may have
+            many addresses. Replaces `peers` and `data_dir`. `node` is then only a prefix, by default the host name,
+            and `bind` and `advertise` default to the local address that reaches the other replicas.
+        voters: How many identical replicas vote: 1, 3, 5 or 7. The leader's value applies.
         resources: Added once the node has joined, unless the cluster has a resource with that id.
         sources: Resources that provide lists of other resources; added like `resources`. Their kinds start with
             "source.", which may be omitted in the file and in arguments.
@@ -128,6 +133,8 @@ class Config:
     first_token: int | Literal["clock"] = attrs.field(default=1, kw_only=True)
     labels: Mapping[str, str] = attrs.field(default=MappingProxyType({}), kw_only=True)
     capacity: float = attrs.field(default=1.0, kw_only=True)
+    discover: tuple[str, ...] = attrs.field(default=(), kw_only=True)
+    voters: int = attrs.field(default=3, kw_only=True)
     # Not a setting: the names of the settings that were set explicitly.
     _given: frozenset[str] = attrs.field(default=frozenset(), alias="given", kw_only=True, eq=False, repr=False)
 
@@ -194,6 +201,9 @@ _NAMES = tuple(field.name for field in attrs.fields(Config) if not field.name.st
 
 
 def _checked(raw: RawSettings) -> Config:
+    check_identical(raw)
+    if "discover" in raw:
+        return _checked_identical(raw)
     cluster, node = raw.name("cluster"), raw.name("node")
     # `Config` supplies the defaults.
     settings = {name: read(raw, name) for name, read in READERS.items() if name in raw}
@@ -227,6 +237,14 @@ def _checked(raw: RawSettings) -> Config:
         given=frozenset(raw),
         **settings,
     )
+
+
+def _checked_identical(raw: RawSettings) -> Config:
+    cluster = raw.name("cluster")
+    settings = identical_settings(raw) | {name: read(raw, name) for name, read in READERS.items() if name in raw}
+    _check_tls(settings)
+    _reject_duplicate_ids((*settings.get("resources", ()), *settings.get("sources", ())))
+    return Config(cluster=cluster, given=frozenset(raw), **settings)
 
 
 def _bind(raw: RawSettings, no_inbound: bool) -> str:
@@ -305,7 +323,7 @@ def _warn_of_empty_limits(config: Config, environ: Mapping[str, str]) -> None:
 
 def _warn_of_missing_peers(config: Config, environ: Mapping[str, str]) -> None:
     """Warn if a single-node cluster looks like a replica whose peer list is missing."""
-    if config.peers:
+    if config.peers or config.discover:
         return
     if "PYDRM_PEERS" in environ:
         cause = "PYDRM_PEERS is empty"

@@ -12,6 +12,7 @@ from types import MappingProxyType
 from typing import Any
 
 from pydrm.config.budget_limits import budget_of
+from pydrm.config.identical import read_discover, read_voters
 from pydrm.config.values import RawSettings, checked_name
 from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.decide.settings import FIRST_TOKEN_MAX, LEASE_TTL_MAX_MS, LEASE_TTL_MIN_MS
@@ -152,6 +153,8 @@ READERS: Mapping[str, Callable[[RawSettings, str], Any]] = {
     "labels": _labels,
     "capacity": partial(RawSettings.number, least=0.001, most=1000.0),
     "peers": _peers,
+    "discover": read_discover,
+    "voters": read_voters,
     "resources": _resources,
     "sources": _sources,
     "budgets": _budgets,

@@ -27,6 +27,7 @@ from pydrm.agent.handles.secret_policy import SecretPolicy
 from pydrm.agent.relay.relay import Delivered
 from pydrm.agent.reports.node_traits import Abilities
 from pydrm.config.config import CLOSE_TIMEOUT_DEFAULT, Config
+from pydrm.config.identical import replica_name
 from pydrm.config.values import RawSettings
 from pydrm.core.commands.nodes import Cordon, Even, ForgetNode, Uncordon
 from pydrm.core.commands.resources import ForceRelease, Move, PauseResources, RemoveResources, ResumeResources
@@ -41,6 +42,7 @@ from pydrm.handlers.installed import installed_kind, installed_names
 from pydrm.manager.api.applied import Applied
 from pydrm.manager.api.budgets import Budgets
 from pydrm.manager.api.checkpoints import checkpoint_of, replacement
+from pydrm.manager.api.replicas import Replicas
 from pydrm.manager.api.settings import Settings
 from pydrm.manager.api.voters import Voters
 from pydrm.manager.api.webhooks import Webhooks
@@ -104,7 +106,8 @@ class ResourceManager:
 
     All arguments except *host* are settings; see `pydrm.config.Config` for their meaning and defaults. A single-node
     cluster only needs `cluster` and `node`. A voter with peers also needs `bind`, `peers`, `data_dir` and, unless it
-    stays on loopback, TLS files. To read settings from a file or the environment, use `load`.
+    stays on loopback, TLS files. Identical replicas set `discover` instead of `node`, `bind`, `peers` and `data_dir`.
+    To read settings from a file or the environment, use `load`.
 
     Args:
         host: Provides the clock, random numbers, disk and network. Intended for simulations.
@@ -119,7 +122,7 @@ class ResourceManager:
         self,
         *,
         cluster: str,
-        node: str,
+        node: str | None = None,
         bind: str | None = None,
         peers: Mapping[str, str] | None = None,
         data_dir: Any = None,
@@ -148,6 +151,8 @@ class ResourceManager:
         first_token: int | Literal["clock"] | None = None,
         labels: Mapping[str, str] | None = None,
         capacity: float | None = None,
+        discover: str | Iterable[str] | None = None,
+        voters: int | None = None,
         host: Host | None = None,
     ) -> None:
         # All arguments but *host* are settings.
@@ -198,6 +203,7 @@ class ResourceManager:
     def _prepare(self, config: Config, host: Host | None = None) -> None:
         host = host or SystemHost(tune_interpreter=config.tune_interpreter)
         self._config = config
+        self._configured_name = config.node
         self._host = host
         self._clock = host.clock
         self._callbacks = Callbacks(host.clock, host.random)
@@ -224,6 +230,7 @@ class ResourceManager:
         self._proposer = Proposer(self._running, self._clock)
         self.applied = Applied(self._running, self._proposer, self._builder, self._clock)
         self.budgets = Budgets(self._running, self._proposer)
+        self.replicas = Replicas(self._running)
         self.settings = Settings(self._running, self._proposer)
         self.voters = Voters(self._running, self._clock)
         self.webhooks = Webhooks(self._running, self._proposer, self._clock)
@@ -437,12 +444,15 @@ class ResourceManager:
             # Don't call `self.validate`: a subclass may have defined that name before this class did.
             for resource in (*self._config.resources, *self._config.sources):
                 self._builder.validate(resource)
+            if self._config.discover:
+                name = replica_name(self._configured_name, self._host.new_id())
+                self._config = attrs.evolve(self._config, node=name)
             config = self._config
             if self._workers is not None:
                 from pydrm.admin.local_server import LocalServer
 
                 await self._workers.until_turn(self._kinds.make_all)
-                config = attrs.evolve(config, data_dir=self._workers.data_dir)
+                config = attrs.evolve(config, data_dir=None if config.discover else self._workers.data_dir)
                 self._worker_port = LocalServer(self, self._workers.socket)
                 self._worker_port.open()
             if self._admin is not None:
@@ -538,7 +548,7 @@ class ResourceManager:
         if is_web_worker():
             from pydrm.manager.web.remote_node import RemoteNode
 
-            self._workers = Workers(self._config.cluster, self._config.node, self._config.data_dir)
+            self._workers = Workers(self._config.cluster, self._configured_name, self._config.data_dir)
             self._remote_node = RemoteNode(self._workers.socket)
 
         def leave() -> None:

@@ -14,7 +14,7 @@ from pydrm.admin import AdminServer
 from pydrm.testing.background import Background
 from tests.waiting import PATIENCE_S, wait_until
 
-PARTS = ("applied", "budgets", "settings", "voters", "webhooks")
+PARTS = ("applied", "budgets", "replicas", "settings", "voters", "webhooks")
 
 # The intended differences. Besides, the client is never async, and has its own default for `timeout`.
 MANAGER_ONLY = {

@@ -101,6 +101,7 @@ from pydrm.core.state.records.resource import FIELDS_BYTES_MAX, Resource
 from pydrm.core.state.records.settings import Voter
 from pydrm.engine.links.frames import (
     Append,
+    Charter,
     Forward,
     Frame,
     Hello,
@@ -108,6 +109,8 @@ from pydrm.engine.links.frames import (
     Ping,
     PreVote,
     PreVoteAnswer,
+    Probe,
+    ProbeAnswer,
     Refusal,
     RequestVote,
     RpcChunk,
@@ -115,6 +118,7 @@ from pydrm.engine.links.frames import (
     SnapshotOffer,
     SnapshotPiece,
     SnapshotWant,
+    Standing,
     StateDigest,
     TimeoutNow,
     Vote,
@@ -226,7 +230,10 @@ NUMBERS = {
     SetCheckpoint: 56,
 }
 
+STANDING = Standing("orders", "a", "replica-a", "voter", "a:7000", voters=(Voter("a", "replica-a"),), log_end=(2, 9))
 FRAMES: list[Frame] = [
+    Probe(STANDING, Charter("orders-2", STANDING.voters, ("orders-1",), recovers=True), commit=True),
+    ProbeAnswer(STANDING, "it has quorum"),
     Hello(
         3,
         "orders",
@@ -440,7 +447,7 @@ def test_a_hello_without_members_is_read():
 def test_a_hello_of_a_later_wire_format_is_read():
     """It has fields that are unknown here. Only a node whose Hello was read can be told why it is refused."""
     fields = [1, 8, "orders", "a", "voter", "replica-a", "", 1, "nonce", "a:7000", ["a"], [], 0, 7]
-    fields += [5, 0, 0, "new", {"newer": 1}]
+    fields += [5, 0, 0, 0, "", False, "new", {"newer": 1}]
 
     assert decode_frame(msgspec.msgpack.encode(fields)) == Hello(
         8, "orders", "a", "voter", "replica-a", "", 1, "nonce", "a:7000", ("a",), oldest_version=7, log_end=5

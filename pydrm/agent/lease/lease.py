@@ -149,7 +149,7 @@ class LeaseKeeper:
         self.directory = ""
         self._lease = lease
         self._node = node
-        self._address = address
+        self.address = address
         self._role = role
         self._new_nonce = new_nonce
         self._joins: dict[str, float] = {}
@@ -330,7 +330,7 @@ class LeaseKeeper:
         self._joins[nonce] = now
         former = state.nodes.get(self._node)
         replaces = former.incarnation if former else 0
-        return Join(self._node, nonce, replaces, ttl_ms, self.directory, self._address, PROTOCOL, self._role)
+        return Join(self._node, nonce, replaces, ttl_ms, self.directory, self.address, PROTOCOL, self._role)
 
     def _join_refused(self, refused: Refused) -> Step:
         match refused.reason:

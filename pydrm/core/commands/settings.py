@@ -6,26 +6,35 @@ from pydrm.core.commands.request import Command
 from pydrm.core.state.records.settings import Voter
 
 
-class Form(Command, frozen=True):
-    """Bootstrap the cluster: bind the voters to their replica ids and store the initial settings."""
+class Form(Command, frozen=True, omit_defaults=True):
+    """
+    Bootstrap the cluster: bind the voters to their replica ids and store the initial settings.
+
+    Attributes:
+        identical: Whether it consists of identical replicas, which all support protocol 3. It then starts with that
+            protocol, and assigns nothing for one lease_ttl, since it may succeed a cluster whose leases are valid.
+    """
 
     cluster_id: str
     voters: tuple[Voter, ...]
     lease_ttl_ms: int
+    identical: bool = False
 
 
-class AddVoter(Command, frozen=True):
+class AddVoter(Command, frozen=True, omit_defaults=True):
     """
     Add a voter.
 
     Attributes:
         revision: The revision of the voter list that the proposer saw (compare-and-set).
+        incarnation: If not 0, this incarnation of the node must have a lease and not be draining. Since protocol 3.
     """
 
     name: str
     replica_id: str
     address: str
     revision: int
+    incarnation: int = 0
 
 
 class RemoveVoter(Command, frozen=True):

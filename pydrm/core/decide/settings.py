@@ -24,6 +24,7 @@ from pydrm.core.decide.decision import Decision, refused
 from pydrm.core.decide.protocol import seen_since
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Formed, SettingsChanged, TokensStarted, VotersChanged
+from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.records.settings import Settings, Voter
 from pydrm.core.state.state import State
 
@@ -46,6 +47,8 @@ def is_name(name: str) -> bool:
 def decide_form(state: State, command: Form) -> Decision:
     voters = tuple(sorted(command.voters, key=lambda voter: voter.name))
     settings = Settings(command.cluster_id, voters, command.lease_ttl_ms)
+    if command.identical:
+        settings = replace(settings, protocol=3, recovering=True)
     if state.settings == settings:
         return Decision(Done())
     if state.settings is not None:
@@ -72,6 +75,8 @@ def decide_add_voter(state: State, command: AddVoter) -> Decision:
             return refused(Reason.INVALID, f"{voter.name} is a voter already, as replica {voter.replica_id}")
         if voter.replica_id == command.replica_id:
             return refused(Reason.INVALID, f"replica {voter.replica_id} is a voter already, as {voter.name}")
+    if command.incarnation and not _stays(state, command.name, command.incarnation):
+        return refused(Reason.STALE, f"{command.name} is stopping or has lost its lease")
     added = Voter(command.name, command.replica_id, command.address)
     return _change_voters(settings, (*settings.voters, added))
 
@@ -150,6 +155,10 @@ def _at_revision(state: State, revision: int) -> Settings | Refused:
     if revision != settings.voters_revision:
         return Refused(Reason.STALE, _named(settings))
     return settings
+
+
+def _stays(state: State, name: str, incarnation: int) -> bool:
+    return state.is_current((name, incarnation)) and state.nodes[name].state is NodeState.ALIVE
 
 
 def _named(settings: Settings) -> str:

@@ -26,6 +26,7 @@ from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.engine.runtime.interpreter import GilYield, switch_interval
 from pydrm.system.clock import Clock, Random, SystemClock
 from pydrm.system.debuggers import hide_from_debugger
+from pydrm.system.dns import Address, resolve
 from pydrm.system.log import begin_queueing, end_queueing, log_fatal, never_wait
 
 # The table takes 8 bytes per descriptor.
@@ -69,6 +70,9 @@ class Host(Protocol):
     def new_id(self) -> str:
         """Return a random id that no other node has."""
 
+    async def resolve(self, name: str, port: int) -> list[Address]:
+        """Return the addresses of a name in `discover`; see `pydrm.system.dns.resolve`."""
+
     def run_aside(self, main: Callable[[], Coroutine[Any, Any, None]], name: str) -> LoopThread:
         """
         Run *main* on a separate loop that the app's loop cannot block. Call it on the app's loop. *main* must not
@@ -105,6 +109,9 @@ class SystemHost:
 
     def new_id(self) -> str:
         return secrets.token_hex(8)
+
+    async def resolve(self, name: str, port: int) -> list[Address]:
+        return await resolve(name, port)
 
     def run_aside(self, main: Callable[[], Coroutine[Any, Any, None]], name: str) -> LoopThread:
         return _Thread(main, name, tunes=self._tunes)

@@ -46,6 +46,7 @@ from pydrm.errors import ConfigurationError, DrmError, Unavailable
 from pydrm.manager.lifecycle.first_token import FirstToken
 from pydrm.manager.lifecycle.handover import Handover
 from pydrm.manager.lifecycle.upgrade_file import UpgradeFile
+from pydrm.manager.lifecycle.vote_handover import VoteHandover
 from pydrm.manager.views.quorum import Quorum, missing_votes
 from pydrm.system.log import event, get_logger
 from pydrm.system.private_files import protect, protect_data_dir
@@ -67,6 +68,8 @@ class RunningNode:
 
     def __init__(self, config: Config, kinds: Kinds, host: Host, hooks: HoldHooks, abilities: Abilities) -> None:
         self.name = config.node
+        self.is_identical = bool(config.discover)
+        self._was_ready = False
         self.failure: BaseException | None = None
         self.lease = Lease()
         self._config = config
@@ -203,6 +206,14 @@ class RunningNode:
     def has_joined(self) -> bool:
         return self._joined.done() and self._joined.exception() is None
 
+    @property
+    def lacks_vote(self) -> bool:
+        """Whether this new identical replica is about to get a missing vote. A rollout must wait for that."""
+        status = self.engine.status()
+        could_take = not status.votes and self._config.role == "voter" and status.missing_voters > 0
+        self._was_ready = self._was_ready or not could_take
+        return not self._was_ready
+
     async def stop(self) -> None:
         """Leave the cluster and wait until the node has stopped. Errors are raised by `wait_closed`, not here."""
         self._stopping.set()
@@ -328,6 +339,15 @@ class RunningNode:
     # --- leaving -----------------------------------------------------------------------------------------------------
 
     async def _leave(self) -> None:
+        if not self.is_identical or self.failure is not None:
+            await self._give_up_resources()
+            return
+        vote = VoteHandover(self.name, self.engine, self._clock, self._config.drain_timeout)
+        await vote.begin()
+        await self._give_up_resources()
+        await vote.finish()
+
+    async def _give_up_resources(self) -> None:
         is_member = self.failure is None and self.agent.incarnation != 0
         if is_member:
             handover = Handover(self._config, self.engine, self.agent, self._clock, lambda: self.failure is not None)
@@ -409,6 +429,8 @@ def _engine_config(config: Config, nonce: str) -> EngineConfig:
         nonce=nonce,
         role=config.role,
         security=_security(config),
+        discover=config.discover,
+        voters_wanted=config.voters if config.discover else 0,
     )
 
 
