@@ -35,10 +35,12 @@ from pydrm.core.commands.nodes import (
 )
 from pydrm.core.commands.request import Command, Request, RequestId
 from pydrm.core.commands.resources import (
+    AddConfigured,
     AddResources,
     ForceRelease,
     Move,
     PauseResources,
+    RemoveConfigured,
     RemoveResources,
     ResumeResources,
     SetCheckpoint,
@@ -128,7 +130,7 @@ def _responsible_node(request: Request) -> str:
             return node
         case AddResources() | RemoveResources() | ForceRelease() | PauseResources() | ResumeResources() | Move():
             return request.id.node if request.id is not None else ""
-        case SetCheckpoint():
+        case SetCheckpoint() | AddConfigured() | RemoveConfigured():
             return request.id.node if request.id is not None else ""
         case _:
             return ""

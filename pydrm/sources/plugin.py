@@ -16,9 +16,9 @@ from __future__ import annotations
 import asyncio
 import functools
 import inspect
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from typing import Any, Protocol
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.resource import Json, Resource
@@ -29,6 +29,14 @@ from pydrm.sources.options import SourceOptions
 from pydrm.system.clock import Clock
 
 POLL_S = 60.0
+
+Entries = Iterable[Any] | None
+
+
+class Plugin(Protocol):
+    """The required part of an application's source class."""
+
+    def fetch_resources(self) -> Entries | Awaitable[Entries]: ...
 
 
 class PluginOrigin:

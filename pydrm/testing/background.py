@@ -1,15 +1,17 @@
-"""Run nodes on an event loop in a background thread, for tests that are synchronous or have their own loops."""
+"""Run nodes for a test: on an event loop in a background thread, or on the test's own loop."""
 
 from __future__ import annotations
 
 import asyncio
 import threading
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from types import TracebackType
 from typing import Any, Self
 
 from pydrm.manager.manager import ResourceManager
 
-__all__ = ["Background"]
+__all__ = ["Background", "NodeFactory"]
 
 _TIMEOUT_S = 60.0
 
@@ -30,8 +32,7 @@ class Background:
             manager: Your app's manager. If None, create a single-node in-memory cluster, passing *settings* to
                 `ResourceManager`.
         """
-        alone: dict[str, Any] = {"cluster": "test", "node": "a", **settings}
-        drm = manager if manager is not None else ResourceManager(**alone)
+        drm = _manager(manager, settings)
         self._nodes.append(drm)
         asyncio.run_coroutine_threadsafe(drm.start(), self._loop).result(_TIMEOUT_S)
         return drm
@@ -48,3 +49,36 @@ class Background:
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()
+
+
+class NodeFactory:
+    """The value of the `pydrm_node` fixture."""
+
+    def __init__(self, background: Background) -> None:
+        self._background = background
+
+    def __call__(self, manager: ResourceManager | None = None, **settings: Any) -> ResourceManager:
+        """Start a node in a background thread until the test ends; see `Background.start`."""
+        return self._background.start(manager, **settings)
+
+    @asynccontextmanager
+    async def on_this_loop(
+        self, manager: ResourceManager | None = None, **settings: Any
+    ) -> AsyncIterator[ResourceManager]:
+        """
+        Run a node on the current event loop for the duration of the block. Takes the arguments of `Background.start`.
+
+        Its handlers, callbacks and sources can then use objects that are bound to this loop, such as a connection pool.
+        """
+        drm = _manager(manager, settings)
+        try:
+            async with asyncio.timeout(_TIMEOUT_S):
+                await drm.start()
+            yield drm
+        finally:
+            await drm.stop()
+
+
+def _manager(manager: ResourceManager | None, settings: dict[str, Any]) -> ResourceManager:
+    alone: dict[str, Any] = {"cluster": "test", "node": "a", **settings}
+    return manager if manager is not None else ResourceManager(**alone)

@@ -13,10 +13,11 @@ import pytest
 
 # pytest imports this module on every run, so everything else is imported lazily.
 if TYPE_CHECKING:
-    from pydrm.manager.manager import ResourceManager
+    from pydrm import Connect
+    from pydrm.testing.background import NodeFactory
     from pydrm.testing.recorded import RecordedHold, RecordedMessage
 
-__all__ = ["pydrm_hold", "pydrm_message", "pydrm_node"]
+__all__ = ["pydrm_connect", "pydrm_hold", "pydrm_message", "pydrm_node"]
 
 
 @pytest.fixture
@@ -56,14 +57,37 @@ def pydrm_message(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., Reco
 
 
 @pytest.fixture
-def pydrm_node() -> Iterator[Callable[..., ResourceManager]]:
+def pydrm_connect(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., Connect]:
     """
-    Return a function that starts a single-node in-memory cluster for the duration of the test; see `Background.start`.
+    Return a factory for a `Connect` that can be passed to an `on_connect` hook. Its arguments go to `pydrm_hold`.
+
+        connect = pydrm_connect("account", url="wss://example.com/feed", token=7, checkpoint=41)
+
+    The fields `url`, `headers` and `subscribe` are its initial values. Templates in them are not rendered.
+    """
+    from copy import deepcopy
+
+    from pydrm import Connect
+
+    def make(id: str = "r1", *, url: str = "wss://example.com", kind: str = "websocket", **hold: Any) -> Connect:
+        held = pydrm_hold(id, kind=kind, url=url, **hold)
+        return Connect(url, dict(hold.get("headers") or {}), deepcopy(hold.get("subscribe")), held)
+
+    return make
+
+
+@pytest.fixture
+def pydrm_node() -> Iterator[NodeFactory]:
+    """
+    Return a function that starts a single-node in-memory cluster for the duration of the test; see `NodeFactory`.
 
         drm = pydrm_node()              # or pydrm_node(drm) with your app's manager
         asyncio.run(drm.add(Resource("r1", kind="mine")))
+
+        async with pydrm_node.on_this_loop(drm):  # if callbacks use async fixtures, such as a connection pool
+            await drm.add(Resource("r1", kind="mine"))
     """
-    from pydrm.testing.background import Background
+    from pydrm.testing.background import Background, NodeFactory
 
     with Background() as background:
-        yield background.start
+        yield NodeFactory(background)

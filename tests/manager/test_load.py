@@ -9,6 +9,9 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
+import attrs
+from pydrm.config import Config
+from pydrm.config.arguments import Arguments
 import pytest
 
 from pydrm import ConfigurationError, ResourceManager
@@ -62,3 +65,8 @@ def test_an_admin_port_that_is_in_use_is_an_error_of_the_start():
 
     with Ports() as ports:
         asyncio.run(program(ports.reserve()))
+
+
+def test_type_checkers_know_every_setting() -> None:
+    """If this fails, add the new setting to `Arguments`. tests/manager/typed_app.py shows its effect."""
+    assert {*Arguments.__annotations__} == {name for name in attrs.fields_dict(Config) if not name.startswith("_")}

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 
 import pytest
 
-from pydrm import Fenced, Hold, Message, Resource, ResourceManager
-from pydrm.testing.fixtures import pydrm_hold, pydrm_message, pydrm_node
+from pydrm import Connect, Fenced, Hold, Message, Resource, ResourceManager
+from pydrm.testing.background import NodeFactory
+from pydrm.testing.fixtures import pydrm_connect, pydrm_hold, pydrm_message, pydrm_node
 from pydrm.testing.recorded import RecordedHold, RecordedMessage
 
-__all__ = ["pydrm_hold", "pydrm_message", "pydrm_node"]
+__all__ = ["pydrm_connect", "pydrm_hold", "pydrm_message", "pydrm_node"]
 
 PATIENCE_S = 30
 
@@ -79,3 +80,49 @@ def test_a_node_in_memory_opens_what_a_test_adds(pydrm_node: Callable[..., Resou
     assert opened.wait(PATIENCE_S)
     assert drm.holds("r1")
     assert pydrm_node().status()["cluster"] == "test"
+
+
+def test_a_hook_can_be_called_with_a_connect(pydrm_connect: Callable[..., Connect]):
+    async def account(connect: Connect) -> None:
+        connect.url += f"?after={connect.hold.last_checkpoint}"
+        connect.headers["Authorization"] = f"Bearer {connect.resource['user']}-{connect.token}"
+
+    connect = pydrm_connect("account", url="wss://example.com", headers={"A": "b"}, user="ann", token=7, checkpoint=41)
+    asyncio.run(account(connect))
+
+    assert (connect.url, connect.headers) == ("wss://example.com?after=41", {"A": "b", "Authorization": "Bearer ann-7"})
+    assert connect.resource["headers"] == {"A": "b"}
+
+
+@pytest.fixture
+def anyio_backend() -> str:
+    return "asyncio"
+
+
+@pytest.fixture
+async def rows() -> asyncio.Future[list[dict[str, str]]]:
+    """Like a connection pool, this can only be awaited on the loop that made it."""
+    return asyncio.get_running_loop().create_future()
+
+
+@pytest.fixture
+async def node(pydrm_node: NodeFactory, rows: asyncio.Future[list[dict[str, str]]]) -> AsyncIterator[ResourceManager]:
+    app = ResourceManager(cluster="orders", node="a", sources=[{"id": "links", "kind": "links"}])
+
+    @app.source("links")
+    class Links:
+        async def fetch_resources(self) -> list[dict[str, str]]:
+            if not rows.done():
+                asyncio.get_running_loop().call_soon(rows.set_result, [])
+            return await rows
+
+    async with pydrm_node.on_this_loop(app) as drm:
+        yield drm
+    assert not drm.holds("links")
+
+
+@pytest.mark.anyio
+async def test_a_node_on_the_loop_of_the_test_can_use_async_fixtures(node: ResourceManager, rows: asyncio.Future[object]):
+    await node.refresh("links", timeout=PATIENCE_S)
+
+    assert rows.done()

@@ -15,6 +15,7 @@ from pydrm.agent.cluster import Cluster
 from pydrm.core.command_table import speaks
 from pydrm.core.commands.nodes import Describe
 from pydrm.core.decide.nodes import traits_of
+from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.answers import Refused
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
@@ -33,6 +34,7 @@ class Abilities(msgspec.Struct, frozen=True):
     Attributes:
         kinds, callbacks, hooks: Return the currently registered names. The hooks are connection hooks.
         capacity: The node's capacity relative to other nodes.
+        config: See `Traits`.
     """
 
     kinds: Callable[[], Iterable[str]]
@@ -40,6 +42,7 @@ class Abilities(msgspec.Struct, frozen=True):
     hooks: Callable[[], Iterable[str]]
     labels: Mapping[str, str] = {}
     capacity: float = 1.0
+    config: str = ""
 
 
 class NodeTraits:
@@ -91,6 +94,7 @@ class NodeTraits:
             tuple(self._abilities.hooks()),
             dict(self._abilities.labels),
             round(self._abilities.capacity * 1000),
+            self._abilities.config if in_force(state.settings, 3) else "",
         )
         return command if state.traits.get(self._node) != traits_of(command) else None
 

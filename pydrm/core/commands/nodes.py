@@ -101,6 +101,7 @@ class Describe(Command, frozen=True, omit_defaults=True):
     hooks: tuple[str, ...] = ()
     labels: dict[str, str] = msgspec.field(default_factory=dict)
     capacity: int = 1000
+    config: str = ""
 
 
 class Assess(Command, frozen=True, omit_defaults=True):

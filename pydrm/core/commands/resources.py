@@ -33,6 +33,20 @@ class RemoveResources(Command, frozen=True):
     source: HandleRef | None = None
 
 
+class AddConfigured(Command, frozen=True):
+    """Add or update resources from the configuration with the digest *config*; see `decide.configured`."""
+
+    config: str
+    definitions: tuple[Definition, ...]
+
+
+class RemoveConfigured(Command, frozen=True):
+    """Remove resources that the configuration with the digest *config* no longer has; see `decide.configured`."""
+
+    config: str
+    ids: tuple[str, ...]
+
+
 class PauseResources(Command, frozen=True):
     """Leave these resources unassigned until they are resumed."""
 

@@ -159,7 +159,7 @@ def decide_describe(state: State, command: Describe) -> Decision:
         return refused(Reason.INVALID, f"the labels of {command.node} are no table of short texts")
     if not 1 <= command.capacity <= CAPACITY_MAX:
         return refused(Reason.INVALID, f"the capacity of {command.node} is not from 1 to {CAPACITY_MAX} thousandths")
-    traits = traits_of(command)
+    traits = traits_of(command if in_force(state.settings, 3) else replace(command, config=""))
     if state.traits.get(command.node) == traits:
         return Decision(Done(unchanged=1))
     return Decision(Done(updated=1), (Described(traits),))
@@ -169,7 +169,7 @@ def traits_of(command: Describe) -> Traits:
     """Convert *command* to the traits that the state stores."""
     kinds, callbacks, hooks = [tuple(sorted({*names})) for names in (command.kinds, command.callbacks, command.hooks)]
     labels = tuple(sorted(command.labels.items()))
-    return Traits(command.node, command.incarnation, kinds, callbacks, hooks, labels, command.capacity)
+    return Traits(command.node, command.incarnation, kinds, callbacks, hooks, labels, command.capacity, command.config)
 
 
 def decide_cordon(state: State, command: Cordon) -> Decision:

@@ -36,7 +36,7 @@ from pydrm.core.state.records.resource import WEIGHT_MAX
 from pydrm.core.state.state import State
 
 
-def decide_add(state: State, command: AddResources) -> Decision:
+def decide_add(state: State, command: AddResources, *, from_config: bool = False) -> Decision:
     ids = [definition.id for definition in command.definitions]
     if len(set(ids)) < len(ids):
         twice = next(name for name, times in Counter(ids).items() if times > 1)
@@ -51,7 +51,7 @@ def decide_add(state: State, command: AddResources) -> Decision:
     newcomers: list[Assignment] = []
     foreign = []
     done = {"created": 0, "updated": 0, "unchanged": 0}
-    configured = command.if_absent and not owner and in_force(state.settings, 3)
+    configured = from_config or (command.if_absent and not owner and in_force(state.settings, 3))
     for given in command.definitions:
         if owner and _is_foreign(state, given.id, owner):
             foreign.append(given.id)

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from traceback import extract_tb
 from typing import Any, TypeVar
@@ -34,8 +34,8 @@ from pydrm.system.log import event, get_logger
 
 logger = get_logger(__name__)
 
-# Takes a `Connect`.
-ConnectHook = Callable[["Connect"], Any]
+# An async function, or an async generator, which may be decorated as a context manager.
+ConnectHook = Callable[["Connect"], Awaitable[object] | AsyncIterable[object] | AbstractAsyncContextManager[object]]
 
 H = TypeVar("H", bound=Callable[..., Any])
 
@@ -98,7 +98,7 @@ class ConnectHooks:
         if not isinstance(name, str) or not name:
             raise ConfigurationError(f"must be a non-empty name, not {name!r}", field="on_connect")
         # Unwrap a generator that is already decorated as a context manager, as lifespan functions are.
-        plain = getattr(hook, "__wrapped__", hook)
+        plain: Any = getattr(hook, "__wrapped__", hook)
         encloses = inspect.isasyncgenfunction(plain)
         if not encloses and not inspect.iscoroutinefunction(hook):
             raise ConfigurationError(

@@ -18,6 +18,7 @@ from functools import partial
 from pydrm.core.commands.handles import HandleRef
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.resources import AddResources, RemoveResources
+from pydrm.core.decide.configured import is_configured
 from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.resource import Resource, flatten
@@ -82,7 +83,7 @@ class Applied:
         wanted = list(dict.fromkeys(map(checked_id, ids)))
         state = self._running().engine.state
         listed = set(listed_in(defined_resource(state, APPLIED)))
-        wanted = [id for id in wanted if id in listed or not _is_configured(state, id)]
+        wanted = [id for id in wanted if id in listed or not is_configured(state, id)]
         left: set[str] = set()
         for start in range(0, len(wanted), PART_DEFINITIONS_MAX):
             part = tuple(wanted[start : start + PART_DEFINITIONS_MAX])
@@ -94,7 +95,7 @@ class Applied:
     async def configured(self) -> list[str]:
         """Return the sorted ids of resources that were last added from a node's configuration."""
         state = self._running().engine.state
-        return await asyncio.to_thread(lambda: sorted(id for id in state.records if _is_configured(state, id)))
+        return await asyncio.to_thread(lambda: sorted(id for id in state.records if is_configured(state, id)))
 
     async def _propose(self, command: Callable[[HandleRef], Command], deadline: float) -> Done:
         """Propose a command under the source's current fencing token, retrying if the source moves."""
@@ -133,11 +134,6 @@ class Applied:
         assignment = state.assignments.get((APPLIED, 0))
         holder = assignment.holder if assignment is not None else None
         return None if holder is None else HandleRef(APPLIED, 0, holder.token)
-
-
-def _is_configured(state: State, id: str) -> bool:
-    definition = kept_definition(state, id)
-    return definition is not None and definition.configured and id != APPLIED
 
 
 def _add(definitions: tuple[Definition, ...], source: HandleRef) -> AddResources:

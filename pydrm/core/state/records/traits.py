@@ -12,7 +12,7 @@ from pydrm.core.tables.table import Table
 CAPACITY_ONE = 1000
 
 
-class Traits(msgspec.Struct, frozen=True, gc=False, array_like=True):
+class Traits(msgspec.Struct, frozen=True, gc=False, array_like=True, omit_defaults=True):
     """
     The capabilities that a node has reported.
 
@@ -21,6 +21,7 @@ class Traits(msgspec.Struct, frozen=True, gc=False, array_like=True):
         kinds, callbacks, hooks: The names registered by its application, sorted. Hooks are the `on_connect` hooks.
         labels: (label, value), sorted.
         capacity: Its share of the load in proportion to other nodes, in thousandths.
+        config: A digest of its configured resources if it has `apply_on_deploy`, or else "". Since protocol 3.
     """
 
     node: str
@@ -30,6 +31,7 @@ class Traits(msgspec.Struct, frozen=True, gc=False, array_like=True):
     hooks: tuple[str, ...] = ()
     labels: tuple[tuple[str, str], ...] = ()
     capacity: int = CAPACITY_ONE
+    config: str = ""
 
     def lacks(self, needs: Requirements) -> str:
         """Describe the first requirement in *needs* that the node doesn't meet, or return ""."""
@@ -48,7 +50,8 @@ class Traits(msgspec.Struct, frozen=True, gc=False, array_like=True):
         return ""
 
     def parts(self) -> tuple[object, ...]:
-        return (self.node, self.incarnation, self.kinds, self.callbacks, self.hooks, self.labels, self.capacity)
+        parts = (self.node, self.incarnation, self.kinds, self.callbacks, self.hooks, self.labels, self.capacity)
+        return (*parts, self.config) if self.config else parts
 
 
 class TraitsTable(Table[str, Traits]):

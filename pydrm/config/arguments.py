@@ -1,0 +1,47 @@
+"""`Arguments`: the settings as keyword arguments, for type checkers. `Config` documents and validates them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any, Literal, TypedDict
+
+from pydrm.core.state.records.resource import Resource
+
+
+class Arguments(TypedDict, total=False):
+    """None leaves a setting to the environment or the file. A duration may be a string, such as "5s"."""
+
+    cluster: str | None
+    node: str | None
+    bind: str | None
+    advertise: str | None
+    role: Literal["voter", "worker"] | None
+    peers: Mapping[str, str] | None
+    data_dir: Path | str | None
+    admin: str | int | None
+    admin_token_file: Path | str | None
+    admin_tls: bool | None
+    tls_cert: Path | str | None
+    tls_key: Path | str | None
+    tls_ca: Path | str | None
+    insecure: bool | None
+    lease_ttl: float | str | None
+    first_token: int | Literal["clock"] | None
+    drain_timeout: float | str | None
+    close_timeout: float | str | None
+    stall_timeout: float | str | None
+    on_unfenced: Literal["exit", "token"] | None
+    give_up_after: int | None
+    quarantine: float | str | None
+    checkpoint_interval: float | str | None
+    readable_variables: Iterable[str] | None
+    readable_directories: Iterable[Path | str] | None
+    websocket_transport: Literal["websockets", "picows"] | None
+    resources: Iterable[Resource | Mapping[str, Any]] | None
+    sources: Iterable[Resource | Mapping[str, Any]] | None
+    apply_on_deploy: bool | None
+    budgets: Mapping[str, Mapping[str, float]] | None
+    even_after: float | str | None
+    labels: Mapping[str, str] | None
+    capacity: float | None

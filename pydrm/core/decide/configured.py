@@ -1,0 +1,62 @@
+"""
+Decisions for `apply_on_deploy`: applying the resources in the nodes' configuration. Since protocol 3.
+
+    Rule 1.  A node with that setting reports a digest of its configured resources with its traits.
+    Rule 2.  A configuration applies only while no running node has reported another digest. The old and new replicas of
+             a rolling deploy therefore never overwrite each other, and a rollback is a deploy like any other.
+    Rule 3.  Only a resource that was last added from a configuration is removed, and only if all running nodes and all
+             voters have the setting. Any other node may have configured that resource.
+"""
+
+from __future__ import annotations
+
+from pydrm.core.commands.resources import AddConfigured, AddResources, RemoveConfigured, RemoveResources
+from pydrm.core.decide.decision import Decision, refused
+from pydrm.core.decide.resources import decide_add, decide_remove
+from pydrm.core.state.answers import Reason
+from pydrm.core.state.records.assignments import Phase
+from pydrm.core.state.records.definitions import APPLIED
+from pydrm.core.state.state import State
+
+
+def decide_add_configured(state: State, command: AddConfigured) -> Decision:
+    if others := disagreeing(state, command.config):
+        return refused(Reason.STALE, f"{others[0]} has another configuration")
+    return decide_add(state, AddResources(command.definitions), from_config=True)
+
+
+def decide_remove_configured(state: State, command: RemoveConfigured) -> Decision:
+    if others := disagreeing(state, command.config) or without_setting(state):
+        return refused(Reason.STALE, f"{others[0]} has another configuration")
+    return decide_remove(state, RemoveResources(tuple(id for id in command.ids if is_configured(state, id))))
+
+
+def disagreeing(state: State, config: str) -> list[str]:
+    """Return the running nodes that have reported a digest other than *config*, or have yet to report."""
+    return sorted(
+        name
+        for name, node in dict(state.nodes).items()
+        if node.lives
+        and (
+            (traits := state.traits.get(name)) is None
+            or traits.incarnation != node.incarnation
+            or traits.config not in ("", config)
+        )
+    )
+
+
+def without_setting(state: State) -> list[str]:
+    """Return the running nodes and the voters that have reported no digest."""
+    names = [name for name, node in dict(state.nodes).items() if node.lives]
+    names += [voter.name for voter in state.settings.voters] if state.settings is not None else []
+    return sorted({name for name in names if (traits := state.traits.get(name)) is None or not traits.config})
+
+
+def is_configured(state: State, id: str) -> bool:
+    """Return whether the resource exists and was last added from a node's configuration."""
+    record, assignment = state.records.get(id), state.assignments.get((id, 0))
+    if record is None or assignment is None or id == APPLIED:
+        return False
+    if record.following is not None:
+        return record.following.configured
+    return record.definition.configured and assignment.phase is not Phase.REMOVING

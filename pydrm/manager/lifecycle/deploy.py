@@ -1,0 +1,119 @@
+"""
+Implements `apply_on_deploy`: applies the configured resources and sources once all running nodes have the same ones.
+
+Every node does this, whenever it finds that the nodes have come to agree. The cluster checks the agreement again when
+it applies each command; see `core.decide.configured`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from hashlib import blake2b
+
+from msgspec.structs import replace
+
+from pydrm.config.config import Config
+from pydrm.core.commands.resources import AddConfigured, RemoveConfigured
+from pydrm.core.decide.configured import disagreeing, is_configured, without_setting
+from pydrm.core.decide.protocol import in_force
+from pydrm.core.state.records.definitions import Definition
+from pydrm.engine import definition_of
+from pydrm.errors import DrmError
+from pydrm.manager.definitions import PART_DEFINITIONS_MAX, parts
+from pydrm.manager.lifecycle.node import RunningNode
+from pydrm.manager.proposer import Proposer
+from pydrm.sources.diff import kept_definition
+from pydrm.system.clock import Clock
+from pydrm.system.log import event, get_logger
+
+logger = get_logger(__name__)
+
+POLL_S = 0.25
+REQUEST_TIMEOUT_S = 10.0
+
+# More resources are searched in a thread.
+SEARCH_ON_LOOP_MAX = 2000
+
+
+def digest_of(config: Config) -> str:
+    """Return a digest of the configured resources and sources, in any order, or "" without `apply_on_deploy`."""
+    if not config.apply_on_deploy:
+        return ""
+    listed = sorted(definition_of(item).parts() for item in (*config.resources, *config.sources))
+    return blake2b(repr(listed).encode(), digest_size=16).hexdigest()
+
+
+class Deploy:
+    """
+    Applies one node's configuration.
+
+    Args:
+        definitions: The definitions of all configured resources and sources.
+    """
+
+    def __init__(
+        self, config: Config, definitions: Sequence[Definition], node: RunningNode, proposer: Proposer, clock: Clock
+    ) -> None:
+        self._digest = digest_of(config)
+        self._definitions = {definition.id: replace(definition, configured=True) for definition in definitions}
+        self._node = node
+        self._proposer = proposer
+        self._clock = clock
+        # This node's incarnation when it applied the configuration, and whether that included the removals.
+        self._applied: tuple[int, bool] | None = None
+
+    async def run(self) -> None:
+        """Apply the configuration whenever it is due, until cancelled."""
+        while True:
+            await self._clock.sleep(POLL_S)
+            await self.apply_if_due()
+
+    async def apply_if_due(self) -> None:
+        """Apply the configuration if the nodes agree on it, and this node hasn't done so since they began to."""
+        state = self._node.engine.state
+        if not in_force(state.settings, 3) or self._node.is_leaving or disagreeing(state, self._digest):
+            self._applied = None
+            return
+        # While this node was cut off, the others may have applied another configuration. It has rejoined since.
+        due = (self._node.agent.incarnation, not without_setting(state))
+        if due == self._applied:
+            return
+        try:
+            await self._apply(removes=due[1])
+        except DrmError as error:
+            logger.debug("cannot apply the configuration yet: %s", error, extra=event("config.pending"))
+        else:
+            self._applied = due
+
+    def waits_for(self) -> str:
+        """Return what has to happen before the configuration is applied."""
+        state = self._node.engine.state
+        if not in_force(state.settings, 3):
+            return "protocol 3 is active; see `pydrm upgrade`"
+        others = ", ".join(disagreeing(state, self._digest))
+        return "all running nodes have the same resources and sources" + (f"; waiting for {others}" if others else "")
+
+    async def _apply(self, *, removes: bool) -> None:
+        state = self._node.engine.state
+        written = removed = 0
+        for part in parts(new for id, new in self._definitions.items() if kept_definition(state, id) != new):
+            done = await self._proposer.propose(AddConfigured(self._digest, part), REQUEST_TIMEOUT_S)
+            written += done.created + done.updated
+        gone: list[str] = []
+        if removes:
+            gone = self._gone() if len(state.records) <= SEARCH_ON_LOOP_MAX else await asyncio.to_thread(self._gone)
+        for start in range(0, len(gone), PART_DEFINITIONS_MAX):
+            command = RemoveConfigured(self._digest, tuple(gone[start : start + PART_DEFINITIONS_MAX]))
+            removed += (await self._proposer.propose(command, REQUEST_TIMEOUT_S)).removed
+        if written or removed:
+            logger.info(
+                "applied the configuration: %d resources and sources were added or changed, %d were removed",
+                written,
+                removed,
+                extra=event("config.applied", node=self._node.name),
+            )
+
+    def _gone(self) -> list[str]:
+        state = self._node.engine.state
+        return sorted(id for id in state.records if id not in self._definitions and is_configured(state, id))

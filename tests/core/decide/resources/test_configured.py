@@ -1,0 +1,47 @@
+"""The cluster checks `apply_on_deploy` commands when it applies them, because their proposer's state may be stale."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from pydrm.core.commands.nodes import Describe
+from pydrm.core.commands.resources import AddConfigured, RemoveConfigured
+from pydrm.core.commands.settings import RaiseProtocol
+from pydrm.core.state.answers import Done, Reason, Refused
+from tests.core.build import Cluster, add, cluster, define, join
+
+
+def running(*configs: str, protocol: int = 3) -> Cluster:
+    house = cluster(checked=False)
+    for name in "abc":
+        house.apply(replace(join(name, nonce=name, directory=name), protocol=3))
+    house.apply(RaiseProtocol(protocol))
+    for number, (name, config) in enumerate(zip("abc", configs, strict=False), 1):
+        house.do(Describe(name, number, ("websocket",), config=config))
+    return house
+
+
+def test_a_configuration_applies_once_and_can_be_repeated() -> None:
+    house = running("new", "new", "")
+
+    answers = [house.do(AddConfigured("new", (define("r1"),))) for _ in range(2)]
+
+    assert answers == [Done(created=1), Done(unchanged=1)]
+
+
+def test_it_is_rejected_while_a_node_has_another_or_has_not_reported() -> None:
+    for house in (running("new", "new", "old"), running("new", "new")):
+        for command in (AddConfigured("new", (define("r1"),)), RemoveConfigured("new", ("r1",))):
+            assert house.do(command) == Refused(Reason.STALE, "c has another configuration")
+
+
+def test_a_resource_that_the_app_has_added_meanwhile_is_not_removed() -> None:
+    house = running("new", "new", "new")
+    house.do(add("r1", "r2", if_absent=True))
+    house.do(add("r2"))
+
+    assert house.do(RemoveConfigured("new", ("r1", "r2"))) == Done(removed=1)
+
+
+def test_no_digest_is_stored_before_protocol_3() -> None:
+    assert running("new", protocol=2).state.traits["a"].config == ""

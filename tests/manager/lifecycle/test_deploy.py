@@ -1,0 +1,102 @@
+"""`apply_on_deploy` in simulated clusters: rolling deploys, restarts half-way, and rollbacks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from pydrm import Resource, ResourceManager
+from pydrm.testing.simulation import SimulatedCluster
+
+OLD = (Resource("changed", kind="held", version=1), Resource("deleted", kind="held"), Resource("same", kind="held"))
+NEW = (Resource("changed", kind="held", version=2), Resource("new", kind="held"), Resource("same", kind="held"))
+
+
+@pytest.fixture
+def cluster() -> Iterator[SimulatedCluster]:
+    """Three replicas of OLD, which don't have the setting yet."""
+    with SimulatedCluster(1) as cluster:
+        cluster.run(2.0)
+        for name in "abc":
+            deploy(cluster, name, OLD, applies=False)
+        yield cluster
+
+
+def deploy(cluster: SimulatedCluster, names: str, resources: tuple[Resource, ...], *, applies: bool = True) -> None:
+    for name in names:
+        cluster.stop(name)
+        cluster.run(1.0)
+        cluster.nodes[name].settings = {"resources": resources, "apply_on_deploy": applies}
+        cluster.start(name)
+        cluster.run(2.0)
+
+
+def manager(cluster: SimulatedCluster) -> ResourceManager:
+    found = cluster.nodes["a"].manager
+    assert found is not None
+    return found
+
+
+def defined(cluster: SimulatedCluster) -> set[Resource | None]:
+    return {manager(cluster).get(row["id"]) for row in manager(cluster).resources()}
+
+
+def test_a_rolling_deploy_applies_once_and_a_rollback_reverts_it(cluster: SimulatedCluster) -> None:
+    deploy(cluster, "abc", OLD)
+    cluster.add(mine := Resource("mine", kind="held"), via="a")
+
+    deploy(cluster, "a", NEW)
+    deploy(cluster, "b", OLD)
+    assert defined(cluster) == {*OLD, NEW[1], mine}
+
+    deploy(cluster, "b", NEW)
+    deploy(cluster, "c", OLD)
+    assert defined(cluster) == {*NEW, OLD[1], mine}, "applied while c was down, and c only adds what it is missing"
+
+    deploy(cluster, "c", NEW)
+    assert defined(cluster) == {*NEW, mine}
+
+    deploy(cluster, "abc", OLD)
+    assert defined(cluster) == {*OLD, mine}
+
+
+def test_an_aborted_deploy_changes_nothing_in_the_end(cluster: SimulatedCluster) -> None:
+    deploy(cluster, "abc", OLD)
+    state = cluster.nodes["b"].state
+    assert state is not None
+    revision = state.records["changed"].revision
+
+    deploy(cluster, "a", NEW)
+    deploy(cluster, "a", OLD)
+
+    assert defined(cluster) == {*OLD}
+    assert state.records["changed"].revision == revision
+
+
+def test_a_replica_that_died_does_not_block_the_deploy(cluster: SimulatedCluster) -> None:
+    deploy(cluster, "abc", OLD)
+    deploy(cluster, "ab", NEW)
+
+    cluster.kill("c")
+    cluster.run(5.0)
+
+    assert defined(cluster) == {*NEW}
+
+
+def test_nothing_is_removed_while_a_voter_lacks_the_setting(cluster: SimulatedCluster) -> None:
+    deploy(cluster, "ab", NEW)
+    deploy(cluster, "c", OLD, applies=False)
+    assert defined(cluster) == {*NEW, OLD[1]}
+
+    deploy(cluster, "c", NEW)
+    assert defined(cluster) == {*NEW}
+
+
+def test_without_the_setting_a_deploy_only_adds_and_names_it(
+    cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    deploy(cluster, "abc", NEW, applies=False)
+
+    assert defined(cluster) == {*OLD, NEW[1]}
+    assert "set apply_on_deploy" in caplog.text
