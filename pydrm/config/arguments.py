@@ -21,7 +21,9 @@ class Arguments(TypedDict, total=False):
     data_dir: Path | str | None
     admin: str | int | None
     admin_token_file: Path | str | None
+    admin_read_token_file: Path | str | None
     admin_tls: bool | None
+    probes_bind: str | int | None
     tls_cert: Path | str | None
     tls_key: Path | str | None
     tls_ca: Path | str | None

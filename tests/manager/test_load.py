@@ -10,11 +10,10 @@ import urllib.request
 from pathlib import Path
 
 import attrs
-from pydrm.config import Config
-from pydrm.config.arguments import Arguments
 import pytest
 
 from pydrm import ConfigurationError, ResourceManager
+from pydrm.config.arguments import Arguments
 from pydrm.config.config import Config
 from pydrm.testing.ports import Ports
 

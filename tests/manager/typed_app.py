@@ -2,41 +2,50 @@
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
+
 from pydrm import Connect, Message, ResourceManager, Websocket
 
 drm = ResourceManager.load("pydrm.toml", cluster="orders", node=None, lease_ttl="5s", sources=[{"id": "links"}])
-ResourceManager.load(lease_tll=5)  # type: ignore[XX]
-ResourceManager.load(role="observer")  # type: ignore[XX]
+ResourceManager.load(lease_tll=5)  # type: ignore[call-arg]
+ResourceManager.load(role="observer")  # type: ignore[arg-type]
+
 
 @drm.on_connect
 async def plain(connect: Connect) -> None: ...
 
+
 @drm.on_connect("generator")
 async def generator(connect: Connect) -> AsyncIterator[None]:
     yield
+
 
 @drm.on_connect("manager")
 @asynccontextmanager
 async def manager(connect: Connect) -> AsyncIterator[None]:
     yield
 
-@drm.on_connect("message")  # type: ignore[XX]
+
+@drm.on_connect("message")  # type: ignore[type-var]
 async def message(message: Message) -> None: ...
 
-@drm.on_connect  # type: ignore[XX]
+
+@drm.on_connect  # type: ignore[type-var]
 def blocking(connect: Connect) -> None: ...
+
 
 @drm.source("links")
 class Links:
     async def fetch_resources(self) -> list[Websocket]:
         return []
 
+
 @drm.source
 class Rows:
     def fetch_resources(self) -> Iterator[dict[str, str]]:
         yield {}
 
-@drm.source("misspelt")  # type: ignore[XX]
+
+@drm.source("misspelt")  # type: ignore[type-var]
 class Misspelt:
     def fetch(self) -> list[Websocket]:
         return []

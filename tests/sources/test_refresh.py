@@ -7,13 +7,16 @@ import json
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from pydrm import Client, ClusterRefused, Hold, Permanent, Refreshed, Resource, ResourceManager, Unavailable
 from pydrm.admin import AdminServer
+from pydrm.admin.local_server import LocalServer
 from pydrm.cli.main import main
+from pydrm.manager.web.remote_node import RemoteNode
 from pydrm.sources.fetching import FetchFailed
 from tests.sources.build import entry, ids, manager, play, state
 from tests.waiting import PATIENCE_S, until
@@ -233,5 +236,23 @@ def test_the_client_and_the_command_line(capsys: pytest.CaptureFixture[str]) -> 
             assert await pydrm("--force", "--json") == 0
             assert json.loads(capsys.readouterr().out) == {"refreshed": "feed", "withheld": 0, "detail": ""}
             assert ids(drm) == []
+
+    play(run)
+
+
+def test_a_web_worker_forwards_the_call_to_the_node(tmp_path: Path) -> None:
+    async def run() -> None:
+        async with synced("a") as (drm, table):
+            server, remote = LocalServer(drm, tmp_path / "socket"), RemoteNode(tmp_path / "socket")
+            server.open()
+            table.set("b")
+            try:
+                assert (
+                    await remote.call("", "refresh", ("feed",), {"force": True, "timeout": PATIENCE_S}) == Refreshed()
+                )
+            finally:
+                remote.close()
+                await server.close()
+            assert ids(drm) == ["b"]
 
     play(run)

@@ -122,7 +122,9 @@ async def node(pydrm_node: NodeFactory, rows: asyncio.Future[list[dict[str, str]
 
 
 @pytest.mark.anyio
-async def test_a_node_on_the_loop_of_the_test_can_use_async_fixtures(node: ResourceManager, rows: asyncio.Future[object]):
+async def test_a_node_on_the_loop_of_the_test_can_use_async_fixtures(
+    node: ResourceManager, rows: asyncio.Future[object]
+):
     await node.refresh("links", timeout=PATIENCE_S)
 
     assert rows.done()

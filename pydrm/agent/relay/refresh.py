@@ -82,7 +82,7 @@ class Refreshes:
         request = previous = self._latest.get((source, force))
         if request is None or not request.is_queued:
             request = self._latest[source, force] = _Request(deadline)
-            sending = self._send(source, force, request, after=previous and previous.task)
+            sending = self._send(source, force, request, after=previous.task if previous else None)
             request.task = asyncio.create_task(sending, name=f"pydrm refresh {source}")
         request.deadline = max(request.deadline, deadline)
         request.callers += 1

@@ -22,7 +22,6 @@ from pydrm.core.decide.configured import is_configured
 from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.resource import Resource, flatten
-from pydrm.core.state.state import State
 from pydrm.engine import definition_of
 from pydrm.errors import ClusterRefused, Unavailable
 from pydrm.manager.definitions import PART_DEFINITIONS_MAX, DefinitionBuilder, checked_id, parts
@@ -30,7 +29,6 @@ from pydrm.manager.dispatch import Timeout, on_node_loop, seconds_of
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.proposer import Proposer
 from pydrm.manager.views.rows import defined_resource
-from pydrm.sources.diff import kept_definition
 from pydrm.sources.names import APPLIED, APPLIED_KIND, listed_in
 from pydrm.system.clock import Clock
 

@@ -6,13 +6,14 @@ from msgspec.structs import replace
 
 from pydrm.core.commands.nodes import Describe
 from pydrm.core.commands.resources import AddConfigured, RemoveConfigured
-from pydrm.core.commands.settings import RaiseProtocol
+from pydrm.core.commands.settings import Form, RaiseProtocol
 from pydrm.core.state.answers import Done, Reason, Refused
-from tests.core.build import Cluster, add, cluster, define, join
+from tests.core.build import LEASE_TTL_MS, VOTERS, Cluster, add, define, join
 
 
 def running(*configs: str, protocol: int = 3) -> Cluster:
-    house = cluster(checked=False)
+    house = Cluster(checked=False)
+    house.apply(Form("orders", VOTERS[:3], LEASE_TTL_MS))
     for name in "abc":
         house.apply(replace(join(name, nonce=name, directory=name), protocol=3))
     house.apply(RaiseProtocol(protocol))
