@@ -47,3 +47,4 @@ class Arguments(TypedDict, total=False):
     even_after: float | str | None
     labels: Mapping[str, str] | None
     capacity: float | None
+    tune_interpreter: bool | None
