@@ -2,7 +2,7 @@
 Adds the resources, sources and budgets from a node's configuration after it joins the cluster.
 
 Existing ones are left unchanged, because the app or an operator may have modified them. Differences are logged as a
-warning.
+warning. With `apply_on_deploy`, `deploy` applies those of resources and sources.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from pydrm.core.state.state import State
 from pydrm.errors import Unavailable
 from pydrm.manager.api.budgets import groups_limited_by, groups_named, has_limits_of
 from pydrm.manager.definitions import DefinitionBuilder
+from pydrm.manager.lifecycle.deploy import Deploy
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.proposer import Proposer
 from pydrm.manager.views.rows import defined_resource
@@ -78,11 +79,23 @@ async def add_configured(
         definitions = await builder.definitions(absent)
         while not await _try(proposer.add(definitions, REQUEST_TIMEOUT_S, if_absent=True), running):
             await clock.sleep(POLL_S)
-    _warn_of_differences(config, node.engine.state)
+    waits_for = ""
+    if config.apply_on_deploy and node.deploying is None:
+        deploy = Deploy(config, await builder.definitions((*config.resources, *config.sources)), node, proposer, clock)
+        node.deploying = node.agent.spawn(deploy.run(), "pydrm deploy")
+        await node.describing.catch_up(REQUEST_TIMEOUT_S)
+        await deploy.apply_if_due()
+        waits_for = deploy.waits_for()
+    _warn_of_differences(config, node.engine.state, waits_for)
 
 
-def _warn_of_differences(config: Config, state: State) -> None:
-    """Warn about definitions that differ from the cluster's; otherwise an edited file would appear to be applied."""
+def _warn_of_differences(config: Config, state: State, waits_for: str) -> None:
+    """
+    Warn about definitions that differ from the cluster's; otherwise an edited file would appear to be applied.
+
+    Args:
+        waits_for: What has to happen before `apply_on_deploy` applies the resources and sources, or "".
+    """
     resources = [
         f"{'source' if item.kind.startswith(SOURCE_PREFIX) else 'resource'} {item.id!r} ({', '.join(fields)})"
         for item in (*config.resources, *config.sources)
@@ -93,16 +106,26 @@ def _warn_of_differences(config: Config, state: State) -> None:
         for budget in config.budgets
         if not any(has_limits_of(budget, state.budgets.get(group)) for group in groups_limited_by(budget.group, state))
     ]
-    differing = [*resources, *budgets]
-    if differing:
-        more = f" and {len(differing) - SHOWN_MAX} more" if differing[SHOWN_MAX:] else ""
+    if waits_for and resources:
         logger.warning(
-            "the configuration differs from the cluster, which keeps its own version: %s%s. To apply the "
-            "configuration, use `pydrm apply CONFIG`, or drm.add and drm.budgets.set",
-            ", ".join(differing[:SHOWN_MAX]),
-            more,
+            "the configuration of %s will be applied once %s",
+            _listed(resources),
+            waits_for,
+            extra=event("config.pending", node=config.node),
+        )
+        resources = []
+    if resources or budgets:
+        logger.warning(
+            "the configuration differs from the cluster, which keeps its own version: %s. To apply the "
+            "configuration, use `pydrm apply CONFIG`, or drm.add and drm.budgets.set%s",
+            _listed([*resources, *budgets]),
+            ". To have each deploy apply resources and sources, set apply_on_deploy" if resources else "",
             extra=event("config.differs", node=config.node),
         )
+
+
+def _listed(names: list[str]) -> str:
+    return ", ".join(names[:SHOWN_MAX]) + (f" and {len(names) - SHOWN_MAX} more" if names[SHOWN_MAX:] else "")
 
 
 async def _try(request: Awaitable[object], running: Callable[[], RunningNode]) -> bool:
