@@ -94,6 +94,8 @@ class Config:
         resources: Added once the node has joined, unless the cluster has a resource with that id.
         sources: Resources that provide lists of other resources; added like `resources`. Their kinds start with
             "source.", which may be omitted in the file and in arguments.
+        apply_on_deploy: Whether changed and deleted entries of `resources` and `sources` are applied to the cluster, as
+            soon as all running nodes have the same entries.
         budgets: The arguments of `drm.budgets.set`, by group. Applied once the node has joined, to groups that have no
             limit yet.
     """
@@ -131,6 +133,7 @@ class Config:
     budgets: tuple[SetBudget, ...] = ()
     even_after: float = attrs.field(default=60.0, kw_only=True)
     first_token: int | Literal["clock"] = attrs.field(default=1, kw_only=True)
+    apply_on_deploy: bool = attrs.field(default=False, kw_only=True)
     labels: Mapping[str, str] = attrs.field(default=MappingProxyType({}), kw_only=True)
     capacity: float = attrs.field(default=1.0, kw_only=True)
     discover: tuple[str, ...] = attrs.field(default=(), kw_only=True)

@@ -23,6 +23,7 @@ from pydrm.core.decide.budgets import (
     decide_set_budget,
     decide_take,
 )
+from pydrm.core.decide.configured import decide_add_configured, decide_remove_configured
 from pydrm.core.decide.decision import Decision
 from pydrm.core.decide.handles import (
     decide_place,
@@ -137,6 +138,8 @@ COMMANDS: dict[type[Command], Row] = {
     nodes.Assess: Row(50, decide_assess, 3, Moves.MANY),
     settings.StartTokens: Row(55, decide_start_tokens, 3, Moves.NONE),
     resources.SetCheckpoint: Row(56, decide_set_checkpoint, 3, Moves.FEW),
+    resources.AddConfigured: Row(57, decide_add_configured, 3, Moves.FEW),
+    resources.RemoveConfigured: Row(58, decide_remove_configured, 3, Moves.FEW),
 }
 
 

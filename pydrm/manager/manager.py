@@ -15,7 +15,7 @@ from contextlib import AbstractAsyncContextManager
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar, Unpack, overload
 
 import attrs
 
@@ -26,6 +26,7 @@ from pydrm.agent.handles.kind import Kinds
 from pydrm.agent.handles.secret_policy import SecretPolicy
 from pydrm.agent.relay.relay import Delivered
 from pydrm.agent.reports.node_traits import Abilities
+from pydrm.config.arguments import Arguments
 from pydrm.config.config import CLOSE_TIMEOUT_DEFAULT, Config
 from pydrm.config.identical import replica_name
 from pydrm.config.values import RawSettings
@@ -48,6 +49,7 @@ from pydrm.manager.api.voters import Voters
 from pydrm.manager.api.webhooks import Webhooks
 from pydrm.manager.definitions import DefinitionBuilder, checked_id, checked_reason
 from pydrm.manager.dispatch import RunsElsewhere, Timeout, forward_to_node, on_node_loop, seconds_of
+from pydrm.manager.lifecycle.deploy import digest_of
 from pydrm.manager.lifecycle.node import RunningNode, reject_green_threads
 from pydrm.manager.lifecycle.seeding import add_configured
 from pydrm.manager.lifecycle.signals import CancelOnSignal, until_signal
@@ -64,11 +66,13 @@ from pydrm.system.incremental_free import free_in_parts
 
 if TYPE_CHECKING:
     from pydrm.admin.local_server import LocalServer
+    from pydrm.handlers.websocket.connect_hook import ConnectHook
     from pydrm.manager.lifecycle.admin_port import AdminPort
     from pydrm.manager.web.remote_node import RemoteNode
     from pydrm.manager.web.workers import Workers
     from pydrm.monitoring.prometheus import Collector
     from pydrm.monitoring.sample import Reading
+    from pydrm.sources.plugin import Plugin
 
 
 # How many assignments `add` reads before yielding to the event loop: about a millisecond of work.
@@ -83,7 +87,8 @@ _WATCH_POLL_S = 0.25
 C = TypeVar("C", bound=Callback)
 H = TypeVar("H", bound=Callable[..., Any])
 A = TypeVar("A", bound=HoldHook)
-P = TypeVar("P", bound=Callable[[], object])
+K = TypeVar("K", bound="ConnectHook")
+P = TypeVar("P", bound="Callable[[], Plugin]")
 
 
 class ResourceManager:
@@ -146,6 +151,7 @@ class ResourceManager:
         websocket_transport: Literal["websockets", "picows"] | None = None,
         resources: Iterable[Resource] = (),
         sources: Iterable[Resource | Mapping[str, Any]] = (),
+        apply_on_deploy: bool | None = None,
         budgets: Mapping[str, Mapping[str, float]] | None = None,
         even_after: float | None = None,
         first_token: int | Literal["clock"] | None = None,
@@ -179,7 +185,7 @@ class ResourceManager:
         return self
 
     @classmethod
-    def load(cls, path: Path | str | None = None, **arguments: Any) -> Self:
+    def load(cls, path: Path | str | None = None, **arguments: Unpack[Arguments]) -> Self:
         """
         Create a manager from a configuration file and the environment, like `pydrm run`.
 
@@ -277,9 +283,9 @@ class ResourceManager:
         return register
 
     @overload
-    def on_connect(self, name: str) -> Callable[[H], H]: ...
+    def on_connect(self, name: str) -> Callable[[K], K]: ...
     @overload
-    def on_connect(self, name: H) -> H: ...
+    def on_connect(self, name: K) -> K: ...
     def on_connect(self, name: Any) -> Any:
         """
         Register a function as the connect hook for websockets whose `on_connect` field is *name*.
@@ -298,7 +304,7 @@ class ResourceManager:
         if callable(name):
             return self.on_connect(_own_name(name))(name)
 
-        def register(hook: H) -> H:
+        def register(hook: K) -> K:
             self._built_in.connect_hooks.register(name, hook)
             return hook
 
@@ -385,8 +391,8 @@ class ResourceManager:
     @overload
     def source(self, name: str) -> Callable[[P], P]: ...
     @overload
-    def source(self, name: str, plugin: Callable[[], object]) -> object: ...
-    def source(self, name: Any, plugin: Callable[[], object] | None = None) -> object:
+    def source(self, name: str, plugin: Callable[[], Plugin]) -> object: ...
+    def source(self, name: Any, plugin: Callable[[], Plugin] | None = None) -> object:
         """
         Register the class that fetches resources for sources of kind "source.*name*".
 
@@ -1110,6 +1116,7 @@ class ResourceManager:
             hooks=lambda: self._built_in.connect_hooks,
             labels=self._config.labels,
             capacity=self._config.capacity,
+            config=digest_of(self._config),
         )
 
     def _forwards_calls(self) -> bool:

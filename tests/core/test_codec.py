@@ -74,12 +74,14 @@ from pydrm.core.commands.nodes import (
 )
 from pydrm.core.commands.request import Command, Request, RequestId
 from pydrm.core.commands.resources import (
+    AddConfigured,
     AddResources,
     EndQuarantine,
     ForceRelease,
     Move,
     PauseResources,
     Place,
+    RemoveConfigured,
     RemoveResources,
     ResumeResources,
     SetCheckpoint,
@@ -139,6 +141,8 @@ COMMANDS: list[Command] = [
     ),
     AddResources((Definition("x", "custom", b"", source="feed"),), source=HandleRef("feed", 0, 11)),
     AddResources((Definition("x", "custom", b"", group="g"),)),
+    AddConfigured("digest", (Definition("x", "custom", b""),)),
+    RemoveConfigured("digest", ("one",)),
     RemoveResources(("one", "two")),
     RemoveResources(("one",), HandleRef("feed", 0, 11)),
     Release("a", 4, (HandleRef("one", 0, 11), HandleRef("two", 1, 12, b"last", True))),
@@ -228,6 +232,8 @@ NUMBERS = {
     Assess: 50,
     StartTokens: 55,
     SetCheckpoint: 56,
+    AddConfigured: 57,
+    RemoveConfigured: 58,
 }
 
 STANDING = Standing("orders", "a", "replica-a", "voter", "a:7000", voters=(Voter("a", "replica-a"),), log_end=(2, 9))

@@ -72,6 +72,8 @@ class RunningNode:
         self._was_ready = False
         self.failure: BaseException | None = None
         self.lease = Lease()
+        # Set by `add_configured`, with `apply_on_deploy`.
+        self.deploying: asyncio.Task[None] | None = None
         self._config = config
         self._host = host
         self._clock = host.clock
