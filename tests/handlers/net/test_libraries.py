@@ -5,12 +5,16 @@ from __future__ import annotations
 import asyncio
 import importlib
 import sys
+from pathlib import Path
 
 import aiohttp
 import pytest
+import yaml
 
 from pydrm import Resource, ResourceManager
 from pydrm.handlers.net.libraries import parse_proxy, parse_uri
+from pydrm.sources.formats.yaml_loader import load_yaml
+from tests.handlers.self_signed import SelfSigned
 from tests.waiting import until
 
 SECRET = "whsec_" + "A" * 32
@@ -70,3 +74,38 @@ def test_without_send_no_request_leaves_and_the_status_says_why(fields: dict, mo
     asyncio.run(main())
 
     assert connections == []
+
+
+@pytest.mark.parametrize(("host", "is_trusted"), [("127.0.0.1", True), ("localhost", False)])
+def test_redis_gets_the_password_only_with_a_certificate_for_its_host(
+    host: str, is_trusted: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
+    """By default, redis 5 does not check the hostname."""
+    signed = SelfSigned(tmp_path / "redis")
+    monkeypatch.setenv("SSL_CERT_FILE", str(signed.certificate))
+    received = bytearray()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        received.extend(await reader.readuntil(b"hunter2"))
+        writer.close()
+
+    async def main() -> None:
+        server = await asyncio.start_server(serve, "127.0.0.1", 0, ssl=signed.context())
+        url = f"rediss://:hunter2@{host}:{server.sockets[0].getsockname()[1]}"
+        async with server, ResourceManager(cluster="c", node="a") as drm:
+            drm.on_message("m")(asyncio.sleep)
+            await drm.add(Resource("r", kind="redis_stream", url=url, streams="s", on_message="m"))
+            await until(lambda: received or "Hostname mismatch" in str(drm.resources()))
+
+    asyncio.run(main())
+
+    assert bool(received) == is_trusted
+
+
+@pytest.mark.parametrize("version", [yaml.__version__, "6.0.3"])
+def test_deeply_nested_yaml_is_an_error_and_no_crash(version: str, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(yaml, "__version__", version)
+
+    assert load_yaml(b"[&a {id: 007}, *a]")[1].written == {"id": "007"}
+    with pytest.raises((RecursionError, yaml.YAMLError)):
+        load_yaml(b"- " * 60_000)
