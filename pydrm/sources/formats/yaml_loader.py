@@ -6,6 +6,7 @@ PyYAML takes the last of two equal keys. Here they are an error, because a forgo
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from functools import lru_cache
 from math import inf, isfinite
@@ -41,7 +42,9 @@ def load_yaml(data: bytes) -> Any:
     try:
         return _load_plain(data)
     except _NotPlain:
-        content = yaml.load(data, Loader=_loader())
+        # Before 6.0.5, deep nesting overflows the C stack. An app may have such a version without pydrm's extra.
+        version = tuple(map(int, re.findall(r"\d+", yaml.__version__)))
+        content = yaml.load(data, Loader=_loader(in_c=version >= (6, 0, 5)))
     values, characters = _expanded_size(content, {})
     if values > max(EXPANDED_VALUES_MAX, len(data)):
         raise ValueError("its aliases expand to too many values")
@@ -146,12 +149,12 @@ class _PlainReader:
         return made
 
 
-@lru_cache(maxsize=1)
-def _loader() -> Any:
+@lru_cache(maxsize=2)
+def _loader(*, in_c: bool = True) -> Any:
     import yaml
 
     # The loader in C takes a fraction of the time; some builds of PyYAML lack it.
-    base: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+    base: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader) if in_c else yaml.SafeLoader
     keys = {*_NUMBERS, f"{_PREFIX}null"}
 
     def is_reread(node: Any, value: object) -> bool:
