@@ -18,6 +18,8 @@ class Arguments(TypedDict, total=False):
     advertise: str | None
     role: Literal["voter", "worker"] | None
     peers: Mapping[str, str] | None
+    discover: str | Iterable[str] | None
+    voters: int | None
     data_dir: Path | str | None
     admin: str | int | None
     admin_token_file: Path | str | None
