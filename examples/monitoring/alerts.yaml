@@ -94,3 +94,11 @@ groups:
         annotations:
           summary: "{{ $value }} webhook deliveries are not tried any more"
           page: docs/monitoring.md#pydrmdeliveriesfailed
+
+      - alert: PydrmEventStoreFull
+        expr: max by (job) (pydrm_cluster_event_store_fill_ratio) > 0.8
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the event store is {{ $value | humanizePercentage }} full; at 100% the largest backlogs lose deliveries"
+          page: docs/monitoring.md#pydrmeventstorefull

@@ -224,3 +224,18 @@ tests:
         exp_alerts:
           - exp_labels: {job: pydrm, severity: ticket}
             exp_annotations: {summary: "2 webhook deliveries are not tried any more", page: docs/monitoring.md#pydrmdeliveriesfailed}
+
+  - name: PydrmEventStoreFull
+    interval: 1m
+    input_series:
+      - series: 'pydrm_cluster_event_store_fill_ratio{job="pydrm", instance="a"}'
+        values: 0.5x10 0.9x30
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: PydrmEventStoreFull
+        exp_alerts: []
+      - eval_time: 30m
+        alertname: PydrmEventStoreFull
+        exp_alerts:
+          - exp_labels: {job: pydrm, severity: ticket}
+            exp_annotations: {summary: "the event store is 90% full; at 100% the largest backlogs lose deliveries", page: docs/monitoring.md#pydrmeventstorefull}

@@ -194,6 +194,9 @@ def _ledger_follows_from_its_records(state: State) -> Iterator[str]:
     for event in kept.events.values():
         fresh.keep(event)
     for delivery in kept.deliveries():
+        if delivery.event not in kept.events:
+            yield f"delivery {delivery.key} is for an event that is not stored"
+            continue
         fresh.put(delivery)
         if (delivery.died > 0) != (delivery.state is DeliveryState.DEAD):
             yield f"delivery {delivery.key} is {delivery.state.value} and died {delivery.died}"
@@ -211,6 +214,10 @@ def _ledger_follows_from_its_records(state: State) -> Iterator[str]:
     for name in ("references", "payload_bytes", "dead_on"):
         if getattr(kept, name) != getattr(fresh, name):
             yield f"ledger.{name} is {_short(getattr(kept, name))}, should be {_short(getattr(fresh, name))}"
+    for name in ("backlog_lengths", "backlog_bytes"):
+        ranking, expected = vars(getattr(kept, name)), vars(getattr(fresh, name))
+        if ranking != expected:
+            yield f"ledger.{name} is {_short(ranking)}, should be {_short(expected)}"
     if list(kept.dead.items()) != list(fresh.dead.items()):
         yield f"ledger.dead is {_short(kept.dead)}, should be {_short(fresh.dead)}"
     if kept.topics.patterns != fresh.topics.patterns:

@@ -25,7 +25,7 @@ from pydrm.core.state.records.audit import AuditEntry
 from pydrm.core.state.records.budgets import Budget
 from pydrm.core.state.records.checkpoints import Checkpoint, Watermark
 from pydrm.core.state.records.definitions import Record
-from pydrm.core.state.records.events import Cleanup, Delivery, Event, Published
+from pydrm.core.state.records.events import Cleanup, Delivery, Event, Overflow, Published
 from pydrm.core.state.records.nodes import Cordon, Node
 from pydrm.core.state.records.requirements import requirements_of
 from pydrm.core.state.records.traits import Traits
@@ -148,6 +148,11 @@ def _load_published(state: State, items: Sequence[Published]) -> None:
         _put(state.ledger.published, published.id, published, f"the published id {published.id}")
 
 
+def _load_overflows(state: State, overflows: Sequence[Overflow]) -> None:
+    for overflow in overflows:
+        _put(state.ledger.overflows, overflow.resource, overflow, f"the overflow count of {overflow.resource}")
+
+
 def _load_budgets(state: State, budgets: Sequence[Budget]) -> None:
     for budget in budgets:
         _put(state.budgets, budget.group, budget, f"the budget of {budget.group}")
@@ -226,6 +231,7 @@ class Section(enum.Enum):
     HISTORY = "history", HistoryRow, lambda state: state.history.rows, _load_history
     CORDONS = "cordons", Cordon, lambda state: state.cordons, _load_cordons
     TRAITS = "traits", Traits, lambda state: state.traits, _load_traits
+    OVERFLOWS = "overflows", Overflow, lambda state: state.ledger.overflows, _load_overflows
 
     def __new__(
         cls, name: str, record_type: type[Struct], table: Callable[[State], Records], load: Callable[[State, Any], None]

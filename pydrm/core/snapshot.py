@@ -91,6 +91,9 @@ class StateSnapshot:
 def take(state: State) -> StateSnapshot:
     """Take a snapshot of *state*. Must be called on the writer thread."""
     sections = [section for section in Section if section not in _SINCE_2 or state.history.is_kept]
+    # This section is empty before protocol 3, and older nodes cannot decode its name.
+    if not state.ledger.overflows:
+        sections.remove(Section.OVERFLOWS)
     tables = {section: section.table(state) for section in sections}
     head = Head(
         state.settings,

@@ -76,6 +76,16 @@ def _cluster(whole: ClusterReading) -> Iterator[Metric]:
     yield _gauge(
         "pydrm_cluster_failed_deliveries", "Webhook deliveries that are no longer retried.", whole.failed_deliveries
     )
+    yield _gauge("pydrm_cluster_event_store_fill_ratio", "Used fraction of the event store.", whole.store_fill)
+    yield _counter(
+        "pydrm_cluster_dropped_deliveries", "Deliveries dropped from a full event store.", whole.dropped_deliveries
+    )
+    yield _gauges(
+        "pydrm_cluster_backlog_deliveries", "Length of the largest backlogs.", "webhook", whole.backlog_deliveries
+    )
+    yield _gauges(
+        "pydrm_cluster_backlog_bytes", "Payload size of the largest backlogs.", "webhook", whole.backlog_bytes
+    )
 
 
 def _gauge(name: str, text: str, value: float) -> Metric:

@@ -20,6 +20,8 @@ class ClusterReading:
         unheld_s: The longest time that a resource has currently been without a holder.
         held_back_s: The remaining cooldown of each third party.
         failed_deliveries: The number of webhook deliveries that are no longer retried.
+        store_fill, dropped_deliveries: The used fraction of the event store, and the deliveries dropped when full.
+        backlog_deliveries, backlog_bytes: The largest backlogs, by webhook.
     """
 
     resources: Mapping[str, int]
@@ -27,6 +29,10 @@ class ClusterReading:
     unheld_s: float
     held_back_s: Mapping[str, float]
     failed_deliveries: int
+    store_fill: float
+    dropped_deliveries: int
+    backlog_deliveries: Mapping[str, int]
+    backlog_bytes: Mapping[str, int]
 
 
 @attrs.frozen

@@ -55,6 +55,11 @@ def print_status(seen: Mapping[str, Any]) -> None:
             if messages.get(name) or name in _SHOWN_IF_0
         ]
         print(f"messages   {', '.join(lost)}, since {seen['node']} started")
+    if (store := seen.get("event_store")) and (store["events"] or store["dropped"]):
+        print(f"events     {store['events']} stored, {store['fill']:.0%} full, {store['dropped']} deliveries dropped")
+        for row in store["backlogs"]:
+            size = f"{row['deliveries']} deliveries, {row['bytes'] / 2**20:.1f} MiB"
+            print(f"backlog    {one_line(row['id'])}: {size}, {row['dropped']} dropped")
     if problem := seen.get("problem"):
         print(f"problem    {one_line(problem)}")
     print()

@@ -8,9 +8,8 @@ Decisions about events and deliveries.
              released the subscription, unless another claim was granted in the meantime.
     Rule 4.  If a claim is never settled, because its holder died or restarted, the next claim is a new attempt. If
              either claim has `once` set, the delivery becomes a dead letter instead.
-    Rule 5.  Storage is bounded. The oldest dead letters are dropped to make room. Due and claimed deliveries are never
-             dropped; if they fill the ledger, publishing is rejected. The backlog of each subscription is bounded too,
-             and excess deliveries become dead letters immediately.
+    Rule 5.  Storage is bounded. `ledger_draft` describes how a full store makes room. The backlog of each subscription
+             is bounded too, and excess deliveries become dead letters immediately.
 """
 
 from __future__ import annotations
@@ -31,14 +30,13 @@ from pydrm.core.commands.ledger import (
     Verdict,
 )
 from pydrm.core.decide.decision import Decision, current, refused
+from pydrm.core.decide.ledger_draft import LedgerDraft
 from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Change
 from pydrm.core.state.indexes.topics import topic_problem
 from pydrm.core.state.ledger_changes import (
     CleanupDone,
-    DeliveryChanged,
-    DeliveryDropped,
     EventKept,
     IdForgotten,
     IdRemembered,
@@ -46,10 +44,9 @@ from pydrm.core.state.ledger_changes import (
 from pydrm.core.state.records import events
 from pydrm.core.state.records.assignments import Holder, Phase
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
-from pydrm.core.state.records.events import Delivery, DeliveryKey, DeliveryState, Event, Published
+from pydrm.core.state.records.events import Delivery, DeliveryState, Event, Published
 from pydrm.core.state.state import State
 
-_DROPPED_MAX = 3000
 # Deliveries store these strings, so they are in the digest and must not change: see `protocol`, rule 4.
 UNKNOWN = "unknown: whoever tried it did not say what became of it"
 BEHIND = f"the subscription had {events.BACKLOG_MAX} others to deliver already"
@@ -68,15 +65,16 @@ def decide_publish(state: State, command: Publish) -> Decision:
     if old is not None:
         return Decision(Done(created=old.matched, unchanged=1))
     # Subscriptions that are being removed count too: excluding them could mean scanning up to a million.
-    matched = ledger.topics.match(command.topic, events.FANOUT_MAX)
+    matched = ledger.topics.match(command.topic, fanout_max(state))
     if matched is None:
-        detail = f"more subscriptions want {command.topic} than one event may be for: {events.FANOUT_MAX}"
+        detail = f"more subscriptions want {command.topic} than one event may be for: {fanout_max(state)}"
         return refused(Reason.INVALID, detail)
     wanted = [name for name in matched if _gets_events(state, name)]
     draft = LedgerDraft(state)
     number = draft.number()
     if wanted:
-        full = draft.make_room(len(command.payload), len(wanted))
+        make_room = draft.make_room_fairly if in_force(state.settings, 3) else draft.make_room
+        full = make_room(len(command.payload), len(wanted))
         if full:
             return refused(Reason.FULL, full)
         draft.changes.append(EventKept(Event(number, command.id, command.topic, command.payload, command.content_type)))
@@ -91,6 +89,11 @@ def decide_publish(state: State, command: Publish) -> Decision:
         if len(ledger.published) >= events.PUBLISHED_MAX:
             draft.changes.append(IdForgotten(next(iter(ledger.published))))
     return Decision(Done(created=len(wanted)), tuple(draft.changes))
+
+
+def fanout_max(state: State) -> int:
+    """Return the most subscriptions that one event may match."""
+    return events.FANOUT_HARD_MAX if in_force(state.settings, 3) else events.FANOUT_MAX
 
 
 def decide_claim(state: State, command: ClaimDeliveries) -> Decision:
@@ -232,89 +235,3 @@ def _gets_events(state: State, name: str) -> bool:
 
 def _is(holder: Holder | None, node: str, incarnation: int, token: int) -> bool:
     return holder is not None and (holder.node, holder.incarnation, holder.token) == (node, incarnation, token)
-
-
-class LedgerDraft:
-    """
-    The pending changes of one decision about events and deliveries, kept within the ledger's limits.
-
-    Reads see the ledger with these changes applied. The state itself is not modified.
-    """
-
-    def __init__(self, state: State) -> None:
-        self.changes: list[Change] = []
-        self._ledger = state.ledger
-        self._next_number = state.next_number
-        self._deliveries: dict[DeliveryKey, Delivery | None] = {}
-        self._dead = len(state.ledger.dead)
-        self._oldest_dead = iter(state.ledger.dead.values())
-
-    def number(self) -> int:
-        self._next_number += 1
-        return self._next_number - 1
-
-    def delivery(self, key: DeliveryKey) -> Delivery | None:
-        return self._deliveries[key] if key in self._deliveries else self._ledger.delivery(*key)
-
-    def change(self, delivery: Delivery) -> None:
-        self._deliveries[delivery.key] = delivery
-        self.changes.append(DeliveryChanged(delivery))
-
-    def drop(self, key: DeliveryKey) -> None:
-        self._deliveries[key] = None
-        self.changes.append(DeliveryDropped(*key))
-
-    def kill(self, delivery: Delivery, reason: str) -> None:
-        """Turn the delivery into a dead letter. If there are too many dead letters, drop the oldest."""
-        self.change(
-            Delivery(
-                delivery.resource,
-                delivery.event,
-                DeliveryState.DEAD,
-                attempt=delivery.attempt,
-                reason=reason[:REASON_CHARACTERS_MAX],
-                number=self.number(),
-                series=delivery.series,
-            )
-        )
-        self._dead += 1
-        if self._dead > events.DEAD_MAX:
-            self._drop_oldest_dead()
-
-    def make_room(self, payload_bytes: int, deliveries: int) -> str:
-        """Drop dead letters until one more event fits. Return "", or an error message if it still does not fit."""
-        ledger = self._ledger
-        size, events_count, count = ledger.payload_bytes, len(ledger.events), len(ledger.by_subscription)
-        released: dict[int, int] = {}
-        for _ in range(_DROPPED_MAX):
-            full = _full(size + payload_bytes, events_count + 1, count + deliveries)
-            if not full:
-                return ""
-            key = self._drop_oldest_dead()
-            if key is None:
-                break
-            count -= 1
-            released[key[1]] = released.get(key[1], 0) + 1
-            if released[key[1]] == ledger.references[key[1]]:
-                events_count -= 1
-                size -= len(ledger.events[key[1]].payload)
-        return _full(size + payload_bytes, events_count + 1, count + deliveries)
-
-    def _drop_oldest_dead(self) -> DeliveryKey | None:
-        for key in self._oldest_dead:
-            delivery = self.delivery(key)
-            if delivery is not None and delivery.state is DeliveryState.DEAD:
-                self.drop(key)
-                self._dead -= 1
-                return key
-        return None
-
-
-def _full(size: int, events_count: int, deliveries: int) -> str:
-    if size > events.PAYLOADS_BYTES_MAX:
-        return f"the ledger is full: all payloads together may have {events.PAYLOADS_BYTES_MAX} bytes"
-    if events_count > events.EVENTS_MAX:
-        return f"the ledger is full: it holds {events.EVENTS_MAX} events that are not delivered yet"
-    if deliveries > events.DELIVERIES_MAX:
-        return f"the ledger is full: it holds {events.DELIVERIES_MAX} deliveries that are not over yet"
-    return ""

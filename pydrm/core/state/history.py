@@ -37,6 +37,7 @@ class Happened(enum.Enum):
     FAILS = "fails"
     PARKED = "parked"
     REMOVED = "removed"
+    DROPPED = "dropped"  # the event store was full and dropped its deliveries; since protocol 3
 
 
 class HistoryRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -142,6 +143,10 @@ class History:
                 detail = holder.detail
             node, token = (holder.node, holder.token) if holder is not None else ("", 0)
             self.add(HistoryRow(self.next_number, at_ms, resource, happened, cause, by, node, token, detail))
+
+    def add_dropped(self, at_ms: int, resource: str, count: int) -> None:
+        """Append a row that says how many deliveries of *resource* have been dropped so far."""
+        self.add(HistoryRow(self.next_number, at_ms, resource, Happened.DROPPED, Cause.FULL, detail=str(count)))
 
     def add(self, row: HistoryRow) -> None:
         """Append a row, and evict the oldest rows beyond the per-resource and total limits."""

@@ -3,7 +3,7 @@
 
     Rule 1.  An event is stored once, for as long as a delivery or a cleanup refers to it.
     Rule 2.  Derived values are not part of the digest: the reference count of each event, the total payload size, the
-             order of dead letters, and the topics.
+             order of dead letters, the backlogs and the topics.
     Rule 3.  Each subscription has its own table of deliveries, so they can all be dropped in one step. The events that
              they referred to are dropped incrementally, by cleanups.
 """
@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import assert_never
 
+from pydrm.core.state.indexes.backlogs import Ranking
 from pydrm.core.state.indexes.topics import TopicIndex
 from pydrm.core.state.ledger_changes import (
     CleanupDone,
@@ -22,10 +23,11 @@ from pydrm.core.state.ledger_changes import (
     IdForgotten,
     IdRemembered,
     LedgerChange,
+    OverflowCounted,
     SubscriptionEnded,
 )
 from pydrm.core.state.records.definitions import Record
-from pydrm.core.state.records.events import Cleanup, Delivery, DeliveryKey, Event, Published
+from pydrm.core.state.records.events import Cleanup, Delivery, DeliveryKey, Event, Overflow, Published
 from pydrm.core.tables.table import GroupedTable, ShortTable, Table
 
 CLEANUP_EVENTS_MAX = 500
@@ -42,6 +44,8 @@ class Ledger:
         by_subscription: The deliveries of each subscription, by the event's number.
         published: The ids that must not be published again, oldest first.
         cleanups: Event references that have yet to be released, by number.
+        overflows: The counts of dropped deliveries, by subscription.
+        backlog_lengths, backlog_bytes: The number and the payload size of the deliveries that are not dead letters.
         references: The number of deliveries and cleanups that refer to each event.
         payload_bytes: The size of all payloads.
         dead: The keys of the dead letters by `Delivery.died`, oldest first.
@@ -54,6 +58,9 @@ class Ledger:
         self.by_subscription: GroupedTable[str, int, Delivery] = GroupedTable(Table)
         self.published: Table[str, Published] = Table()
         self.cleanups: Table[int, Cleanup] = Table()
+        self.overflows: Table[str, Overflow] = Table()
+        self.backlog_lengths = Ranking()
+        self.backlog_bytes = Ranking()
         self.references: dict[int, int] = {}
         self.payload_bytes = 0
         self.dead: dict[int, DeliveryKey] = {}
@@ -79,8 +86,12 @@ class Ledger:
 
     def backlog(self, resource: str) -> int:
         """Return the number of due or claimed deliveries of a subscription."""
-        deliveries = self.by_subscription.groups.get(resource)
-        return len(deliveries) - self.dead_on.get(resource, 0) if deliveries is not None else 0
+        return self.backlog_lengths.sizes.get(resource, 0)
+
+    def dropped(self, resource: str) -> int:
+        """Return how many deliveries of a subscription were dropped because the store was full."""
+        overflow = self.overflows.get(resource)
+        return overflow.dropped if overflow is not None else 0
 
     # --- writing
 
@@ -109,6 +120,8 @@ class Ledger:
                 return published.number
             case IdForgotten(id=id):
                 self.published.drop(id)
+            case OverflowCounted(overflow=overflow):
+                self.overflows.put(overflow.resource, overflow)
             case _:
                 assert_never(change)
         return 0
@@ -129,6 +142,8 @@ class Ledger:
             self.references[number] = self.references.get(number, 0) + 1
         elif old.died:
             self._forget_death(old)
+        if change := (not delivery.died) - (old is not None and not old.died):
+            self._count_backlog(resource, number, change)
         if delivery.died:
             self.dead[delivery.died] = delivery.key
             self.dead_on[resource] = self.dead_on.get(resource, 0) + 1
@@ -155,11 +170,19 @@ class Ledger:
         assert old is not None
         if old.died:
             self._forget_death(old)
+        else:
+            self._count_backlog(resource, number, -1)
         self._unrefer(number)
+
+    def _count_backlog(self, resource: str, number: int, change: int) -> None:
+        self.backlog_lengths.add(resource, change)
+        self.backlog_bytes.add(resource, change * len(self.events[number].payload))
 
     def _end(self, resource: str, number: int) -> int:
         deliveries = self.by_subscription.drop_group(resource)
         assert deliveries is not None
+        self.backlog_lengths.drop(resource)
+        self.backlog_bytes.drop(resource)
         if self.dead_on.get(resource):
             for delivery in deliveries.values():
                 if delivery.died:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from pydrm.core.state.records.events import Delivery, Event, Published
+from pydrm.core.state.records.events import Delivery, Event, Overflow, Published
 
 
 class EventKept(msgspec.Struct, frozen=True, gc=False):
@@ -45,6 +45,20 @@ class IdForgotten(msgspec.Struct, frozen=True, gc=False):
     id: str
 
 
+class OverflowCounted(msgspec.Struct, frozen=True, gc=False):
+    """Deliveries were dropped to make room. If *reported* is set, the history gets a row and nodes log a warning."""
+
+    overflow: Overflow
+    reported: bool
+
+
 LedgerChange = (
-    EventKept | DeliveryChanged | DeliveryDropped | SubscriptionEnded | CleanupDone | IdRemembered | IdForgotten
+    EventKept
+    | DeliveryChanged
+    | DeliveryDropped
+    | SubscriptionEnded
+    | CleanupDone
+    | IdRemembered
+    | IdForgotten
+    | OverflowCounted
 )

@@ -52,6 +52,7 @@ from pydrm.core.state.history import History
 from pydrm.core.state.indexes.assignments import Index
 from pydrm.core.state.indexes.ownership import Ownership
 from pydrm.core.state.ledger import Ledger
+from pydrm.core.state.ledger_changes import OverflowCounted
 from pydrm.core.state.records.assignments import AssignmentKey, Holder
 from pydrm.core.state.records.audit import AuditEntry
 from pydrm.core.state.records.budgets import Budget, Holdback, host_of
@@ -160,6 +161,8 @@ class State:
             parts = (*parts, "traits", self.traits.digest, self.traits.was_older)
         if self.per_node:
             parts = (*parts, "per node", sorted(self.per_node.items()))
+        if self.ledger.overflows.digest:
+            parts = (*parts, "overflows", self.ledger.overflows.digest)
         return int.from_bytes(blake2b(repr(parts).encode(), digest_size=16).digest(), "big")
 
     @property
@@ -311,6 +314,7 @@ def evolve(state: State, change: Change) -> None:
             state.ownership.update(state.records.drop(resource), None)
             state.quarantined.pop(resource, None)
             state.ledger.topics.drop(resource)
+            state.ledger.overflows.drop(resource)
         case CheckpointSaved(checkpoint=checkpoint):
             state.checkpoints.put(checkpoint.key, checkpoint)
         case CheckpointDropped(resource=resource, slot=slot):
@@ -378,5 +382,8 @@ def evolve(state: State, change: Change) -> None:
         case Audited(entry=entry):
             state.audit.put(entry.number, entry)
             state.audit.drop(entry.number - AUDIT_ENTRIES_MAX)
+        case OverflowCounted(overflow=overflow, reported=True):
+            state.ledger.evolve(change)
+            state.history.add_dropped(state.wall_ms, overflow.resource, overflow.dropped)
         case _:
             state.next_number = max(state.next_number, state.ledger.evolve(change) + 1)

@@ -202,7 +202,9 @@ class Dispatcher:
         while self._queue:
             place, event = self._queue[0]
             at = self._at.get(event)
-            if at is not None and (self._subscription.ordered or place == at):
+            if self._access.delivery(event) is None:
+                self._at.pop(event, None)  # dropped from a full event store
+            elif at is not None and (self._subscription.ordered or place == at):
                 return max(at, self._held_back_until), event
             heapq.heappop(self._queue)  # the event was queued again for another time
         return None
@@ -236,7 +238,9 @@ class Dispatcher:
 
     async def _wait(self) -> None:
         """Wait until a delivery changes or the next event is due."""
-        following = self._next() if len(self._in_flight) < self._most else None
+        following = self._next()
+        if len(self._in_flight) >= self._most:
+            following = None
         timeout_s = max(following[0] - self._clock.now(), 0.0) if following is not None else None
         try:
             async with asyncio.timeout(timeout_s):

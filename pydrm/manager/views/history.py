@@ -100,6 +100,8 @@ def _describe(row: HistoryRow) -> str:
             return f"{parked}: {row.detail}" if row.detail else parked
         case Happened.REMOVED:
             return f"removed{at}"
+        case Happened.DROPPED:
+            return f"its oldest deliveries were dropped because the event store is full ({row.detail} so far)"
 
 
 def _reason(row: HistoryRow) -> str:

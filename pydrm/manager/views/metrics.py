@@ -8,6 +8,7 @@ from pydrm.config.config import Config
 from pydrm.core.state.state import State
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.manager.lifecycle.node import RunningNode
+from pydrm.manager.views.event_store import event_store_of
 from pydrm.manager.views.rows import node_rows, resource_counts
 from pydrm.monitoring.instruments import Histogram
 from pydrm.monitoring.sample import ClusterReading, Reading
@@ -67,6 +68,7 @@ def _whole(config: Config, node: RunningNode, now: float) -> ClusterReading:
     state, engine = node.engine.state, node.engine.status()
     counts = resource_counts(state)
     nodes = node_rows(state, engine.voters or config.peers or [config.node])
+    store = event_store_of(state.ledger)
     return ClusterReading(
         resources={
             "open": counts["open"],
@@ -77,6 +79,10 @@ def _whole(config: Config, node: RunningNode, now: float) -> ClusterReading:
         unheld_s=node.supervisor.moves.unheld_s(now),
         held_back_s=_held_back(state, node),
         failed_deliveries=len(state.ledger.dead),
+        store_fill=store["fill"],
+        dropped_deliveries=store["dropped"],
+        backlog_deliveries={row["id"]: row["deliveries"] for row in store["backlogs"]},
+        backlog_bytes={row["id"]: row["bytes"] for row in store["backlogs"]},
     )
 
 

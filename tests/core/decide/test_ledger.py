@@ -173,6 +173,7 @@ def test_an_invalid_event_is_refused(more: dict[str, object], words: str) -> Non
 def test_an_event_for_too_many_subscriptions_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """It becomes a record for each of them, in one step."""
     monkeypatch.setattr(events, "FANOUT_MAX", 2)
+    monkeypatch.setattr(events, "FANOUT_HARD_MAX", 2)
     house = house_with("r", "s", "t")
 
     refused = publish(house)

@@ -550,3 +550,30 @@ def test_nothing_is_sent_under_a_hold_that_is_over():
         assert receiver.received == []
 
     run(scene)
+
+
+def test_a_dead_receiver_pays_for_a_full_store_visibly(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+):
+    monkeypatch.setattr(events, "EVENTS_MAX", 4)
+    monkeypatch.setattr(events, "FANOUT_MAX", 1)
+
+    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+        dead = [Resource.from_dict(hook(receiver).to_dict() | {"id": id, "topics": "news"}) for id in ("d1", "d2")]
+        await drm.add(hook(receiver), dead)
+        await drm.pause("d1", "d2")
+        await until(lambda: drm.status()["resources"]["parked"] == 2)
+        for number in range(6):
+            await drm.publish("news", number)
+
+        assert (await drm.publish("orders", 1)).matched == 1
+
+        await until(lambda: drm.status()["event_store"]["events"] == 3)
+        store = drm.status()["event_store"]
+        assert (store["fill"], store["dropped"]) == (0.75, 6)
+        assert store["backlogs"][0] == {"id": "d1", "deliveries": 3, "bytes": 3, "dropped": 3}
+        assert drm.history("d1")[-1]["happened"] == "dropped"
+        assert caplog.text.count("the event store is full: dropping the oldest deliveries of 'd") == 1
+        assert caplog.text.count("more than 1 webhooks subscribe to the topic 'news'") == 1
+
+    run(scene)

@@ -8,7 +8,7 @@ the number of matches and the length of the topic, not on the number of subscrip
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 TOPIC_BYTES_MAX = 255
 
@@ -100,10 +100,22 @@ class TopicIndex:
 
         The search stops as soon as it has found too many.
         """
-        exact = self._exact.get(topic, {})
-        if len(exact) > most:
-            return None
-        found = dict(exact)
+        found: dict[str, None] = {}
+        for subscriptions in self._matching(topic):
+            if len(subscriptions) > most:
+                return None
+            found.update(subscriptions)
+            if len(found) > most:
+                return None
+        return sorted(found)
+
+    def exceeds(self, topic: str, most: int) -> bool:
+        """Return whether more than *most* subscriptions match *topic*. A wildcard in it counts as an ordinary word."""
+        return sum(map(len, self._matching(topic))) > most and self.match(topic, most) is None
+
+    def _matching(self, topic: str) -> Iterator[dict[str, None]]:
+        """Yield the subscriptions of each pattern that matches *topic*."""
+        yield self._exact.get(topic, {})
         words = topic.split(".")
         # With several `#`, many paths lead to the same position; visit each only once.
         seen = set()
@@ -117,18 +129,13 @@ class TopicIndex:
             if _ANY in more:
                 places.append((more[_ANY], position))
             if position == len(words):
-                if len(branch.subscriptions) > most:
-                    return None
-                found.update(branch.subscriptions)
-                if len(found) > most:
-                    return None
+                yield branch.subscriptions
                 continue
             if branch.any:
                 places.append((branch, position + 1))
             for word in (words[position], _ONE):
                 if word in more:
                     places.append((more[word], position + 1))
-        return sorted(found)
 
     def _path(self, pattern: str) -> list[_Branch]:
         """Return the branches from the root to the end of *pattern*, creating missing ones."""

@@ -17,8 +17,13 @@ DELIVERIES_MAX = 100_000
 BACKLOG_MAX = 10_000
 DEAD_MAX = 10_000
 # The most subscriptions that one event may match, because each gets a record in the same step.
+# Since protocol 3, exceeding the first limit only causes a warning.
 FANOUT_MAX = 1_000
+FANOUT_HARD_MAX = 5_000
 PUBLISHED_MAX = 100_000
+
+# The key of the total among the `Overflow` records. No resource has this id.
+ALL_SUBSCRIPTIONS = ""
 
 DeliveryKey = tuple[str, int]  # (subscription's resource id, event number)
 
@@ -132,3 +137,19 @@ class Cleanup(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     def parts(self) -> tuple[object, ...]:
         return (self.number, self.events)
+
+
+class Overflow(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """
+    How many deliveries of a subscription were dropped because the store was full. Since protocol 3.
+
+    Attributes:
+        reported_ms: When the history last got a row about it, in milliseconds since the epoch.
+    """
+
+    resource: str
+    dropped: int = 0
+    reported_ms: int = 0
+
+    def parts(self) -> tuple[object, ...]:
+        return (self.resource, self.dropped, self.reported_ms)

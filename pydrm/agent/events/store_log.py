@@ -1,0 +1,65 @@
+"""`StoreLog`: warns when the event store drops deliveries, or a topic has very many webhooks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from pydrm.core.commands.ledger import Publish
+from pydrm.core.commands.request import Command
+from pydrm.core.commands.resources import AddResources
+from pydrm.core.decide.ledger import fanout_max
+from pydrm.core.machine import Outcome
+from pydrm.core.state.answers import Done
+from pydrm.core.state.changes import Change
+from pydrm.core.state.ledger_changes import OverflowCounted
+from pydrm.core.state.records import events
+from pydrm.core.state.state import State
+from pydrm.system.log import event, get_logger
+
+logger = get_logger("pydrm.agent.deliveries")
+
+_NAMED = 3
+_TOPICS_MAX = 1000
+
+
+class StoreLog:
+    def __init__(self, node: str) -> None:
+        self._node = node
+        self._crowded: set[str] = set()
+
+    def applied(self, command: Command, outcome: Outcome, state: State) -> None:
+        """Log the warnings for a request that was just applied. Don't call this while the Raft log is replayed."""
+        if isinstance(command, Publish):
+            self._warn_of_drops(outcome.changes)
+            # The check when adding misses a pattern with wildcards that crowds another webhook's topic.
+            if isinstance(outcome.answer, Done) and outcome.answer.created > events.FANOUT_MAX:
+                self._warn_of_crowd(command.topic, state)
+        elif isinstance(command, AddResources):
+            for topic in dict.fromkeys(topic for definition in command.definitions for topic in definition.topics):
+                if topic not in self._crowded and state.ledger.topics.exceeds(topic, events.FANOUT_MAX):
+                    self._warn_of_crowd(topic, state)
+
+    def _warn_of_drops(self, changes: Sequence[Change]) -> None:
+        overflows = [change.overflow for change in changes if isinstance(change, OverflowCounted) and change.reported]
+        if overflows:
+            named = ", ".join(f"{one.resource!r} ({one.dropped} so far)" for one in overflows[:_NAMED])
+            logger.warning(
+                "the event store is full: dropping the oldest deliveries of %s%s; fix or remove the webhook",
+                named,
+                f" and of {len(overflows) - _NAMED} more webhooks" if len(overflows) > _NAMED else "",
+                extra=event("webhook.dropped", node=self._node, resource=overflows[0].resource),
+            )
+
+    def _warn_of_crowd(self, topic: str, state: State) -> None:
+        if topic not in self._crowded and len(self._crowded) < _TOPICS_MAX:
+            self._crowded.add(topic)
+            most = fanout_max(state)
+            logger.warning(
+                "more than %d webhooks subscribe to the topic %r: publishing slows down every node, and is rejected "
+                "above %d%s; split the topic",
+                events.FANOUT_MAX,
+                topic,
+                most,
+                " until the cluster runs protocol 3" if most == events.FANOUT_MAX else "",
+                extra=event("topic.crowded", node=self._node),
+            )

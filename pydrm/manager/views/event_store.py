@@ -1,0 +1,37 @@
+"""The fill level and the largest backlogs of the event store."""
+
+from __future__ import annotations
+
+from heapq import nlargest
+
+from pydrm.core.state.ledger import Ledger
+from pydrm.core.state.records import events
+from pydrm.results import BacklogRow, EventStoreRow
+
+BACKLOGS_SHOWN = 5
+
+
+def event_store_of(ledger: Ledger) -> EventStoreRow:
+    """Return the current usage of *ledger*. Thread-safe."""
+    lengths, sizes = dict(ledger.backlog_lengths.sizes), dict(ledger.backlog_bytes.sizes)
+    largest = {*nlargest(BACKLOGS_SHOWN, lengths, key=lengths.__getitem__)}
+    largest.update(nlargest(BACKLOGS_SHOWN, sizes, key=sizes.__getitem__))
+    backlogs: list[BacklogRow] = [
+        {"id": id, "deliveries": lengths.get(id, 0), "bytes": sizes.get(id, 0), "dropped": ledger.dropped(id)}
+        for id in sorted(largest)
+    ]
+    backlogs.sort(key=lambda row: -_fill(row["bytes"], row["deliveries"], row["deliveries"]))
+    size, count, deliveries = ledger.payload_bytes, len(ledger.events), len(ledger.by_subscription)
+    return {
+        "fill": round(_fill(size, count, deliveries), 4),
+        "bytes": size,
+        "events": count,
+        "deliveries": deliveries,
+        "dropped": ledger.dropped(events.ALL_SUBSCRIPTIONS),
+        "backlogs": backlogs[:BACKLOGS_SHOWN],
+    }
+
+
+def _fill(size: int, count: int, deliveries: int) -> float:
+    """Return the used fraction of whichever limit is closest."""
+    return max(size / events.PAYLOADS_BYTES_MAX, count / events.EVENTS_MAX, deliveries / events.DELIVERIES_MAX)

@@ -1,0 +1,129 @@
+"""When the event store is full, the receiver that is behind loses deliveries, and nobody else does."""
+
+from __future__ import annotations
+
+import pytest
+
+from pydrm.core.commands.ledger import Publish
+from pydrm.core.commands.resources import RemoveResources
+from pydrm.core.decide import ledger_draft
+from pydrm.core.machine import decide
+from pydrm.core.state.answers import Done, Reason, Refused
+from pydrm.core.state.history import Happened
+from pydrm.core.state.records import events
+from tests.core.build import Cluster, calls, numbered, through_bytes
+from tests.core.decide.test_ledger import claim, publish, subscribe
+from tests.core.house import house
+
+
+def started() -> Cluster:
+    return house(3, protocol=3)
+
+
+def backlog(built: Cluster, name: str) -> list[str]:
+    ledger = built.state.ledger
+    return [ledger.events[delivery.event].id for delivery in ledger.of(name)]
+
+
+@pytest.mark.parametrize(("limit", "value"), [("EVENTS_MAX", 10), ("DELIVERIES_MAX", 10), ("PAYLOADS_BYTES_MAX", 20)])
+def test_the_largest_backlog_loses_its_oldest_deliveries(monkeypatch: pytest.MonkeyPatch, limit: str, value: int):
+    monkeypatch.setattr(events, limit, value)
+    built = started()
+    for name in ("dead", "other"):
+        subscribe(built, name, topics=(name,))
+    publish(built, "oldest", "other")
+    for number in range(9):
+        publish(built, f"d{number}", "dead")
+    assert built.state.ledger.dropped("dead") == 0
+
+    answers = [publish(built, "newest", "other"), publish(built, "d9", "dead")]
+
+    assert answers == [Done(created=1)] * 2
+    assert backlog(built, "other") == ["oldest", "newest"]
+    assert backlog(built, "dead") == [f"d{number}" for number in range(2, 10)]
+    assert [built.state.ledger.dropped(name) for name in ("dead", "other", events.ALL_SUBSCRIPTIONS)] == [2, 0, 2]
+    assert [row.detail for row in built.state.history.of("dead") if row.happened is Happened.DROPPED] == ["1"]
+
+
+def test_backlogs_are_compared_by_bytes_when_bytes_are_short(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(events, "PAYLOADS_BYTES_MAX", 220)
+    built = started()
+    for name, count, size in (("many", 10, 2), ("large", 2, 100)):
+        subscribe(built, name, topics=(name,))
+        for number in range(count):
+            publish(built, f"{name}{number}", name, b"x" * size)
+
+    publish(built, "more", "many")
+
+    assert (len(backlog(built, "many")), backlog(built, "large")) == (11, ["large1"])
+
+
+def test_receivers_that_share_events_each_lose_only_the_oldest_also_after_a_snapshot(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(events, "EVENTS_MAX", 20)
+    built, names = started(), numbered(8)
+    subscribe(built, *names)
+    for number in range(21):
+        publish(built, f"e{number}")
+
+    restored, command = through_bytes(built.state), Publish("next", "a.b", b"{}", "")
+
+    assert {tuple(backlog(built, name)) for name in names} == {tuple(f"e{number}" for number in range(1, 21))}
+    assert restored.digest == built.state.digest
+    assert decide(restored, command) == decide(built.state, command)
+
+
+def test_a_delivery_in_flight_is_never_dropped(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(events, "EVENTS_MAX", 1)
+    built = started()
+    subscribe(built, "r")
+    publish(built, "e1")
+    assert claim(built)
+
+    answer = publish(built, "e2")
+
+    assert isinstance(answer, Refused) and answer.reason is Reason.FULL
+
+
+def test_a_large_event_is_accepted_although_one_step_cannot_make_room(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(events, "PAYLOADS_BYTES_MAX", 100)
+    monkeypatch.setattr(ledger_draft, "STEPS_MAX", 4)
+    built = started()
+    subscribe(built, "dead")
+    subscribe(built, "other", topics=("other",))
+    for number in range(50):
+        publish(built, f"e{number}")
+
+    assert publish(built, "large", "other", b"x" * 16) == Done(created=1)
+    assert built.state.ledger.dropped("dead") == 5
+    publish(built, "small", "other")
+    assert built.state.ledger.payload_bytes == 100
+
+
+def test_the_space_of_removed_webhooks_is_used_first(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(events, "EVENTS_MAX", 5)
+    built, gone = started(), numbered(4)
+    for name in ("kept", *gone):
+        subscribe(built, name, topics=(name,))
+        publish(built, name, name)
+    built.do(RemoveResources(tuple(gone)))
+    built.release(*gone)
+
+    for number in range(4):
+        publish(built, f"e{number}", "kept")
+
+    assert len(backlog(built, "kept")) == 5
+
+
+def test_making_room_costs_the_same_however_many_backlogs_are_tied(monkeypatch: pytest.MonkeyPatch):
+    def cost(webhooks: int) -> int:
+        monkeypatch.setattr(events, "DELIVERIES_MAX", webhooks)
+        built = started()
+        built.checked = False
+        subscribe(built, "one", topics=("one",))
+        for start in range(0, webhooks, 100):
+            subscribe(built, *numbered(100, f"r{start}-"))
+        assert publish(built) == Done(created=webhooks)
+        return calls(built, Publish("e", "one", b"{}", ""))
+
+    # 2,000 is above the number of webhooks that one event could match before protocol 3.
+    assert cost(2000) <= cost(100) + 10
