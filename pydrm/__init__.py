@@ -43,9 +43,11 @@ if TYPE_CHECKING:
     from pydrm.manager.manager import ResourceManager
     from pydrm.results import (
         AssignmentView,
+        BacklogRow,
         BudgetRow,
         ClusterStatus,
         Delivered,
+        EventStoreRow,
         Explanation,
         FailedDelivery,
         Founded,
@@ -69,6 +71,7 @@ __version__ = "0.2.0"
 
 __all__ = [
     "AssignmentView",
+    "BacklogRow",
     "BudgetRow",
     "ChannelMessage",
     "Client",
@@ -81,6 +84,7 @@ __all__ = [
     "DrmError",
     "Elsewhere",
     "Entry",
+    "EventStoreRow",
     "Explanation",
     "FailedDelivery",
     "Fenced",
@@ -124,6 +128,7 @@ __all__ = [
 
 _HOMES = {
     "AssignmentView": "pydrm.results",
+    "BacklogRow": "pydrm.results",
     "BudgetRow": "pydrm.results",
     "ChannelMessage": "pydrm.handlers.redis.pubsub",
     "Client": "pydrm.client.client",
@@ -131,6 +136,7 @@ _HOMES = {
     "Connect": "pydrm.handlers.websocket.connect_hook",
     "Delivered": "pydrm.results",
     "Entry": "pydrm.handlers.redis.stream",
+    "EventStoreRow": "pydrm.results",
     "Explanation": "pydrm.results",
     "FailedDelivery": "pydrm.results",
     "FileSource": "pydrm.kinds.sources",

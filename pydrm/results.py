@@ -12,9 +12,11 @@ import attrs
 
 __all__ = [
     "AssignmentView",
+    "BacklogRow",
     "BudgetRow",
     "ClusterStatus",
     "Delivered",
+    "EventStoreRow",
     "Explanation",
     "FailedDelivery",
     "Founded",
@@ -260,6 +262,39 @@ class MessageCounts(TypedDict):
     cut_off_entries: int
 
 
+class BacklogRow(TypedDict):
+    """
+    The deliveries that one webhook has yet to make.
+
+    Attributes:
+        bytes: The size of their payloads.
+        dropped: How many of its deliveries were dropped because the event store was full.
+    """
+
+    id: str
+    deliveries: int
+    bytes: int
+    dropped: int
+
+
+class EventStoreRow(TypedDict):
+    """
+    The usage of the event store, including dead letters.
+
+    Attributes:
+        fill: The used fraction of whichever limit is closest. At 1, the largest backlogs lose deliveries.
+        dropped: How many deliveries were dropped for that reason since the cluster was formed.
+        backlogs: The five largest backlogs, largest first.
+    """
+
+    fill: float
+    bytes: int
+    events: int
+    deliveries: int
+    dropped: int
+    backlogs: list[BacklogRow]
+
+
 class SharedSettings(TypedDict):
     """
     Cluster-wide settings. Durations are in seconds.
@@ -314,6 +349,7 @@ class ClusterStatus(TypedDict):
     protocol: ProtocolRow
     lease: LeaseRow
     messages: MessageCounts
+    event_store: EventStoreRow
     problem: str
 
 
@@ -361,8 +397,8 @@ class HistoryEntry(TypedDict):
     Attributes:
         number: The sequence number of the entry, identical on every node.
         at: The time in seconds since the epoch, accurate to about half a second; None if unknown.
-        happened: "added", "changed", "moves", "assigned", "waits", "open", "fails", "parked" or "removed"; "missing"
-            stands for discarded entries.
+        happened: "added", "changed", "moves", "assigned", "waits", "open", "fails", "parked", "removed" or "dropped";
+            "missing" stands for discarded entries.
         cause: A machine-readable code for the cause.
         by: The node that joined, stopped, crashed or received the request, if any.
         node, token: The holder and its fencing token; None without a holder.

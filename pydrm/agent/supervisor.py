@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from pydrm.agent.budgets.shares import Shares
 from pydrm.agent.events.due import DueDeliveries
+from pydrm.agent.events.store_log import StoreLog
 from pydrm.agent.handles.kind import Kinds
 from pydrm.agent.leader.duties import LeaderDuties
 from pydrm.agent.leader.timers import TimerRecovery
@@ -134,6 +135,7 @@ class Supervisor:
         self._clock = clock
         self._keeper = LeaseKeeper(lease, node, address=address, new_nonce=new_nonce, role=role)
         self._deliveries = deliveries
+        self._store_log = StoreLog(node)
         self._leader_duties = LeaderDuties(round(lease_ttl_s * 1000), even_after_s)
         self._timer_recovery = TimerRecovery()
         self.upgrade_wait = UpgradeWait(node)
@@ -209,6 +211,8 @@ class Supervisor:
         if self._port.state.index.touched:
             self._shares.update(self._port.state, now)
         self._leader_duties.applied(request, outcome)
+        if self._lease.valid(now):
+            self._store_log.applied(request.command, outcome, self._port.state)
         if isinstance(request.command, (Expire, Place)):
             self._leader_duties.note_step(now, self._clock.now(), self._port.state.lease_ttls_s()[0])
         if isinstance(request.command, Report) and request.command.node != self._node:

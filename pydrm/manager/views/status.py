@@ -14,6 +14,7 @@ from pydrm.core.state.state import State
 from pydrm.core.suspects import suspicion
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.manager.lifecycle.node import RunningNode
+from pydrm.manager.views.event_store import event_store_of
 from pydrm.manager.views.quorum import missing_votes, too_few_voters
 from pydrm.manager.views.rows import node_rows, recovery_problem, resource_counts
 from pydrm.monitoring.probes import Health
@@ -55,6 +56,7 @@ def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: 
             "undecodable_messages": counts.undecodable_messages,
             "cut_off_entries": counts.cut_off_entries,
         },
+        "event_store": event_store_of(State().ledger),
         "problem": "this node is not running",
     }
     if node is None:
@@ -87,6 +89,7 @@ def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: 
                 "waits_for": node.supervisor.upgrade_wait.waits_for,
             },
             "lease": {"valid": has_lease, "incarnation": node.lease.incarnation},
+            "event_store": event_store_of(state.ledger),
             "problem": "; ".join(filter(None, problems)),
         }
     )
