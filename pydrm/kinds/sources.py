@@ -61,6 +61,7 @@ class HttpSource(DescribedResource):
         max_bytes: The maximum decompressed size of all pages together. Default: 16 MiB.
         max_pages: The maximum number of pages. Exceeding it is an error; a partial list is never used. Default: 100.
         tls_ca: A PEM file of the CAs to trust instead of the system's; an absolute path on the holder.
+        tls_cert, tls_key: The PEM files of a client certificate and its key; absolute paths on the holder.
         proxy: A proxy URL template, or "env" to use the proxy environment variables. Default: none.
     """
 
@@ -84,6 +85,8 @@ class HttpSource(DescribedResource):
         max_bytes: int | None = None,
         max_pages: int | None = None,
         tls_ca: str | None = None,
+        tls_cert: str | None = None,
+        tls_key: str | None = None,
         proxy: str | None = None,
         **common: Unpack[SourceFields],
     ) -> None:

@@ -25,6 +25,7 @@ class Webhook(DescribedResource):
         allow: Non-public networks that may be connected to, such as "10.1.0.0/16". Default: none.
         headers: Additional headers. A value may be a secret reference.
         tls_ca: A PEM file of the CAs to trust instead of the system's; an absolute path on the holder.
+        tls_cert, tls_key: The PEM files of a client certificate and its key; absolute paths on the holder.
         proxy: A proxy URL template, or "env" to use the proxy environment variables. Default: none.
     """
 
@@ -47,6 +48,8 @@ class Webhook(DescribedResource):
         allow: Sequence[str] | None = None,
         headers: Mapping[str, str] | None = None,
         tls_ca: str | None = None,
+        tls_cert: str | None = None,
+        tls_key: str | None = None,
         proxy: str | None = None,
         **common: Unpack[CommonFields],
     ) -> None:

@@ -44,6 +44,7 @@ class Websocket(DescribedResource):
             tried in parallel every 0.25 s. Default: 10.
         compression: "deflate" offers permessage-deflate. Default: "off".
         tls_ca: A PEM file of the CAs to trust instead of the system's; an absolute path on the holder.
+        tls_cert, tls_key: The PEM files of a client certificate and its key; absolute paths on the holder.
         proxy: A proxy URL template, or "env" to use the proxy environment variables. Default: none.
     """
 
@@ -78,6 +79,8 @@ class Websocket(DescribedResource):
         open_timeout: float | None = None,
         compression: Literal["off", "deflate"] | None = None,
         tls_ca: str | None = None,
+        tls_cert: str | None = None,
+        tls_key: str | None = None,
         proxy: str | None = None,
         **common: Unpack[CommonFields],
     ) -> None:

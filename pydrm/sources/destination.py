@@ -5,6 +5,7 @@ Checks whether an entry of a list changes where the secrets in `defaults` are se
              template value that is the host or the port, as in "wss://{host}/feed". That gets a warning.
     Rule 2.  Any other entry must not change the server: not with `proxy` or a Host header, and not with a value that
              escapes its place in a template, such as "@other.example/" in "wss://feed.example{path}".
+    Rule 3.  The key of a client certificate is a secret too, although its path is not written as a reference.
 """
 
 from __future__ import annotations
@@ -14,6 +15,8 @@ from collections.abc import Mapping
 
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import InvalidResource
+from pydrm.handlers.fields.route import CLIENT_CERTIFICATE, tls_files
+from pydrm.handlers.fields.table import has_field
 from pydrm.handlers.fields.template import FIELD_PREFIX, TemplateError, TemplateValues, in_url, template_parts
 from pydrm.sources.http.secret import names_secret
 
@@ -32,7 +35,8 @@ def chosen_server(resource: Resource, defaults: Mapping[str, Json]) -> str:
     Raises:
         InvalidResource: It changes the server in a way that rule 2 forbids.
     """
-    if not any(names_secret(value) and resource.get(name) == value for name, value in defaults.items()):
+    inherits = any(names_secret(value) and resource.get(name) == value for name, value in defaults.items())
+    if not inherits and not _client_key(resource):
         return ""
     if resource.get("url") != defaults.get("url"):
         return "url"
@@ -42,6 +46,17 @@ def chosen_server(resource: Resource, defaults: Mapping[str, Json]) -> str:
         raise _redirects(resource, "headers")
     chosen = [_chosen_in(resource.get(field), resource, defaults) for field in ("url", "proxy")]
     return next(filter(None, chosen), "")
+
+
+def check_client_key(resource: Resource, defaults: Mapping[str, Json]) -> None:
+    """Raise InvalidResource if *resource* uses the key of a client certificate that *defaults* does not name."""
+    if _client_key(resource) not in ("", defaults.get("tls_key")):
+        raise InvalidResource("refers to a secret, which requires allow_secrets", resource=resource.id, field="tls_key")
+
+
+def _client_key(resource: Resource) -> str:
+    # An app's own kind may use these names for anything.
+    return tls_files(resource, CLIENT_CERTIFICATE).get("tls_key", "") if has_field(resource.kind, "tls_key") else ""
 
 
 def _chosen_in(template: Json, resource: Resource, defaults: Mapping[str, Json]) -> str:

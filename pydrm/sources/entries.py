@@ -18,7 +18,7 @@ from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import InvalidResource
 from pydrm.handlers.fields.reader import InvalidField, Read, Values
 from pydrm.handlers.fields.secrets import Secrets
-from pydrm.sources.destination import chosen_server
+from pydrm.sources.destination import check_client_key, chosen_server
 from pydrm.sources.fetching import NO_SECRETS, printable
 from pydrm.sources.formats.reader import excerpt
 from pydrm.sources.formats.readings import Readings
@@ -102,6 +102,8 @@ class SourceEntries:
         resource = Resource.from_dict(flat)
         if resource.kind.startswith(SOURCE_PREFIX):
             raise InvalidResource("must not be a source itself", resource=resource.id, field="kind")
+        if not self._options.allow_secrets:
+            check_client_key(resource, self._options.defaults)
         definition = replace(self._define(resource), source=self._source)
         field = "" if self._options.allow_secrets else chosen_server(resource, self._options.defaults)
         if field and not self.warning:

@@ -12,6 +12,7 @@ import asyncio
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from contextvars import ContextVar
 from pathlib import Path
 
 import msgspec
@@ -77,6 +78,10 @@ class SecretPolicy(msgspec.Struct, frozen=True):
         return "may not be read here: readable_directories does not allow it"
 
 
+# The policy of the node that runs the current handler, for secret files that a definition names by a plain path.
+current_policy: ContextVar[SecretPolicy] = ContextVar("pydrm_secret_policy", default=SecretPolicy())  # noqa: B039 (frozen)
+
+
 class Guarded:
     """Wraps a kind so that it only runs if the policy allows all variables and files that the resource references."""
 
@@ -97,6 +102,8 @@ class Guarded:
         if problem:
             # Temporary, because another node may have other limits.
             raise Temporary(f"{problem} on node {hold.node!r}")
+        # Each handler has its own task, and so its own context.
+        current_policy.set(self._readable)
         await self._kind.run(hold)
 
 

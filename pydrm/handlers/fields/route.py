@@ -1,12 +1,13 @@
 """
-`Route`: the fields `proxy` and `tls_ca`, which configure how a server is reached.
+`Route`: the fields `proxy`, `tls_ca`, `tls_cert` and `tls_key`, which configure how a server is reached.
 
-In version 0.1.0 only websockets had these fields, so they are lenient for http_poll and webhook; see `table`.
+In version 0.1.0 only websockets had `proxy` and `tls_ca`, so they are lenient for http_poll and webhook; see `table`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
+from functools import partial
 from typing import Any, Literal
 from urllib.parse import urlsplit
 
@@ -16,8 +17,8 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.handlers.fields.reader import FieldReader, InvalidField, Read, Values, read_held
 from pydrm.handlers.fields.secrets import Secrets, is_reference
-from pydrm.handlers.fields.table import lenient
-from pydrm.handlers.fields.template import quoted, render
+from pydrm.handlers.fields.table import Field, lenient
+from pydrm.handlers.fields.template import is_in_template, quoted, render
 
 # A proxy URL, True to use the proxy from the environment, or None for no proxy.
 ProxySetting = str | Literal[True] | None
@@ -56,9 +57,16 @@ def tls_ca_path(value: Json, values: Values) -> str:
     return value
 
 
-ROUTE_FIELDS: dict[str, Read[Any]] = {"proxy": proxy_setting, "tls_ca": tls_ca_path}
+ROUTE_FIELDS: dict[str, Read[Any]] = {
+    "proxy": proxy_setting,
+    "tls_ca": tls_ca_path,
+    "tls_cert": tls_ca_path,
+    "tls_key": tls_ca_path,
+}
 
-_NEEDS_HTTPS = "requires an https:// URL"
+# Each scheme without TLS, and its counterpart with TLS.
+_SECURE_SCHEMES = {"http": "an https", "ws": "a wss", "redis": "a rediss", "redis+sentinel": "a rediss+sentinel"}
+_PARTNERS = {"tls_cert": "tls_key", "tls_key": "tls_cert"}
 
 
 @attrs.frozen
@@ -68,16 +76,26 @@ class Route:
 
     Attributes:
         tls_ca: A PEM file with the CAs to trust; if empty, the system CAs are used.
+        tls_cert, tls_key: The PEM files of a client certificate and its key. Both are set, or neither.
     """
 
     proxy: ProxySetting = attrs.field(default=None, repr=False)
     tls_ca: str = ""
+    tls_cert: str = ""
+    tls_key: str = ""
+
+    @property
+    def tls_files(self) -> dict[str, str]:
+        """The arguments for `TlsContexts.of`."""
+        return {"tls_ca": self.tls_ca, "tls_cert": self.tls_cert, "tls_key": self.tls_key}
 
     @classmethod
     def read(cls, read: FieldReader, names: Collection[str] = ROUTE_FIELDS) -> Route:
         """Read the fields *names*. Raises InvalidResource if one is invalid."""
-        if "tls_ca" in names and read.resource.get("tls_ca") is not None and _is_plain(read.resource):
-            raise read.wrong("tls_ca", _NEEDS_HTTPS)
+        for name, field in TLS_FIELDS.items():
+            is_set = name in names and read.resource.get(name) is not None
+            if is_set and (problem := field.problem(read.resource, name)):
+                raise read.wrong(name, problem)
         return cls(**{name: read.field(name, of) for name, of in ROUTE_FIELDS.items() if name in names})
 
     @classmethod
@@ -102,16 +120,28 @@ def _check_proxy(resource: Resource) -> None:
     proxy_setting(value, FieldReader.of(resource, secrets=Secrets.unread([value])).values)
 
 
-def _check_tls_ca(resource: Resource) -> None:
-    if _is_plain(resource):
-        raise InvalidField(_NEEDS_HTTPS)
-    tls_ca_path(resource["tls_ca"], {})
+def _check_tls_file(name: str, resource: Resource) -> None:
+    if secure := _SECURE_SCHEMES.get(str(resource.get("url")).partition("://")[0]):
+        raise InvalidField(f"requires {secure}:// URL")
+    tls_ca_path(resource[name], {})
+    if partner := _PARTNERS.get(name):
+        try:
+            is_paired = tls_ca_path(resource.get(partner), {}) and not is_in_template(resource, partner)
+        except InvalidField:
+            is_paired = False
+        if not is_paired:
+            raise InvalidField(f"requires {partner}, the absolute path of a PEM file; both may name the same file")
 
+
+# Rows for field tables. The handler gets their values from `tls_files`, or in a `Route`.
+TLS_FIELDS = {name: Field(tls_ca_path, check=partial(_check_tls_file, name)) for name in ("tls_ca", *_PARTNERS)}
+CLIENT_CERTIFICATE = {name: TLS_FIELDS[name] for name in _PARTNERS}
 
 # Rows for the field tables of http_poll and webhook.
 LENIENT_ROUTE = {
     "proxy": lenient(proxy_setting, check=_check_proxy),
-    "tls_ca": lenient(tls_ca_path, check=_check_tls_ca),
+    "tls_ca": lenient(tls_ca_path, check=TLS_FIELDS["tls_ca"].check),
+    **CLIENT_CERTIFICATE,
 }
 
 
@@ -120,5 +150,6 @@ def route_fields(resource: Resource) -> tuple[str, ...]:
     return tuple(name for name, field in LENIENT_ROUTE.items() if field.applies(resource, name))
 
 
-def _is_plain(resource: Resource) -> bool:
-    return str(resource.get("url")).startswith("http://")
+def tls_files(resource: Resource, rows: Mapping[str, Field] = TLS_FIELDS) -> dict[str, str]:
+    """Return the paths that *resource* sets in the fields *rows*, except those that are ignored."""
+    return {name: str(resource[name]) for name, field in rows.items() if field.applies(resource, name)}

@@ -271,7 +271,7 @@ class HttpClient:
         sending.connects = True
         hold, shared, timeout_s = self._owner or sending.hold, self._owner is None, sending.timeout_s
         make = partial(_Protocol, asyncio.get_running_loop())
-        tls = await _tls.of(tls_ca=self.route.tls_ca) if url.scheme == "https" else None
+        tls = await _tls.of(**self.route.tls_files) if url.scheme == "https" else None
         target = Target(url.raw_host or "", url.port or 0, tls)
         proxy = sending.proxy
         if proxy is None:

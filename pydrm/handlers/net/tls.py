@@ -2,15 +2,20 @@
 `TlsContexts`: the TLS contexts for connections to third parties.
 
 The files that a definition names are checked and loaded in the threads that read secrets, never on the event loop.
+The key of a client certificate is a secret: it is subject to the same policy as a `{file:PATH}` reference.
 """
 
 from __future__ import annotations
 
 import ssl
 from collections.abc import Mapping
+from pathlib import Path
 
+from pydrm.agent.handles.secret_policy import SecretPolicy, current_policy
+from pydrm.errors import ConfigurationError
 from pydrm.handlers.fields.secrets import SecretMissing, reading
 from pydrm.system.regular_file import stat_regular
+from pydrm.system.tls_context import load_pair
 
 PEM_BYTES_MAX = 16 * 1024 * 1024
 CONTEXTS_MAX = 1000
@@ -37,7 +42,7 @@ class TlsContexts:
 
     async def of(self, **paths: str) -> ssl.SSLContext:
         """
-        Return the context for the PEM files *paths*, given by field name, such as `tls_ca`. Empty paths are ignored.
+        Return the context for the PEM files *paths*: `tls_ca`, `tls_cert` and `tls_key`. Empty ones are ignored.
 
         Raises:
             OSError: A file cannot be used. The message names its field.
@@ -46,11 +51,13 @@ class TlsContexts:
         if not files:
             return self.default()
         try:
-            return await reading(self._current, files)
+            return await reading(self._current, files, current_policy.get())
         except SecretMissing:
             raise OSError(f"reading {', '.join(files)} timed out") from None
 
-    def _current(self, files: Mapping[str, str]) -> ssl.SSLContext:
+    def _current(self, files: Mapping[str, str], policy: SecretPolicy) -> ssl.SSLContext:
+        if "tls_key" in files and (problem := policy.file_problem(files["tls_key"])):
+            raise OSError(f"tls_key {files['tls_key']} {problem}")
         key, stamps = tuple(files.items()), [_stamp(field, path) for field, path in files.items()]
         known = self._known.get(key)
         if known is None or known[0] != stamps:
@@ -64,6 +71,13 @@ class TlsContexts:
             context = ssl.create_default_context(cafile=files.get("tls_ca"))
         except OSError as error:
             raise OSError(f"tls_ca {files.get('tls_ca', '')}: {error}") from None
+        if "tls_key" in files:
+            try:
+                load_pair(context, Path(files["tls_cert"]), Path(files["tls_key"]))
+            except ConfigurationError as error:
+                raise OSError(str(error)) from None
+            # With TLS 1.3, a server may ask for the certificate only once it has seen the request's path.
+            context.post_handshake_auth = True
         if self._protocols:
             context.set_alpn_protocols(list(self._protocols))
         return context

@@ -33,7 +33,7 @@ from pydrm.handlers.fields.reader import (
     text,
     whole_number,
 )
-from pydrm.handlers.fields.route import ProxySetting, proxy_setting, tls_ca_path
+from pydrm.handlers.fields.route import CLIENT_CERTIFICATE, ProxySetting, proxy_setting, tls_ca_path
 from pydrm.handlers.fields.secrets import Secrets, with_placeholder_scheme
 from pydrm.handlers.fields.table import FieldTable, lenient, strict
 from pydrm.handlers.fields.template import blame, in_url, quoted, render, render_json
@@ -254,6 +254,7 @@ FIELDS = FieldTable(
     text_ping=lenient(text("")),
     text_ping_every=lenient(duration(20.0, 300.0), "text_ping_every_s"),
     text_pongs=lenient(text_pongs),
+    **CLIENT_CERTIFICATE,
 )
 
 # These fields are attributes of `Endpoint`. All others, except `url` and `checkpoint_start`, are `WebsocketOptions`.

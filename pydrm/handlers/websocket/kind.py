@@ -8,6 +8,7 @@ same fencing token. This keeps the retry logic for all kinds in one place.
 from __future__ import annotations
 
 import asyncio
+import ssl
 from random import SystemRandom
 from shlex import quote
 from urllib.parse import urlsplit
@@ -21,6 +22,7 @@ from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.fields.rate_limit_key import held_back_as
 from pydrm.handlers.fields.reader import FieldReader, callback_name
+from pydrm.handlers.fields.route import CLIENT_CERTIFICATE, tls_files
 from pydrm.handlers.fields.secrets import Secrets
 from pydrm.handlers.net.tls import TlsContexts
 from pydrm.handlers.websocket.connect_hook import ConnectHooks
@@ -125,7 +127,7 @@ class WebsocketKind:
                     # The cooldown began while the hook ran. The agent waits for it to end before retrying.
                     raise Temporary("a rate limit cooldown began while on_connect was running", delay=HELD_BACK_S)
             async with asyncio.timeout(endpoint.options.open_timeout_s):
-                tls = await self._tls.of(tls_ca=endpoint.options.tls_ca) if endpoint.uri.secure else None
+                tls = await self._tls_context(hold, endpoint) if endpoint.uri.secure else None
                 connection = await self._connect(hold, endpoint, tls)
                 connection = with_text_pings(connection, endpoint.options)
                 session = Session(connection, endpoint, hold, callback, self.counts)
@@ -149,6 +151,9 @@ class WebsocketKind:
                     await hook.leave(endpoint.options.open_timeout_s)
         # Raised outside `except`, so that the original error, which may show the URL, does not become its context.
         raise failure
+
+    async def _tls_context(self, hold: Hold, endpoint: Endpoint) -> ssl.SSLContext:
+        return await self._tls.of(tls_ca=endpoint.options.tls_ca, **tls_files(hold.resource, CLIENT_CERTIFICATE))
 
     def _age_s(self, endpoint: Endpoint) -> float | None:
         """Return the age in seconds at which to replace a connection, with up to 10% jitter to spread reconnects."""
