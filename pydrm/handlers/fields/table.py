@@ -168,6 +168,12 @@ def built_in_fields() -> frozenset[str]:
     return frozenset(COMMON_FIELDS).union(*map(fields_of, _KINDS))
 
 
+@lru_cache(maxsize=256)
+def has_field(kind: str, name: str) -> bool:
+    """Return whether *kind* is a built-in kind with the field *name*."""
+    return any(kind == described.KIND and name in fields_of(described) for described in _KINDS)
+
+
 @cache
 def _fields_of_other_kinds(kind: str) -> Mapping[str, str]:
     """Map each field that *kind* does not have to the name of a kind that has it."""
