@@ -17,6 +17,7 @@ import termios
 from collections.abc import Callable
 
 _NO_LINGER = struct.pack("ii", 1, 0)
+_LINGER = struct.pack("ii", 0, 0)
 _AF_UNSPEC_ADDRESS = bytes(16)
 
 # Loaded now: the thread that ends a lease must not wait for an import. Python's own `connect` rejects AF_UNSPEC.
@@ -25,6 +26,33 @@ with contextlib.suppress(ImportError, OSError, AttributeError):
     import ctypes
 
     _connect = ctypes.CDLL(None).connect
+
+
+class OwnSocket(socket.socket):
+    """A socket that pydrm itself opens and closes, so that it can tell a close from the death of the process."""
+
+    __slots__ = ("_resets",)
+
+    def reset_at_exit(self) -> None:
+        """Have the kernel discard unsent data and reset the connection if the process exits before closing it."""
+        self.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
+        self._resets = True
+
+    def close(self) -> None:
+        if getattr(self, "_resets", False) and unsent_bytes(self.fileno()) <= 1:
+            close_gracefully(self)
+        super().close()
+
+
+def resets_on_close(sock: socket.socket) -> bool:
+    """Return whether closing *sock* would reset its connection. Raises OSError."""
+    return sock.getsockopt(socket.SOL_SOCKET, socket.SO_LINGER, len(_NO_LINGER)) == _NO_LINGER
+
+
+def close_gracefully(sock: socket.socket) -> None:
+    """Undo `OwnSocket.reset_at_exit`. *sock* must have no unsent data, which would outlive the process."""
+    with contextlib.suppress(OSError):
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER)
 
 
 def unsent_bytes(descriptor: int) -> int:

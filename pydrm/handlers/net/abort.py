@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 
 from pydrm.agent.lease.fence import cuttable, shut
-from pydrm.agent.lease.unsent import unsent_bytes
+from pydrm.agent.lease.unsent import close_gracefully, resets_on_close, unsent_bytes
 
 
 def abort(transport: asyncio.WriteTransport) -> None:
@@ -18,13 +18,24 @@ def abort(transport: asyncio.WriteTransport) -> None:
 
 
 def stop_sending(transport: asyncio.BaseTransport) -> None:
-    """Reset the connection if the kernel has data queued for it. Call it right before *transport* is closed."""
+    """
+    Reset the connection if the kernel has data queued for it, and otherwise let it end with a FIN.
+
+    Call it right before *transport* is closed.
+    """
     # A closed transport may raise either of these.
     with contextlib.suppress(AttributeError, OSError):
         sock = transport.get_extra_info("socket")
-        if sock is None or not unsent_bytes(sock.fileno()):
+        if sock is None or sock.fileno() == -1:
+            return
+        is_queued = unsent_bytes(sock.fileno())
+        if not is_queued and not resets_on_close(sock):
             return
         # uvloop may still report the descriptor of a closed transport, which another connection may have reused.
         ends = (transport.get_extra_info("sockname"), transport.get_extra_info("peername"))
-        if (sock.getsockname(), sock.getpeername()) == ends:
+        if (sock.getsockname(), sock.getpeername()) != ends:
+            return
+        if is_queued:
             shut(cuttable(sock))
+        else:
+            close_gracefully(sock)  # uvloop bypasses `OwnSocket.close`

@@ -1,0 +1,39 @@
+"""Applies the setting `fast_takeover` to one run of a node."""
+
+from __future__ import annotations
+
+from pydrm.agent.handles.kind import Kinds
+from pydrm.config.config import Config
+from pydrm.core.state.records.definitions import SOURCE_PREFIX
+from pydrm.engine import Host
+from pydrm.engine.runtime.exit_notices import ExitNotices
+from pydrm.system.log import event, get_logger
+
+logger = get_logger("pydrm.node")
+
+
+def exit_notices(config: Config, kinds: Kinds, host: Host) -> ExitNotices | None:
+    """
+    Return the node's exit notices, or None if the setting is off.
+
+    The subprocesses and queued data of a custom kind may outlive the process. So a node that has one, or gets one
+    later, sends no notice unless the setting is "always". A source plugin is exempt: it acts only through the Raft log.
+    """
+    if not config.fast_takeover:
+        return None
+    notices = host.exit_notices()
+
+    def withdraw(kind: str) -> None:
+        if not kind.startswith(SOURCE_PREFIX) and not notices.withdrawn:
+            notices.withdraw(f'it has the custom kind {kind!r}, and fast_takeover is not "always"')
+            _log_inactive(notices.withdrawn)
+
+    if notices.unsupported:
+        _log_inactive(notices.unsupported)
+    elif config.fast_takeover != "always":
+        kinds.on_custom(withdraw)
+    return notices
+
+
+def _log_inactive(reason: str) -> None:
+    logger.warning("fast takeover from this node is not active: %s", reason, extra=event("takeover.inactive"))
