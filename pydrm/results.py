@@ -6,7 +6,7 @@ They live in a separate module so that the client can use them without importing
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 import attrs
 
@@ -197,6 +197,8 @@ class NodeRow(TypedDict):
         cordon: "cordoned" if the node receives no new resources, "drained" if it also hands over its current ones, or
             "".
         detail: Why the node holds less than its share of the resources, or "".
+        fast_takeover: "active", or the reason why it is not. Absent if the node is down, or if the setting is off on
+            the responding node.
     """
 
     node: str
@@ -206,6 +208,7 @@ class NodeRow(TypedDict):
     held: int
     cordon: str
     detail: str
+    fast_takeover: NotRequired[str]
 
 
 class LeftRow(TypedDict):

@@ -202,7 +202,8 @@ class Supervisor:
                 self._leader_duties.note(change, now)
                 self._deliveries.note(change, now)
                 if isinstance(change, LeaseEnded):
-                    self.moves.lease_ended(change.node.name, request.command)
+                    has_exited = change.node in self._leader_duties.exits
+                    self.moves.lease_ended(change.node.name, request.command, has_exited=has_exited)
                     self._act(self._keeper.lease_ended(change.node.name, change.node.incarnation, now))
                 elif isinstance(change, (BudgetChanged, BudgetDropped)):
                     self._note_budget(change, now)
@@ -243,6 +244,9 @@ class Supervisor:
         self.staggering.restored([state.assignments[key] for key in mine])
         self._changed.update(dict.fromkeys(sorted(self._mine | mine)))
         self._mine = mine
+
+    def exited(self, node: str, process: str) -> None:
+        self._leader_duties.exits.note(node, process)
 
     def tick(self, now: float, status: RaftStatus) -> None:
         if self._keeper.over(now):

@@ -74,6 +74,8 @@ class Config:
             can take them.
         close_timeout: How long a handler may take to close a resource before its connections are force-closed.
         stall_timeout: How long the app's event loop may be blocked before the node gives up its lease.
+        fast_takeover: Whether other nodes take over as soon as the kernel reports that this process has exited, without
+            waiting for its lease. Linux only. A node with a custom kind takes part only with "always".
         tune_interpreter: Whether to shorten the interpreter's switch interval, and make a busy event loop yield the GIL
             to the node's threads. Without that, a busy app delays lease renewals and the closing of connections.
         on_unfenced: What to do if a handler keeps running after the lease has expired and cannot be force-closed.
@@ -119,6 +121,7 @@ class Config:
     probes_bind: str | None = attrs.field(default=None, kw_only=True)
     admin_tls: bool = attrs.field(default=False, kw_only=True)
     stall_timeout: float = 5.0
+    fast_takeover: bool | Literal["always"] = attrs.field(default=False, kw_only=True)
     tune_interpreter: bool = attrs.field(default=True, kw_only=True)
     on_unfenced: Literal["exit", "token"] = "exit"
     give_up_after: int = 10

@@ -61,6 +61,14 @@ def _first_token(raw: RawSettings, field: str) -> int | str:
     raise ConfigurationError(f'must be "clock" or a whole number from 1 to 2**53 - 1, not {raw[field]!r}', field=field)
 
 
+def _fast_takeover(raw: RawSettings, field: str) -> bool | str:
+    if raw[field] == "always":
+        return "always"
+    with suppress(ConfigurationError):
+        return raw.switch(field)
+    raise ConfigurationError(f'must be true, false or "always", not {raw[field]!r}', field=field)
+
+
 def _directories(raw: RawSettings, field: str) -> tuple[Path, ...]:
     texts = tuple(os.path.expanduser(text) for text in raw.texts(field))
     for text in texts:
@@ -142,6 +150,7 @@ READERS: Mapping[str, Callable[[RawSettings, str], Any]] = {
     "drain_timeout": partial(RawSettings.seconds, least=0.0, most=3600.0),
     "close_timeout": RawSettings.seconds_above_0,
     "stall_timeout": partial(RawSettings.seconds, least=0.1, most=3600.0),
+    "fast_takeover": _fast_takeover,
     "tune_interpreter": RawSettings.switch,
     "on_unfenced": partial(RawSettings.one_of, allowed=("exit", "token")),
     "give_up_after": partial(RawSettings.count, most=1_000_000),

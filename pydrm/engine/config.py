@@ -10,6 +10,7 @@ from pathlib import Path
 import msgspec
 
 from pydrm.engine.links.tls import Security
+from pydrm.engine.runtime.exit_notices import ExitNotices
 
 
 class EngineConfig(msgspec.Struct, frozen=True):
@@ -25,6 +26,7 @@ class EngineConfig(msgspec.Struct, frozen=True):
         discover: The "host:port" at which identical replicas find each other; see `discovery`. If set, `voters` is
             empty, `data_dir` is None, and `bind` and `advertise` may be "".
         voters_wanted: The number of voters among identical replicas.
+        exit_notices: Set if `fast_takeover` is on. The nonce of each Join must then come from `join_nonce`.
     """
 
     cluster: str
@@ -38,6 +40,7 @@ class EngineConfig(msgspec.Struct, frozen=True):
     security: Security = msgspec.field(default_factory=Security)
     discover: tuple[str, ...] = ()
     voters_wanted: int = 0
+    exit_notices: ExitNotices | None = None
 
 
 class EngineStatus(msgspec.Struct, frozen=True):
@@ -51,6 +54,7 @@ class EngineStatus(msgspec.Struct, frozen=True):
         elections_won: How often this node has become the leader.
         problem: Why this node cannot participate normally; "" if no problem is known.
         missing_voters: How many voters a cluster of identical replicas lacks.
+        fast_takeover: "active" or the reason why it is not, by node. Empty if it is off on this node.
     """
 
     leader: str | None = None
@@ -65,3 +69,4 @@ class EngineStatus(msgspec.Struct, frozen=True):
     elections_won: int = 0
     problem: str = ""
     missing_voters: int = 0
+    fast_takeover: Mapping[str, str] = {}

@@ -13,9 +13,19 @@ import msgspec
 
 from pydrm.core.commands.request import Command, Request
 from pydrm.core.machine import Outcome
-from pydrm.core.state.records.nodes import Incarnation
+from pydrm.core.state.records.nodes import Incarnation, Node
 from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.state import State
+
+
+def join_nonce(process: str, unique: str) -> str:
+    """Return a nonce for a Join that names the *process*, as in `EngineConfig.nonce`."""
+    return f"{process}.{unique}"
+
+
+def is_of_process(node: Node, process: str) -> bool:
+    """Return whether this incarnation belongs to *process*."""
+    return node.nonce.startswith(join_nonce(process, ""))
 
 
 class Membership(msgspec.Struct, frozen=True):
@@ -69,6 +79,9 @@ class Participant(Protocol):
 
     def restored(self, now: float) -> None:
         """Called after the state was restored from a snapshot. `applied` is not called for the entries it covers."""
+
+    def exited(self, node: str, process: str) -> None:
+        """Called, maybe repeatedly and late, when the process of *node* with that nonce has certainly exited."""
 
     def tick(self, now: float, status: RaftStatus) -> None:
         """Run pending work. Called after entries were applied, at `next_at`, and at least every `IDLE_S`."""

@@ -35,6 +35,7 @@ from pydrm.engine.discovery.vote_keeper import VoteKeeper
 from pydrm.engine.disk.recovery import recover_running
 from pydrm.engine.disk.slow_disk import FollowerLatency
 from pydrm.engine.disk.snapshots import Heading
+from pydrm.engine.links.exit_watch import ExitFrame, ExitWatch
 from pydrm.engine.links.frames import (
     Append,
     Forward,
@@ -52,7 +53,7 @@ from pydrm.engine.membership.divergence import DigestExchange
 from pydrm.engine.membership.members import Members
 from pydrm.engine.membership.raft_member import LeaderTracker, RaftMember
 from pydrm.engine.membership.stale_disks import StaleDisks, diverged
-from pydrm.engine.participant import Participant
+from pydrm.engine.participant import Participant, is_of_process
 from pydrm.engine.raft.guards import LogDiverged
 from pydrm.engine.raft.raft import HEARTBEAT_S, Raft
 from pydrm.engine.requests.proposals import Proposals
@@ -154,6 +155,17 @@ class Replica:
         if config.discover:
             self.discovery = Discovery(config, self, self._members, self._storage.directory, self._transport, host)
             self._vote_keeper = VoteKeeper(config.node, state, self._members, self._transport, self.submit)
+        self._exit_watch: ExitWatch | None = None
+        if config.exit_notices is not None:
+            self._exit_watch = ExitWatch(
+                config.node,
+                config.nonce,
+                config.exit_notices,
+                self._transport,
+                voters=lambda: self._members.voters,
+                has_lease=self._has_lease,
+                exited=self._exited,
+            )
         self._ticks = Ticks(self._tick, at_latest_s=self._until_next_tick)
 
     async def start(self) -> None:
@@ -188,6 +200,8 @@ class Replica:
         await self._participant.stopped()
         if self.discovery is not None:
             await self.discovery.stop()
+        if self._exit_watch is not None:
+            await self._exit_watch.stop()
         await self._transport.stop()
         await self._storage.close()
 
@@ -284,6 +298,8 @@ class Replica:
             self._participant.restored(self._clock.now())
 
     def _linked(self, peer: str, hello: Hello) -> None:
+        if self._exit_watch is not None:
+            self._exit_watch.linked(hello)
         try:
             self._try_to_form()
         except OSError as error:
@@ -303,12 +319,27 @@ class Replica:
 
     def _unlinked(self, peer: str) -> None:
         self.questions.unlinked(peer)
+        if self._exit_watch is not None:
+            self._exit_watch.unlinked(peer)
         self._follower_latency.forget(peer)
         if self._member.raft is not None:
             self._member.unlinked(peer)
             self._storage.snapshotter.unlinked(peer)
 
+    def _has_lease(self, name: str, process: str) -> bool:
+        node = self.state.nodes.get(name)
+        return node is not None and node.lives and is_of_process(node, process)
+
+    def _exited(self, name: str, process: str, is_current: bool) -> None:
+        self._participant.exited(name, process)
+        if is_current and self._member.raft is not None:
+            self._member.raft.exited(name)
+        self.wake()
+
     def _receive(self, peer: str, frame: Frame) -> None:
+        if self._exit_watch is not None and isinstance(frame, ExitFrame):
+            self._exit_watch.receive(peer, frame)
+            return
         raft = self._member.raft
         if raft is None or self._stopped:
             return
@@ -493,6 +524,7 @@ class Replica:
             votes=raft is not None and raft.votes,
             voters=tuple(self._members.voters),
             elections_won=self._elections_won,
+            fast_takeover=self._exit_watch.states(raft.leader if raft else None) if self._exit_watch else {},
             problem=problem or self._transport.problem or self._storage.problem(now),
             missing_voters=self._vote_keeper.missing(raft.leader) if self._vote_keeper and raft else 0,
         )

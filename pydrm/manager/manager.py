@@ -141,6 +141,7 @@ class ResourceManager:
         drain_timeout: float | None = None,
         close_timeout: float = CLOSE_TIMEOUT_DEFAULT,
         stall_timeout: float | None = None,
+        fast_takeover: bool | Literal["always"] | None = None,
         tune_interpreter: bool | None = None,
         on_unfenced: Literal["exit", "token"] | None = None,
         give_up_after: int | None = None,

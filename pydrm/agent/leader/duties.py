@@ -15,6 +15,7 @@ from collections.abc import Iterable, Iterator
 from typing import Protocol
 
 from pydrm.agent.leader.budgets import BudgetWatch
+from pydrm.agent.leader.exits import Exits
 from pydrm.agent.leader.leases import LeaseWatch
 from pydrm.agent.leader.published import PublishedWatch
 from pydrm.agent.leader.quarantines import QuarantineWatch
@@ -69,6 +70,7 @@ class LeaderDuties:
     """All duties of the leader. Followers track every change too."""
 
     def __init__(self, lease_ttl_ms: int, even_after_s: float) -> None:
+        self.exits = Exits()
         self._lease_ttl_ms = lease_ttl_ms
         self._rebalancing = RebalanceWatch(even_after_s)
         self._published = PublishedWatch()
@@ -127,9 +129,10 @@ class LeaderDuties:
             return
         yield from self._form(now, state, membership)
         yield from self._end_recovery(now, status.leads_since, state)
+        yield from self.exits.due(now, state)
         for duty in self._duties:
             for command in duty.due(now, status.leads_since):
-                if isinstance(command, Expire):
+                if isinstance(command, Expire) and state.nodes[command.node] not in self.exits:
                     _log.info(
                         "the lease of %s expired",
                         command.node,

@@ -6,6 +6,8 @@ On the wire they are arrays, so a field with a default can be added at the end. 
 
 from __future__ import annotations
 
+from typing import Annotated
+
 import msgspec
 
 from pydrm.core.codec import UNREADABLE, CodecError
@@ -35,6 +37,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
         former_lease_ms: See `OtherClusters`.
         voters_wanted, host, stopping: Only with `discover`: the setting `voters`, the id of the node's machine, and
             whether the node has been asked to stop.
+        fast_takeover: Whether the node takes part in `exit_watch`.
     """
 
     version: int
@@ -56,6 +59,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1):
     voters_wanted: int = 0
     host: str = ""
     stopping: bool = False
+    fast_takeover: bool = False
 
 
 class Refusal(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -254,6 +258,34 @@ class ProbeAnswer(msgspec.Struct, frozen=True, array_like=True, tag=41):
     refusal: str = ""
 
 
+class NoticeOffer(msgspec.Struct, frozen=True, array_like=True, tag=50):
+    """Offers an exit notice on the connection that comes from the address *source*. See `exit_notices`."""
+
+    source: str
+    key: Annotated[bytes, msgspec.Meta(min_length=16, max_length=64)]
+
+
+class WatchStatus(msgspec.Struct, frozen=True, array_like=True, tag=51):
+    """
+    Sent on each link and whenever it changes. See `exit_watch`.
+
+    Attributes:
+        offers, verifies: Whether the sender can send exit notices, and whether it can verify them.
+        nodes: "active" or the reason why it is not, for the sender and, if it votes, for its peers.
+    """
+
+    offers: bool
+    verifies: bool
+    nodes: dict[str, str]
+
+
+class Exited(msgspec.Struct, frozen=True, array_like=True, tag=52):
+    """The sender has received the exit notice of the process of *node* whose Hello had *nonce*."""
+
+    node: str
+    nonce: str
+
+
 Frame = (
     Hello
     | Refusal
@@ -274,6 +306,9 @@ Frame = (
     | RpcChunk
     | Probe
     | ProbeAnswer
+    | NoticeOffer
+    | WatchStatus
+    | Exited
 )
 
 _frame_decoder: msgspec.msgpack.Decoder[Frame] = msgspec.msgpack.Decoder(Frame)

@@ -9,6 +9,7 @@ With TLS, the frames pass through a `Channel`. All policy decisions are left to 
 from __future__ import annotations
 
 import asyncio
+import socket
 import struct
 from typing import Protocol, cast
 
@@ -137,6 +138,13 @@ class Link(asyncio.BufferedProtocol):
         self._buffer.clear()
         if self._stream is not None and self._stream.can_write_eof():
             self._stream.write_eof()
+
+    def detach(self) -> socket.socket:
+        """Close the link, and return a socket that keeps its connection open. Raises OSError."""
+        assert self._stream is not None
+        sock: socket.socket = self._stream.get_extra_info("socket").dup()
+        self.abort()
+        return sock
 
     def abort(self) -> None:
         if self._stream is not None:

@@ -17,6 +17,7 @@ one short deadline, and such connections and their log lines are limited in tota
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
@@ -184,6 +185,11 @@ class Transport:
         link = self._links.get(peer)
         if link is not None:
             link.abort()
+
+    def take_pending(self, source: str) -> socket.socket | None:
+        """Take over the incoming connection from the address *source* that has sent no Hello, if there is one."""
+        found = (link for link in self._pending.links() if link.address == source and link.open and not link.dialled)
+        return next((link.detach() for link in found), None)
 
     def backlog(self, peer: str) -> int:
         """Return the number of bytes buffered for *peer*."""

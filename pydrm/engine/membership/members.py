@@ -102,6 +102,7 @@ class Members:
             voters=tuple(sorted({*config.voters} | me)),
             members=tuple(sorted(self.voters.items())),
             members_revision=self.revision,
+            fast_takeover=config.exit_notices is not None,
             oldest_version=WIRE_FORMAT_OLDEST,
             log_end=self._directory.journal.last_index,
             lease_ttl_ms=round(self._state.lease_ttls_s()[1] * 1000),

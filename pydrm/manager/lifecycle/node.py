@@ -41,8 +41,10 @@ from pydrm.core.commands.nodes import Resign
 from pydrm.core.state.records.assignments import AssignmentKey
 from pydrm.core.state.records.events import Delivery
 from pydrm.core.state.records.nodes import Role
-from pydrm.engine import Engine, EngineConfig, Host, Mailbox, Security, TlsFiles
+from pydrm.engine import Engine, EngineConfig, Host, Mailbox, Security, TlsFiles, join_nonce
+from pydrm.engine.runtime.exit_notices import ExitNotices
 from pydrm.errors import ConfigurationError, DrmError, Unavailable
+from pydrm.manager.lifecycle.fast_takeover import exit_notices
 from pydrm.manager.lifecycle.first_token import FirstToken
 from pydrm.manager.lifecycle.handover import Handover
 from pydrm.manager.lifecycle.upgrade_file import UpgradeFile
@@ -91,7 +93,9 @@ class RunningNode:
         """Create the supervisor and the engine, which share a thread, and the agent, which runs on the app's loop."""
         config = self._config
         app = Mailbox(asyncio.get_running_loop())
-        fence = Fence()
+        process = host.new_id()
+        notices = exit_notices(config, kinds, host)
+        fence = Fence(resets_at_exit=notices is not None and not (notices.unsupported or notices.withdrawn))
         watch = DueDeliveries()
         shares = Shares(config.node)
         move_log = MoveLog(config.node)
@@ -109,7 +113,7 @@ class RunningNode:
             kinds=kinds,
             on_failure=self.fail,
             clock=self._clock,
-            new_nonce=host.new_id,
+            new_nonce=host.new_id if notices is None else lambda: join_nonce(process, host.new_id()),
             deliveries=watch,
             shares=shares,
             move_log=move_log,
@@ -126,7 +130,7 @@ class RunningNode:
             wake_app=partial(self._cut_what_is_over, asyncio.get_running_loop()),
         )
         self.engine = Engine(
-            _engine_config(config, host.new_id()),
+            _engine_config(config, process, notices),
             self.supervisor,
             host=host,
             on_failure=lambda error: app.post(self.fail, error),
@@ -420,7 +424,7 @@ def _protect_own_files(config: Config) -> None:
         protect_data_dir(config.data_dir)
 
 
-def _engine_config(config: Config, nonce: str) -> EngineConfig:
+def _engine_config(config: Config, nonce: str, notices: ExitNotices | None) -> EngineConfig:
     return EngineConfig(
         cluster=config.cluster,
         node=config.node,
@@ -433,6 +437,7 @@ def _engine_config(config: Config, nonce: str) -> EngineConfig:
         security=_security(config),
         discover=config.discover,
         voters_wanted=config.voters if config.discover else 0,
+        exit_notices=notices,
     )
 
 

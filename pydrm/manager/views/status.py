@@ -93,6 +93,9 @@ def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: 
             "problem": "; ".join(filter(None, problems)),
         }
     )
+    for row in status["nodes"] if engine.fast_takeover else ():
+        if row["state"] in ("alive", "draining"):
+            row["fast_takeover"] = engine.fast_takeover.get(row["node"], "it is not connected")
     return status
 
 

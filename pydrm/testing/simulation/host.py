@@ -12,6 +12,7 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.engine.runtime.host import Check, LoopThread, RepeatedCalls
 from pydrm.system.dns import Address
 from pydrm.testing.simulation.disk import SimDisk
+from pydrm.testing.simulation.exit_notices import SimKernels, SimNotices
 from pydrm.testing.simulation.network import SimNetwork
 from pydrm.testing.simulation.scheduler import Scheduler, SimLoop
 from pydrm.testing.simulation.third_party import Connection, SimThirdParty
@@ -57,6 +58,7 @@ class SimHost:
         self.died: Callable[[], None] = lambda: None
         self.exits: Callable[[int, str], None] = lambda code, why: None
         self.look_up: Callable[[str], list[str]] = lambda name: []
+        self.kernels: SimKernels | None = None  # set by the cluster
         self._engine_stepped: Callable[[], None] = lambda: None
         self.clock = _Clock(self)
         self.disk = SimDisk(Random(random.random()))
@@ -121,6 +123,8 @@ class SimHost:
         self.disk.mended()
         self.disk.process_gone()
         self._network.host_gone(self.name, silently=power)
+        if self.kernels is not None:
+            self.kernels.process_gone(self.name, silently=power)
         self.died()
         self.scheduler.call_later(0.0, self._unwind(self.app, self.aside))
 
@@ -190,6 +194,10 @@ class SimHost:
 
     async def resolve(self, name: str, port: int) -> list[Address]:
         return [(socket.AF_INET, (ip, port)) for ip in self.look_up(name)]
+
+    def exit_notices(self) -> SimNotices:
+        assert self.kernels is not None, "this host is not part of a simulated cluster"
+        return SimNotices(self.name, self.kernels)
 
     def run_aside(self, main: Callable[[], Coroutine[Any, Any, None]], name: str) -> LoopThread:
         return _SimLoopThread(self.app, self.aside, main)
