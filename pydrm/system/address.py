@@ -59,6 +59,11 @@ def is_wildcard(address: str) -> bool:
     return ip is not None and ip.is_unspecified
 
 
+def is_numeric(address: str) -> bool:
+    """Return whether the host is an IP address and not a name."""
+    return _ip(address.rpartition(":")[0]) is not None
+
+
 def is_loopback(address: str) -> bool:
     """Return whether the host is a loopback address or "localhost", without resolving it."""
     host = split_address(address)[0]

@@ -21,6 +21,9 @@ from pydrm.system.clock import Clock, Random
 
 _HANDOVER_S = 0.15
 
+# From this round-trip time on, the messages of a leader change use up a noticeable part of a lease.
+_FAR_S = 0.02
+
 # How long a leader pauses appends so that another voter can catch up, and how soon it may do so again.
 _CATCH_UP_S = 0.8
 _CATCH_UP_AGAIN_S = 5.0
@@ -136,12 +139,18 @@ class Elections:
         self._stood_in: int | None = None  # the term of the candidacy; None after a voter change
         self._handed_over_at = -math.inf
         self._waits_since = -math.inf
+        self._ordered = ("", 0)  # the target and the term of the last transfer
+        self.round_trip_s = 0.0
         core.election_due_at -= patience_s
 
     @property
     def next_at(self) -> float:
         """When the election timeout expires."""
         return -math.inf if self.wins_alone else self._core.election_due_at
+
+    @property
+    def is_far(self) -> bool:
+        return self.round_trip_s >= _FAR_S
 
     def voters_changed(self) -> None:
         """Discard the votes and pre-votes that were requested under the former list. Call it after `Peers` changed."""
@@ -222,9 +231,12 @@ class Elections:
         leaving no leader for an election timeout (Ongaro, 2014, section 3.10).
         """
         now = self._clock.now()
-        return self._core.is_leader() and (
-            now < self._handed_over_at + _HANDOVER_S or now < self._waits_since + _CATCH_UP_S
-        )
+        return self._core.is_leader() and (now < self._handover_ends_at or now < self._waits_since + _CATCH_UP_S)
+
+    @property
+    def _handover_ends_at(self) -> float:
+        # The target's RequestVote arrives after one round trip, or after two if a packet is lost.
+        return self._handed_over_at + _HANDOVER_S + 2 * self.round_trip_s
 
     def hand_over(self, candidates: Iterable[str], *, waits: bool = False) -> None:
         """
@@ -234,13 +246,27 @@ class Elections:
         again then.
         """
         now = self._clock.now()
-        if now < self._handed_over_at + _HANDOVER_S:
+        if now < self._handover_ends_at:
             return
-        last = self._journal[-1][1]
-        for name in sorted(candidates):
-            if name in self._peers.voters and name != self._name and self._acknowledgements.of(name) == last:
+        for name in sorted(candidates, key=lambda name: (-self._acknowledgements.of(name), name)):
+            if name in self._peers.voters and name != self._name and self._will_have_log(name):
                 self._handed_over_at = now
+                self._ordered = (name, self._core.term)
                 self._core.order_to_stand(name)
                 return
         if waits and now >= self._waits_since + _CATCH_UP_AGAIN_S:
             self._waits_since = now
+
+    def _will_have_log(self, peer: str) -> bool:
+        """
+        Return whether *peer* will have the complete log when a TimeoutNow that is sent now arrives.
+
+        Between distant nodes some entry is nearly always in flight, and pausing until it is acknowledged would delay
+        the renewals. Links deliver in order, so it is enough that all entries were sent to a peer that keeps up. A peer
+        that has ignored a TimeoutNow is not trusted in this way again.
+        """
+        last, acknowledged = self._journal[-1][1], self._acknowledgements.of(peer)
+        if acknowledged == last:
+            return True
+        is_trusted = self.is_far and self._ordered != (peer, self._core.term)
+        return is_trusted and acknowledged >= self._core.commit_index and self._core.next_index(peer) > last

@@ -48,6 +48,7 @@ _ELECTION_TIMEOUT_MIN_S = 0.3
 ELECTION_TIMEOUT_MAX_S = 0.6
 _STICKINESS_S = 0.8 * _ELECTION_TIMEOUT_MIN_S  # less, because voters receive a heartbeat at different times
 QUORUM_TIMEOUT_S = 1.0
+_ROUND_TRIP_MAX_S = QUORUM_TIMEOUT_S / 2  # election timeouts grow no further
 _ANSWER_AGAIN_S = QUORUM_TIMEOUT_S / 5
 _MESSAGE_BYTES_MAX = 1024 * 1024
 ENTRY_BYTES_MAX = 512 * 1024
@@ -283,6 +284,23 @@ class Raft:
         self._core.set_next_index(peer, index + 1)
 
     # --- elections ---------------------------------------------------------------------------------------------------
+
+    @property
+    def is_far(self) -> bool:
+        """Whether the voters are so far apart that each step of a leader change counts."""
+        return self._elections.is_far
+
+    def set_round_trip(self, round_trip_s: float) -> None:
+        """
+        Adapt the election timeouts to the round-trip time between the voters.
+
+        An election needs two round trips. Votes are split if two voters time out within half a round trip, so each
+        voter's range in `StaggeredTimeouts` must be longer than a whole one. Nearby voters keep the default timeouts.
+        """
+        self._elections.round_trip_s = round_trip_s = min(round_trip_s, _ROUND_TRIP_MAX_S)
+        min_s = max(_ELECTION_TIMEOUT_MIN_S, 2 * round_trip_s)
+        spread_s = max(ELECTION_TIMEOUT_MAX_S - _ELECTION_TIMEOUT_MIN_S, 1.25 * round_trip_s * len(self._peers.voters))
+        self._core.set_election_timeouts(min_s, min_s + spread_s)
 
     @property
     def handing_over(self) -> bool:

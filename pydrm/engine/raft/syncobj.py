@@ -135,8 +135,12 @@ class Core:
         self._syncobj._SyncObj__raftElectionDeadline = at
 
     def order_to_stand(self, peer: str) -> None:
-        """On the leader, send TimeoutNow to *peer*, provided that it has the complete log."""
-        self._syncobj.transferLeadership(self._node(peer))
+        """On the leader, send TimeoutNow to *peer*."""
+        self._transport.send(self._node(peer), {"type": "timeout_now", "term": self.term})
+
+    def set_election_timeouts(self, min_s: float, max_s: float) -> None:
+        """Set the range of future election timeouts."""
+        self._syncobj.conf.raftMinTimeout, self._syncobj.conf.raftMaxTimeout = min_s, max_s
 
     # --- peers -------------------------------------------------------------------------------------------------------
 

@@ -1,8 +1,9 @@
-"""Moves the resources of a stopping node to the other nodes."""
+"""Moves the resources and the leadership of a stopping node to the other nodes."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 from collections.abc import Callable, Iterator
 
@@ -28,6 +29,8 @@ _DRAIN_AIM = 0.7
 
 # During a leader election, the quorum briefly appears to be lost.
 MAJORITY_LOST_S = 1.0
+
+_SUCCESSOR_TIMEOUT_S = 3.0
 
 
 class Handover:
@@ -98,6 +101,14 @@ class Handover:
             node.state is NodeState.ALIVE and node.name != self._config.node
             for node in list(self._engine.state.nodes.values())
         )
+
+
+async def wait_for_successor(engine: Engine, clock: Clock) -> None:
+    """If this node leads, wait until another one does. An election timeout could cost the others their leases."""
+    with contextlib.suppress(DrmError, TimeoutError):
+        async with asyncio.timeout(_SUCCESSOR_TIMEOUT_S):
+            while not await engine.give_up_leadership():
+                await clock.sleep(POLL_S)
 
 
 def _too_slow(seconds: float, moved: int, left: int) -> str:
