@@ -202,6 +202,10 @@ class Engine:
             for one in attempts:
                 one.cancel()
 
+    async def give_up_leadership(self) -> bool:
+        """Have another voter lead instead of this stopping node, and return whether it may exit now. Idempotent."""
+        return await self._ask(lambda replica: replica.give_up_leadership())
+
     async def give_up_vote(self) -> bool:
         """Ask the leader to move this identical replica's vote, and return whether it may exit now. Idempotent."""
         return await self._ask(lambda replica: replica.give_up_vote())

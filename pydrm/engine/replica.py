@@ -42,11 +42,13 @@ from pydrm.engine.links.frames import (
     Frame,
     Hello,
     NextIndex,
+    Ping,
     Probe,
     ProbeAnswer,
     RpcChunk,
     StateDigest,
 )
+from pydrm.engine.links.neighbours import Neighbours
 from pydrm.engine.links.rpc import Rpc, RpcRequest
 from pydrm.engine.links.transport import Transport
 from pydrm.engine.membership.divergence import DigestExchange
@@ -145,6 +147,7 @@ class Replica:
             clock=host.clock,
             deliver=asked,
         )
+        self._neighbours = Neighbours(config.node, self._transport)
         self._submitter = Submitter(self.proposals, state)
         self._applier = Applier(state, participant, self.proposals, now=host.clock.now, failed=self._fail)
         self._leader_tracker = LeaderTracker()
@@ -221,6 +224,11 @@ class Replica:
     def removal(self, name: str) -> RemoveVoter:
         """See `Members`."""
         return self._members.removal(name)
+
+    def give_up_leadership(self) -> bool:
+        """See `RaftMember`."""
+        self.wake()
+        return self._member.give_up_leadership()
 
     # --- identical replicas ------------------------------------------------------------------------------------------
 
@@ -306,6 +314,7 @@ class Replica:
             self._fail(self._storage.failure(error))
             return
         self._member.linked(peer, hello)
+        self._neighbours.linked()
         if self._vote_keeper is not None:
             self._vote_keeper.linked(hello)
         self.wake()
@@ -322,6 +331,7 @@ class Replica:
         if self._exit_watch is not None:
             self._exit_watch.unlinked(peer)
         self._follower_latency.forget(peer)
+        self._neighbours.unlinked(peer)
         if self._member.raft is not None:
             self._member.unlinked(peer)
             self._storage.snapshotter.unlinked(peer)
@@ -342,6 +352,10 @@ class Replica:
             return
         raft = self._member.raft
         if raft is None or self._stopped:
+            return
+        if isinstance(frame, Ping):
+            self._neighbours.receive(peer, frame, self._clock.now(), self._members.address)
+            raft.set_round_trip(self._neighbours.round_trip_s)
             return
         if isinstance(frame, RpcChunk):
             self.questions.receive(peer, frame)  # needs no tick
@@ -453,7 +467,11 @@ class Replica:
         self._participant.tick(now, self._leader_tracker.raft_status(raft))
         if self._vote_keeper is not None:
             self._vote_keeper.tick(raft, now)
-        self._member.hand_over_if_unfit(raft, now, quicker=self._quicker_disks(now))
+        if self._neighbours.is_due(now):
+            self._neighbours.tick(now, self._members.voters, self.state.lease_ttls_s()[0])
+            raft.set_round_trip(self._neighbours.round_trip_s)  # `raft` may be new
+        if not self._submitter.delays_transfer(raft):
+            self._member.hand_over_if_unfit(raft, now, quicker=self._quicker_disks(now))
         self._storage.snapshotter.tick(raft, self.state)
         self._send_messages(raft)
         if self._needs_tick(raft, now, has_applied=raft.applied > applied):
@@ -525,7 +543,7 @@ class Replica:
             voters=tuple(self._members.voters),
             elections_won=self._elections_won,
             fast_takeover=self._exit_watch.states(raft.leader if raft else None) if self._exit_watch else {},
-            problem=problem or self._transport.problem or self._storage.problem(now),
+            problem=problem or self._transport.problem or self._storage.problem(now) or self._neighbours.problem,
             missing_voters=self._vote_keeper.missing(raft.leader) if self._vote_keeper and raft else 0,
         )
 

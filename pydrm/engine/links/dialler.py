@@ -52,6 +52,7 @@ class Dialler:
             link: Creates the `Link` for a connection to the named node.
             is_urgent: Returns whether to redial without backoff.
         """
+        self.suggested: Mapping[str, str] = {}  # addresses from other nodes; tried last
         self._node = node
         self._configured = dict(addresses)
         self._stored: dict[str, str] = {}
@@ -125,7 +126,7 @@ class Dialler:
                 backoff_s = _REFUSED_BACKOFF_S
 
     def _candidates(self, name: str) -> list[str]:
-        known = (addresses.get(name) for addresses in (self._noted, self._stored, self._configured))
+        known = (addresses.get(name) for addresses in (self._noted, self._stored, self._configured, self.suggested))
         return list(dict.fromkeys(address for address in known if address))
 
     async def _dial(self, name: str, address: str) -> None:

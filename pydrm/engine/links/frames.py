@@ -69,7 +69,18 @@ class Refusal(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class Ping(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """A keepalive. There is no response."""
+    """
+    A keepalive or, with *sent_at*, a request for a reply; see `neighbours`.
+
+    Attributes:
+        sent_at: The time of the request on the requesting node's clock.
+        address, voters: Only in a reply: the IP address and port of its sender, and of each voter connected to it.
+    """
+
+    sent_at: float | None = None
+    is_reply: bool = False
+    address: str = ""
+    voters: tuple[tuple[str, str], ...] = ()
 
 
 class RequestVote(msgspec.Struct, frozen=True, array_like=True, tag=10):

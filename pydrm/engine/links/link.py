@@ -71,6 +71,7 @@ class Link(asyncio.BufferedProtocol):
         self.channel: Channel | None = None
         self.lasts_until = float("inf")
         self.host = self.address = "?"
+        self.local_host = ""
         self.received_at = 0.0
         self.sent_at = 0.0
         self._owner = owner
@@ -159,6 +160,8 @@ class Link(asyncio.BufferedProtocol):
         peer = transport.get_extra_info("peername")
         if peer:
             self.host, self.address = peer[0], f"{peer[0]}:{peer[1]}"
+        if local := transport.get_extra_info("sockname"):
+            self.local_host = local[0]
         self._owner.link_opened(self)
 
     def get_buffer(self, sizehint: int) -> memoryview:

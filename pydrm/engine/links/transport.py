@@ -173,6 +173,19 @@ class Transport:
             self._dialler.forget_others(addresses)
             self._problems.forget_others(addresses)
 
+    def suggest(self, addresses: Mapping[str, str]) -> None:
+        """Try these *addresses* if an expected node cannot be reached at its usual ones. Replaces earlier ones."""
+        self._dialler.suggested = addresses
+
+    @property
+    def bind(self) -> str:
+        return self._bind
+
+    def local_host(self, peer: str) -> str:
+        """Return this node's IP address on its link to *peer*, or ""."""
+        link = self._links.get(peer)
+        return link.local_host if link is not None else ""
+
     def send(self, peer: str, frame: Frame) -> None:
         """Send *frame* if *peer* is linked. If it cannot be sent the link is closed, so the stream never has gaps."""
         link = self._links.get(peer)
@@ -306,7 +319,7 @@ class Transport:
                 self._received_hello(link, frame)
             case Refusal(reason=reason):
                 self._received_refusal(link, reason)
-            case Ping():
+            case Ping(sent_at=None):
                 pass
             case Probe() if link.hello is None:
                 link.send(self._probed(frame) if self._probed is not None else Refusal("`discover` is not set there"))

@@ -5,7 +5,7 @@ Manages this node's `Raft` instance once the cluster is formed.
     Rule 2.  The state lists the voters. A change takes effect at the end of the tick that applied it; see `raft`.
     Rule 3.  Peers of another cluster are linked, but `Raft` never learns of them.
     Rule 4.  A draining leader transfers leadership once it holds no resources. Until then it has many requests of its
-             own to submit.
+             own to submit. It keeps running until it has heard from its successor.
     Rule 5.  A leader with a slow disk transfers leadership if another voter's disk is fast, because its messages,
              including lease renewals, wait for its disk. Repeated transfers back off exponentially to prevent flapping.
     Rule 6.  A voter is a name and a replica id. Whenever the list changes, by an entry or by a snapshot, the linked
@@ -31,6 +31,7 @@ from pydrm.system.log import event, get_logger
 _log = get_logger("pydrm.engine.seat")
 
 _HAND_OVER_AGAIN_S = 0.25
+_SUCCESSOR_S = 3.0  # how long after a transfer its election may still be in progress
 _SLOW_AGAIN_S_MIN = 60.0
 _SLOW_AGAIN_S_MAX = 3600.0
 
@@ -75,6 +76,7 @@ class RaftMember:
         self._voters_revision = 0
         self._announces = False  # whether the list has yet to be announced
         self._handed_over_at = float("-inf")
+        self._is_leaving = False
         self._leaves_as_slow = False
         self._slow_again_at = float("-inf")
         self._slow_again_s = _SLOW_AGAIN_S_MIN
@@ -166,9 +168,21 @@ class RaftMember:
             return
         self._handed_over_at = now
         others = [name for name in (quicker if self._leaves_as_slow else self._members.voters) if self._may_lead(name)]
-        raft.transfer_leadership(others, waits=self._leaves_as_slow)
+        raft.transfer_leadership(others, waits=self._leaves_as_slow or self._is_leaving)
+
+    def give_up_leadership(self) -> bool:
+        """Transfer leadership from now on, and return whether this node may exit (rule 4). Idempotent."""
+        self._is_leaving = True
+        raft, others = self.raft, self._members.voters.keys() & self._transport.hellos()
+        if raft is None or not any(map(self._may_lead, others)):
+            return True
+        if raft.leader is None:
+            return self._clock.now() >= self._handed_over_at + _SUCCESSOR_S
+        return not raft.is_leader
 
     def _is_drained(self) -> bool:
+        if self._is_leaving:
+            return True
         me = self._state.nodes.get(self._me)
         if me is None or me.state is not NodeState.DRAINING:
             return False

@@ -11,6 +11,8 @@ those that other nodes forward to the leader, are submitted once.
     Rule 4.  A voter change gets its own entry, because `Raft` expects that.
     Rule 5.  While an entry is in flight, the leader briefly collects app requests for the next one. Each entry costs
              every node a tick, a write and several messages, regardless of its size.
+    Rule 6.  Between distant voters a leader change uses up much of each lease. So a new leader does not collect the
+             first renewals, and the old one submits those that it has collected before it transfers leadership.
 """
 
 from __future__ import annotations
@@ -47,6 +49,8 @@ class Submitter:
         self._proposals = proposals
         self._state = state
         self._batches = Batches()
+        self._term = 0
+        self._term_began_at = -math.inf
 
     def add(self, command: Command) -> None:
         """Submit a command of the participant, without retries or a result."""
@@ -66,6 +70,10 @@ class Submitter:
         """Whether requests are waiting for room in the log or for their batch to fill."""
         return self._batches.waits
 
+    def delays_transfer(self, raft: Raft) -> bool:
+        """Return whether a leadership transfer should wait for the next entry (rule 6)."""
+        return raft.is_far and self._batches.has_renewals
+
     def submit(self, raft: Raft, now: float) -> None:
         """
         Submit the entries that are due. Call it before each tick.
@@ -74,10 +82,14 @@ class Submitter:
         """
         if raft.leader is None or raft.handing_over:
             return
+        if raft.term != self._term:
+            self._term, self._term_began_at = raft.term, now
         self._batches.add(self._proposals.due(now))
         if self._batches.next_at > now and not self._batches.waits:
             return
         ttl_s, nodes = self._state.lease_ttls_s()[0], sum(node.lives for node in self._state.nodes.values())
+        if raft.is_far and now - self._term_began_at < ttl_s / 4:
+            ttl_s = 0.0  # rule 6
         for entry in self._batches.due(now, leads=raft.is_leader, backlog=raft.backlog, lease_ttl_s=ttl_s, nodes=nodes):
             raft.submit(entry)
 
@@ -104,6 +116,11 @@ class Batches:
     def waits(self) -> bool:
         """Whether there are requests other than renewals."""
         return bool(self._urgent or self._requests)
+
+    @property
+    def has_renewals(self) -> bool:
+        """Whether renewals are being collected."""
+        return bool(self._renewals)
 
     def add_urgent(self, request: bytes) -> None:
         """Add a request that a node's lease depends on."""

@@ -46,7 +46,7 @@ from pydrm.engine.runtime.exit_notices import ExitNotices
 from pydrm.errors import ConfigurationError, DrmError, Unavailable
 from pydrm.manager.lifecycle.fast_takeover import exit_notices
 from pydrm.manager.lifecycle.first_token import FirstToken
-from pydrm.manager.lifecycle.handover import Handover
+from pydrm.manager.lifecycle.handover import Handover, wait_for_successor
 from pydrm.manager.lifecycle.upgrade_file import UpgradeFile
 from pydrm.manager.lifecycle.vote_handover import VoteHandover
 from pydrm.manager.views.quorum import Quorum, missing_votes
@@ -212,13 +212,24 @@ class RunningNode:
     def has_joined(self) -> bool:
         return self._joined.done() and self._joined.exception() is None
 
-    @property
-    def lacks_vote(self) -> bool:
-        """Whether this new identical replica is about to get a missing vote. A rollout must wait for that."""
+    def delays_rollout(self) -> str:
+        """
+        Return why the next voter must not stop yet although this node has joined, or "".
+
+        Once it has returned "" it always does, so that a later outage takes no replica out of a load balancer.
+        """
+        if self._was_ready:
+            return ""
         status = self.engine.status()
-        could_take = not status.votes and self._config.role == "voter" and status.missing_voters > 0
-        self._was_ready = self._was_ready or not could_take
-        return not self._was_ready
+        if not status.votes and self._config.role == "voter" and status.missing_voters > 0:
+            return "the cluster lacks a voter, and this replica has not become one yet"
+        # A voter without a lease does not count: pods must be able to start while one is down.
+        nodes = (self.engine.state.nodes.get(name) for name in status.voters if name not in (self.name, *status.linked))
+        unlinked = [node.name for node in nodes if node is not None and node.lives]
+        if status.votes and unlinked:
+            return f"this voter is not connected to {', '.join(unlinked)} yet"
+        self._was_ready = True
+        return ""
 
     async def stop(self) -> None:
         """Leave the cluster and wait until the node has stopped. Errors are raised by `wait_closed`, not here."""
@@ -313,6 +324,10 @@ class RunningNode:
                 node = self._config.node
                 logger.log(level, "waiting to join: %s", self.waits_for, extra=event("node.joining", node=node))
                 level = logging.INFO
+        while self.has_joined and (why := self.delays_rollout()):
+            logger.log(level, "not ready: %s", why, extra=event("node.joining", node=self.name))
+            level = logging.INFO
+            await self._clock.sleep(PROGRESS_S)
         if self._config.role == "voter" and self._config.peers:
             await self._warn_of_missing_vote()
 
@@ -347,6 +362,8 @@ class RunningNode:
     async def _leave(self) -> None:
         if not self.is_identical or self.failure is not None:
             await self._give_up_resources()
+            if self.failure is None:
+                await wait_for_successor(self.engine, self._clock)
             return
         vote = VoteHandover(self.name, self.engine, self._clock, self._config.drain_timeout)
         await vote.begin()
@@ -385,6 +402,8 @@ class RunningNode:
         self.agent.joined(incarnation)
         self.describing.look()
         self._compare_settings()
+        if not self.is_identical:
+            self.delays_rollout()  # the first probe may come much later
         if not self._joined.done():
             self._joined.set_result(None)
 

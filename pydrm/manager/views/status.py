@@ -119,7 +119,7 @@ def _unready(node: RunningNode | None, process_stops: bool) -> str:
         return "the node is stopping or has stopped"
     if not node.has_joined:
         return f"the node is joining: {node.waits_for}"
-    return "the cluster lacks a voter, and this replica has not become one yet" if node.lacks_vote else ""
+    return node.delays_rollout()
 
 
 def unmet_constraints(state: State) -> str:
