@@ -27,7 +27,6 @@ from pydrm.core.state.records.checkpoints import Checkpoint, Watermark
 from pydrm.core.state.records.definitions import Record
 from pydrm.core.state.records.events import Cleanup, Delivery, Event, Overflow, Published
 from pydrm.core.state.records.nodes import Cordon, Node
-from pydrm.core.state.records.requirements import requirements_of
 from pydrm.core.state.records.traits import Traits
 from pydrm.core.state.state import State
 from pydrm.core.tables.table import Digestible, Table
@@ -86,7 +85,7 @@ def _load_assignments(state: State, assignments: Sequence[Assignment]) -> None:
         numbers += len(holders) + (assignment.ticket > 0)
         if not state.assignments.load(assignment.key, assignment):
             raise ValueError(f"the assignment {assignment.key} occurs twice")
-        index.update(None, assignment, requirements_of(record.definition))
+        index.update(None, assignment, state.requirements(record.definition))
     if index.numbers_count != numbers:
         raise ValueError("a token or ticket occurs twice")
 

@@ -10,6 +10,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from pydrm.agent.handles.kind import Kind, Kinds
+from pydrm.core.state.records.traits import REQUEST_HOOK
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.websocket.connect_hook import ConnectHooks
@@ -31,6 +32,7 @@ class BuiltIn:
     Attributes:
         counts: Counters of undelivered messages, shared by all kinds.
         connect_hooks: The registered `on_connect` hooks for websockets.
+        request_hooks: The registered `on_request` hooks for polls and webhooks.
 
     Raises:
         ConfigurationError: The library of *websocket_transport* is not installed.
@@ -39,6 +41,7 @@ class BuiltIn:
     def __init__(self, callbacks: Callbacks, *, clock: Clock, random: Random, websocket_transport: Transport) -> None:
         self.counts = Counts(now=clock.now)
         self.connect_hooks = ConnectHooks()
+        self.request_hooks = ConnectHooks("on_request")
         self._callbacks = callbacks
         self._clock = clock
         self._random = random
@@ -54,6 +57,10 @@ class BuiltIn:
         kinds.offer("redis_stream", self._redis_stream)
         kinds.offer("webhook", lambda: self.webhook)
 
+    def hook_names(self) -> list[str]:
+        """Return the names of all hooks, as a node reports them to the cluster."""
+        return [*self.connect_hooks, *(REQUEST_HOOK + name for name in self.request_hooks)]
+
     def reset_counts(self) -> None:
         """Reset all counters."""
         self.counts.reset()
@@ -62,7 +69,7 @@ class BuiltIn:
     def webhook(self) -> WebhookKind:
         from pydrm.handlers.webhook.kind import WebhookKind
 
-        return WebhookKind(self._clock, self._random)
+        return WebhookKind(self._clock, self._random, self.request_hooks)
 
     def _websocket(self) -> Kind:
         from pydrm.handlers.websocket.kind import WebsocketKind
@@ -79,7 +86,9 @@ class BuiltIn:
     def _http_poll(self) -> Kind:
         from pydrm.handlers.http_poll.kind import HttpPollKind
 
-        return HttpPollKind(self._callbacks, clock=self._clock, random=self._random, counts=self.counts)
+        return HttpPollKind(
+            self._callbacks, clock=self._clock, random=self._random, counts=self.counts, hooks=self.request_hooks
+        )
 
     def _redis_pubsub(self) -> Kind:
         from pydrm.handlers.redis.pubsub import RedisPubsubKind

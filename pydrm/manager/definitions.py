@@ -20,6 +20,7 @@ from pydrm.engine import definition_of
 from pydrm.errors import ConfigurationError, InvalidResource
 from pydrm.handlers.built_in import BUILT_IN
 from pydrm.handlers.fields.reader import COMMON_FIELDS
+from pydrm.handlers.fields.table import FieldTable
 from pydrm.handlers.fields.template import names_in
 from pydrm.kinds.described import typed_like
 from pydrm.system.log import event, get_logger
@@ -84,7 +85,7 @@ class DefinitionBuilder:
             raise InvalidResource(message, resource=resource.id, field="kind")
         check_size(resource.id, resource.fields)
         interfaces = self._kinds.interfaces(resource.kind)
-        _reject_typos(resource, interfaces.fields)
+        _reject_typos(resource, interfaces.fields, getattr(kind, "table", None))
         resource = _validated(resource, kind)
         if (state := self._state()) is not None:
             self._check_id(resource, state)
@@ -198,8 +199,12 @@ def _seconds(text: str) -> float | str:
     return text if seconds is None else seconds
 
 
-def _reject_typos(resource: Resource, known: frozenset[str]) -> None:
+def _reject_typos(resource: Resource, known: frozenset[str], table: object) -> None:
+    # A newer field of a built-in kind is no typo, although it may resemble an older one.
+    newer = table.lenient if isinstance(table, FieldTable) else ()
     for name in resource.fields:
+        if name in newer:
+            continue
         suggestion = _suggestion(name, known) if known else ""
         if suggestion:
             message = f"is unknown to {resource.kind}; did you mean {suggestion!r}? Rename it if it is for templates"

@@ -81,6 +81,7 @@ class Hold:
         "node",
         "probe",
         "refresher",
+        "rejected",
         "resource",
         "running_call",
         "stays",
@@ -113,6 +114,8 @@ class Hold:
         self.refresher: Callable[[bool], Awaitable[Refreshed]] | None = None
         # Internal. Whether `ready` was called before any response from the third party.
         self.untested = False
+        # Internal. Whether the third party rejected the latest credentials that a hook supplied.
+        self.rejected = False
         # Internal. The state of the message callbacks.
         self.running_call = RunningCall()
         self._lease = lease

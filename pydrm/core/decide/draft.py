@@ -22,7 +22,7 @@ from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Hold
 from pydrm.core.state.records.checkpoints import Checkpoint
 from pydrm.core.state.records.definitions import Record
 from pydrm.core.state.records.nodes import Incarnation
-from pydrm.core.state.records.requirements import Requirements, requirements_of
+from pydrm.core.state.records.requirements import Requirements
 from pydrm.core.state.state import State
 
 
@@ -71,7 +71,7 @@ class Draft:
         """Return the requirements that a node must meet to hold *resource*, which must be defined."""
         record = self.record(resource)
         assert record is not None
-        return requirements_of(record.definition)
+        return self._state.requirements(record.definition)
 
     def checkpoint(self, key: AssignmentKey) -> Checkpoint | None:
         return self._checkpoints[key] if key in self._checkpoints else self._state.checkpoints.get(key)

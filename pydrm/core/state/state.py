@@ -11,6 +11,8 @@ from collections.abc import Iterator, Sequence
 from hashlib import blake2b
 from typing import Any
 
+from msgspec.structs import replace
+
 from pydrm.core.state.changes import (
     Answered,
     AssignmentChanged,
@@ -68,6 +70,8 @@ from pydrm.core.tables.queue import Queue
 from pydrm.core.tables.table import Table
 
 AUDIT_ENTRIES_MAX = 1000
+
+_REQUEST_HOOKS_SINCE = 3
 
 
 class State:
@@ -172,7 +176,16 @@ class State:
         return clocks[len(clocks) // 2] if clocks else 0
 
     def set_settings(self, settings: Settings | None) -> None:
+        counted = self._counts_request_hooks
         self.settings = settings
+        if self._counts_request_hooks and not counted:
+            # This scan runs once in the life of a cluster.
+            for record in self.records.values():
+                if b"on_request" in record.definition.fields:
+                    needs = requirements_of(record.definition)
+                    if needs.request_hook:
+                        assignment = self.assignments[record.definition.id, 0]
+                        self.index.reindex(assignment, replace(needs, request_hook=""), needs)
         self.history.is_kept = settings is not None and settings.protocol >= HISTORY_SINCE
 
     def lease_ttls_s(self) -> tuple[float, float]:
@@ -239,11 +252,21 @@ class State:
         """Return the requirements that a node must meet to hold *resource*, which must exist."""
         record = self.records.get(resource)
         assert record is not None
-        return requirements_of(record.definition)
+        return self.requirements(record.definition)
+
+    def requirements(self, definition: Definition) -> Requirements:
+        """Return the requirements of *definition* under the active protocol."""
+        needs = requirements_of(definition)
+        # Older nodes index without the hook, and the index determines the order of moves.
+        return replace(needs, request_hook="") if needs.request_hook and not self._counts_request_hooks else needs
+
+    @property
+    def _counts_request_hooks(self) -> bool:
+        return self.settings is not None and self.settings.protocol >= _REQUEST_HOOKS_SINCE
 
     def reindex(self, before: Definition, definition: Definition) -> None:
         """Update the index for a resource whose definition changed. For `evolve`."""
-        old, new = requirements_of(before), requirements_of(definition)
+        old, new = self.requirements(before), self.requirements(definition)
         if old != new:
             self.index.reindex(self.assignments[definition.id, 0], old, new)
 

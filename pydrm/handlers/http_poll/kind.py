@@ -23,9 +23,11 @@ from pydrm.handlers.fields.rate_limit_key import held_back_as
 from pydrm.handlers.fields.reader import FieldReader, callback_name, read_held
 from pydrm.handlers.fields.route import Route, route_fields
 from pydrm.handlers.fields.secrets import Secrets
+from pydrm.handlers.http.request_hook import HookedClient, RequestHook, check_hook, hook_warnings
 from pydrm.handlers.http_poll.circuit_breakers import CircuitBreakers
 from pydrm.handlers.http_poll.plan import FIELDS, MAY_HOLD_SECRETS, PollPlan
 from pydrm.handlers.http_poll.poller import Poller
+from pydrm.handlers.websocket.connect_hook import ConnectHooks
 from pydrm.system.clock import Clock, Random
 
 if TYPE_CHECKING:
@@ -41,6 +43,7 @@ class HttpPollKind:
 
     Attributes:
         counts: The responses that did not reach a callback.
+        hooks: The registered `on_request` hooks.
     """
 
     # The handler only uses guarded connections.
@@ -49,7 +52,16 @@ class HttpPollKind:
     table = FIELDS
     fields = FIELDS.strict
 
-    def __init__(self, callbacks: Callbacks, *, clock: Clock, random: Random, counts: Counts | None = None) -> None:
+    def __init__(
+        self,
+        callbacks: Callbacks,
+        *,
+        clock: Clock,
+        random: Random,
+        counts: Counts | None = None,
+        hooks: ConnectHooks | None = None,
+    ) -> None:
+        self.hooks = ConnectHooks("on_request") if hooks is None else hooks
         self.counts = counts or Counts()
         self._circuits = CircuitBreakers()
         self._callbacks = callbacks
@@ -61,11 +73,12 @@ class HttpPollKind:
     def validate(self, resource: Resource) -> None:
         read = FieldReader.of(resource, may_hold_secrets=MAY_HOLD_SECRETS)
         PollPlan.of(read)
+        check_hook(resource, self.hooks)
         for name in ("on_change", "on_response", "next_request"):
             read.field(name, callback_name(self._callbacks))
 
     def remark_on(self, resource: Resource) -> str:
-        return FIELDS.warning(resource)
+        return FIELDS.warning(resource, *hook_warnings(resource, self.hooks))
 
     def group(self, resource: Resource) -> str:
         """Return the host of the URL, or "" if the host is a template and may differ between resources."""
@@ -83,11 +96,12 @@ class HttpPollKind:
             await self._poll(plan, hold, route)
 
     async def _poll(self, plan: PollPlan, hold: Hold, route: Route) -> None:
+        hook = RequestHook.of(hold, self.hooks)
         async with self._shared_client(route) as client:
             await Poller(
                 plan,
                 hold,
-                client,
+                client if hook is None else HookedClient(client, hook),
                 self._circuits,
                 self._callbacks,
                 clock=self._clock,

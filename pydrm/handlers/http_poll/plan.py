@@ -27,6 +27,7 @@ from pydrm.handlers.fields.reader import (
 from pydrm.handlers.fields.route import LENIENT_ROUTE
 from pydrm.handlers.fields.table import FieldTable, lenient, strict
 from pydrm.handlers.fields.template import render, render_json
+from pydrm.handlers.http.request_hook import ON_REQUEST
 from pydrm.handlers.http.retry_after import RETRY_AFTER_S_MAX
 
 METHODS = ("GET", "HEAD", "POST")
@@ -79,6 +80,7 @@ class PollPlan:
     def of(cls, read: FieldReader) -> PollPlan:
         """Read all fields. Raises InvalidResource if one is invalid."""
         values = FIELDS.read(read)
+        del values["on_request"]
         address, parts = values.pop("url")
         if parts.username is not None or parts.password is not None:
             raise read.wrong("url", "must not contain a username or password; use an Authorization header")
@@ -130,5 +132,6 @@ FIELDS = FieldTable(
     next_request=strict(callback_name()),
     max_pages=strict(whole_number(PAGES_MAX, 1, 100_000), "pages_max"),
     max_fresh=lenient(duration(None, INTERVAL_MOST_S, allow_zero=True), "fresh_max_s"),
+    on_request=ON_REQUEST,
     **LENIENT_ROUTE,
 )

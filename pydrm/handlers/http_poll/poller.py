@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from pydrm.agent.handles.hold import Hold
-from pydrm.errors import Fenced, Temporary
+from pydrm.errors import Fenced, HandlerError, Temporary
 from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, Callbacks, call, drop_if_fenced, with_policy_of
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.decoding import decoded
@@ -49,6 +49,7 @@ from pydrm.system.log import event, get_logger
 
 if TYPE_CHECKING:
     from pydrm.handlers.http.client import HttpClient
+    from pydrm.handlers.http.request_hook import HookedClient
 
 
 logger = get_logger(__name__)
@@ -80,7 +81,7 @@ class Poller:
         self,
         plan: PollPlan,
         hold: Hold,
-        client: HttpClient,
+        client: HttpClient | HookedClient,
         circuits: CircuitBreakers,
         callbacks: Callbacks,
         *,
@@ -262,6 +263,10 @@ class Poller:
                 self._circuits.failed(self._host, self._clock.now(), str(error))
             failure = self._failed(str(error)) if error.by_proxy is None else self._refused(error.by_proxy, str(error))
             raise failure from error
+        except HandlerError as error:
+            # The hook failed. The poll is due again after the backoff, not after a whole interval.
+            self._failed(str(error))
+            raise
         except BodyTooLong as error:
             self._circuits.succeeded(self._host, plan.url)
             raise self._failed(str(error)) from error

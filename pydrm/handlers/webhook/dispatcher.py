@@ -32,12 +32,13 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.core.commands.ledger import Verdict
 from pydrm.core.decide.ledger import UNKNOWN
 from pydrm.core.state.records.events import DeliveryState, Event
-from pydrm.errors import Fenced
+from pydrm.errors import Fenced, HandlerError, Permanent, Temporary
 from pydrm.handlers.fields.route import DIRECT, Route
+from pydrm.handlers.http.request_hook import OutgoingRequest, RequestHook
 from pydrm.handlers.http.retry_after import OVERLOADED, requested_delay_s
 from pydrm.handlers.webhook.poster import NotSent, OutcomeUnknown, Post, Poster, Reply
 from pydrm.handlers.webhook.schedule import delay_s
-from pydrm.handlers.webhook.subscription import WebhookSubscription, signature
+from pydrm.handlers.webhook.subscription import WebhookSubscription, is_reserved, key_of, signature
 from pydrm.system.clock import Clock, Random
 
 LEAVE_TIMEOUT_S = 1.0
@@ -81,7 +82,7 @@ class _Outcome:
         failed: Whether the receiver counts as failing.
         hold_back_s: The cooldown that the receiver requested; 0 if it gave no duration, None if it requested none.
         spares_others: Whether the cooldown may apply to this URL only.
-        gone: Whether the receiver responded with 410 Gone.
+        gone: Whether the receiver responded with 410 Gone, or the hook raised Permanent.
     """
 
     verdict: Verdict
@@ -107,7 +108,9 @@ class Dispatcher:
         room: asyncio.Semaphore,
         clock: Clock,
         random: Random,
+        hook: RequestHook | None = None,
     ) -> None:
+        self._hook = hook
         self._hold = hold
         self._subscription = subscription
         self._envelope = envelope
@@ -305,26 +308,22 @@ class Dispatcher:
 
     async def _post(self, event: Event, tries: int) -> _Outcome:
         """Send attempt number *tries* of *event*. Raises Fenced if the hold ended before it was sent."""
-        timestamp = int(self._clock.wall())
-        headers = {
-            **self._envelope.headers,
-            "Content-Type": event.content_type,
-            "webhook-id": event.id,
-            "webhook-timestamp": str(timestamp),
-            "webhook-signature": signature(self._envelope.keys, event.id, timestamp, event.payload),
-        }
-        once = self._subscription.once
-        post = Post(
-            self._subscription.url,
-            headers,
-            event.payload,
-            timeout_s=self._subscription.timeout_s,
-            allowed=self._subscription.allowed,
-            fresh=once,
-            route=self._envelope.route,
-        )
+        subscription, envelope, once = self._subscription, self._envelope, self._subscription.once
         try:
-            reply = await self._poster.post(self._hold, post)
+            if self._hook is None:
+                reply = await self._send(event, subscription.url, envelope.headers, envelope.keys)
+            else:
+                reply = await self._hook.send(
+                    subscription.url,
+                    envelope.headers,
+                    lambda request: self._send(event, request.url, request.headers, _keys_of(request, envelope)),
+                    timeout_s=subscription.timeout_s,
+                    may_repeat=not once,
+                )
+        except Permanent as error:
+            return _Outcome(Verdict.AGAIN, f"not sent: {error}", failed=True, gone=True)
+        except HandlerError as error:
+            return self._again(tries, f"not sent: {error}")
         except NotSent as error:
             if not self._hold.valid:
                 raise Fenced(str(error)) from error
@@ -342,6 +341,29 @@ class Dispatcher:
         return self._with_cooldown(
             _Outcome(Verdict.DEAD, reason, failed=True) if once else self._again(tries, reason), reply
         )
+
+    async def _send(self, event: Event, url: str, headers: Mapping[str, str], keys: tuple[bytes, ...]) -> Reply:
+        """Sign *event* with *keys* and post it."""
+        timestamp = int(self._clock.wall())
+        signed = {
+            **headers,
+            "User-Agent": "pydrm",
+            "pydrm-token": str(self._hold.token),
+            "Content-Type": event.content_type,
+            "webhook-id": event.id,
+            "webhook-timestamp": str(timestamp),
+            "webhook-signature": signature(keys, event.id, timestamp, event.payload),
+        }
+        post = Post(
+            url,
+            signed,
+            event.payload,
+            timeout_s=self._subscription.timeout_s,
+            allowed=self._subscription.allowed,
+            fresh=self._subscription.once,
+            route=self._envelope.route,
+        )
+        return await self._poster.post(self._hold, post)
 
     def _with_cooldown(self, outcome: _Outcome, refusal: Reply) -> _Outcome:
         """Return *outcome* with the cooldown that the response *refusal* requests, if any."""
@@ -404,3 +426,18 @@ class Dispatcher:
             await self._access.pause(f"disabled: {why}")
         else:
             self._hold.note_checkpoint({"failing_s": round(failing_s, 1)})
+
+
+def _keys_of(request: OutgoingRequest, envelope: Envelope) -> tuple[bytes, ...]:
+    """Check what a hook has set in *request*, and return the signing keys. Raises Temporary if a value is invalid."""
+    if name := next(filter(is_reserved, request.headers), ""):
+        raise Temporary(f"on_request set the header {name}, which pydrm sets itself")
+    if request.secret is None and envelope.keys:
+        return envelope.keys
+    secrets = request.secret if isinstance(request.secret, (list, tuple)) else [request.secret]
+    if not secrets or not all(isinstance(secret, str) for secret in secrets):
+        raise Temporary("on_request must set request.secret to a signing key, or to a list of keys")
+    try:
+        return tuple(key_of(str(secret)) for secret in secrets)
+    except ValueError as error:
+        raise Temporary(f"the secret that on_request set {error}") from None

@@ -13,13 +13,15 @@ from collections.abc import Callable
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.resource import Resource
-from pydrm.errors import Permanent
+from pydrm.errors import Elsewhere, Permanent
 from pydrm.handlers.fields.rate_limit_key import held_back_as
 from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.fields.route import Route, route_fields
+from pydrm.handlers.http.request_hook import RequestHook, check_hook, hook_warnings
 from pydrm.handlers.webhook.dispatcher import Dispatcher, Envelope
 from pydrm.handlers.webhook.poster import Poster
 from pydrm.handlers.webhook.subscription import FIELDS, WebhookSubscription, key_of, read_secret
+from pydrm.handlers.websocket.connect_hook import ConnectHooks
 from pydrm.system.clock import Clock, Random
 
 # The maximum number of concurrent requests per node, across all subscriptions.
@@ -39,7 +41,8 @@ class WebhookKind:
     table = FIELDS
     fields = FIELDS.strict
 
-    def __init__(self, clock: Clock, random: Random) -> None:
+    def __init__(self, clock: Clock, random: Random, hooks: ConnectHooks | None = None) -> None:
+        self.hooks = ConnectHooks("on_request") if hooks is None else hooks
         self._clock = clock
         self._random = random
         self._make_poster: Callable[[], Poster] | None = None
@@ -53,9 +56,10 @@ class WebhookKind:
 
     def validate(self, resource: Resource) -> None:
         WebhookSubscription.of(FieldReader(resource))
+        check_hook(resource, self.hooks)
 
     def remark_on(self, resource: Resource) -> str:
-        return FIELDS.warning(resource)
+        return FIELDS.warning(resource, *hook_warnings(resource, self.hooks))
 
     def topics(self, resource: Resource) -> tuple[str, ...]:
         """Return the topic patterns that *resource* subscribes to."""
@@ -66,6 +70,9 @@ class WebhookKind:
 
     async def run(self, hold: Hold) -> None:
         subscription = WebhookSubscription.of(FieldReader(hold.resource))
+        hook = RequestHook.of(hold, self.hooks)
+        if hook is None and not subscription.secrets:
+            raise Elsewhere(self.hooks.missing(str(hold.resource["on_request"])))
         if not self._runs:
             self._slots = asyncio.Semaphore(POSTS_MAX)
         self._runs += 1
@@ -74,7 +81,15 @@ class WebhookKind:
             envelope = await _envelope(hold, subscription)
             poster = await self._shared_poster()
             await Dispatcher(
-                hold, subscription, envelope, access, poster, room=self._slots, clock=self._clock, random=self._random
+                hold,
+                subscription,
+                envelope,
+                access,
+                poster,
+                room=self._slots,
+                clock=self._clock,
+                random=self._random,
+                hook=hook,
             ).work()
         finally:
             access.close()
@@ -107,4 +122,4 @@ async def _envelope(hold: Hold, subscription: WebhookSubscription) -> Envelope:
         if not value.isprintable() or not value.isascii():
             raise Permanent(f"the value of the header {name} is not printable ASCII")
     route = await Route.held(hold, route_fields(hold.resource))
-    return Envelope(tuple(keys), {**headers, "User-Agent": "pydrm", "pydrm-token": str(hold.token)}, route)
+    return Envelope(tuple(keys), headers, route)

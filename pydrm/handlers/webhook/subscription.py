@@ -31,6 +31,7 @@ from pydrm.handlers.fields.reader import (
 from pydrm.handlers.fields.route import LENIENT_ROUTE
 from pydrm.handlers.fields.secrets import SecretMissing, fetch_reference, is_reference
 from pydrm.handlers.fields.table import FieldTable, strict
+from pydrm.handlers.http.request_hook import ON_REQUEST
 from pydrm.handlers.webhook.address_guard import Network, address_problem, network_of
 
 PATTERNS_MAX = 32
@@ -80,7 +81,7 @@ class WebhookSubscription:
         several, one, delivery = values.pop("secrets"), values.pop("secret"), values.pop("delivery")
         if several and one:
             raise read.wrong("secrets", "cannot be combined with secret; use only one of them")
-        if not several and not one:
+        if not values.pop("on_request") and not several and not one:
             raise read.wrong("secret", "is missing")
         host = str(urlsplit(values["url"]).hostname)
         # Only an IP address can be checked now. A hostname is checked when connecting, after it is resolved.
@@ -163,11 +164,16 @@ def _networks(value: Json, values: Values) -> tuple[Network, ...]:
         raise InvalidField(str(error)) from None
 
 
+def is_reserved(header: str) -> bool:
+    """Return whether pydrm or the HTTP client sets *header*."""
+    return header.lower() in _RESERVED_HEADERS or header.lower().startswith("webhook-")
+
+
 def _headers(value: Json, values: Values) -> dict[str, str]:
     """Accept any headers except reserved ones. Secret references are left unresolved."""
     given = plain_headers(value, values)
     for name in given:
-        if name.lower() in _RESERVED_HEADERS or name.lower().startswith("webhook-"):
+        if is_reserved(name):
             raise InvalidField(f"{name} cannot be set by a subscription")
     return given
 
@@ -183,6 +189,7 @@ FIELDS = FieldTable(
     timeout=strict(seconds(15.0, most=120.0), "timeout_s"),
     disable_after=strict(seconds(5 * 86_400.0, most=30 * 86_400.0), "disable_after_s"),
     headers=strict(_headers),
+    on_request=ON_REQUEST,
     **LENIENT_ROUTE,
 )
 

@@ -1,5 +1,6 @@
 """
 `ConnectHooks`: the registry of the application's `on_connect` hooks. `HookRun` runs a hook around a connection.
+Both also serve the `on_request` hooks of polls and webhooks; see `http.request_hook`.
 
     @drm.on_connect("account")
     async def account(connect):
@@ -52,12 +53,18 @@ class Connect:
         headers: The request headers.
         subscribe: The first messages to send: a string, bytes, an object (sent as JSON), or a list of them.
         hold: The hold for which the connection is made.
+        max_age: Seconds after which this connection is replaced, minus up to 10% jitter; initially as in the
+            definition. Set it to the remaining lifetime of the access token.
+        rejected: Whether the server rejected the previous credentials, or closed the connection because they expired.
+            If so, refresh a cached access token.
     """
 
     url: str = attrs.field(repr=False)
     headers: dict[str, str] = attrs.field(repr=False)
     subscribe: Any = attrs.field(repr=False)
     hold: Hold = attrs.field(repr=False)
+    max_age: float | None = None
+    rejected: bool = False
 
     @property
     def resource(self) -> Resource:
@@ -79,16 +86,22 @@ class _Hook(msgspec.Struct, frozen=True):
         encloses: Whether it is the latter.
     """
 
-    function: Callable[[Connect], Any]
+    function: Callable[[Any], Any]
     encloses: bool
     file: str
 
 
 class ConnectHooks:
-    def __init__(self) -> None:
+    """
+    Args:
+        field: The field that names these hooks. Only `on_connect` hooks may be generators.
+    """
+
+    def __init__(self, field: str = "on_connect") -> None:
+        self._field = field
         self._hooks: dict[str, _Hook] = {}
 
-    def register(self, name: str, hook: ConnectHook) -> None:
+    def register(self, name: str, hook: Callable[[Any], object]) -> None:
         """
         Register *hook* as *name*.
 
@@ -96,16 +109,16 @@ class ConnectHooks:
             ConfigurationError: *hook* is neither an async function nor an async generator, or *name* is taken.
         """
         if not isinstance(name, str) or not name:
-            raise ConfigurationError(f"must be a non-empty name, not {name!r}", field="on_connect")
+            raise ConfigurationError(f"must be a non-empty name, not {name!r}", field=self._field)
         # Unwrap a generator that is already decorated as a context manager, as lifespan functions are.
         plain: Any = getattr(hook, "__wrapped__", hook)
-        encloses = inspect.isasyncgenfunction(plain)
+        may_enclose = self._field == "on_connect"
+        encloses = may_enclose and inspect.isasyncgenfunction(plain)
         if not encloses and not inspect.iscoroutinefunction(hook):
-            raise ConfigurationError(
-                f"{name!r} must be an async function, or an async generator with one yield", field="on_connect"
-            )
+            generator = ", or an async generator with one yield" if may_enclose else ""
+            raise ConfigurationError(f"{name!r} must be an async function{generator}", field=self._field)
         if name in self._hooks:
-            raise ConfigurationError(f"{name!r} is already registered", field="on_connect")
+            raise ConfigurationError(f"{name!r} is already registered", field=self._field)
         file = getattr(getattr(plain, "__code__", None), "co_filename", "")
         self._hooks[name] = _Hook(asynccontextmanager(plain) if encloses else hook, encloses, file)
 
@@ -120,8 +133,12 @@ class ConnectHooks:
             return None
         hook = self._hooks.get(name)
         if hook is None:
-            raise Elsewhere(f"no on_connect {name!r} is registered on node {hold.node!r}")
-        return HookRun(name, hook, hold)
+            raise Elsewhere(f"no {self._field} {name!r} is registered on node {hold.node!r}")
+        return HookRun(f"{self._field} {name!r}", hook, hold)
+
+    def missing(self, name: str) -> str:
+        """Return the message for a resource that names the unregistered hook *name*."""
+        return f"no {self._field} {name!r} is registered on this node (registered: {', '.join(self) or 'none'})"
 
     def __contains__(self, name: object) -> bool:
         return name in self._hooks
@@ -138,8 +155,8 @@ class HookRun:
     only the connection is affected.
     """
 
-    def __init__(self, name: str, hook: _Hook, hold: Hold) -> None:
-        self._name = name
+    def __init__(self, label: str, hook: _Hook, hold: Hold) -> None:
+        self._label = label
         self._hook = hook
         self._hold = hold
         self._entered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -148,7 +165,7 @@ class HookRun:
         self._failure = ""
         self._cut: Callable[[str], None] | None = None
 
-    async def enter(self, connect: Connect, timeout_s: float) -> None:
+    async def enter(self, connect: object, timeout_s: float) -> None:
         """
         Run the hook; if it is a generator, run it up to its `yield`.
 
@@ -171,7 +188,7 @@ class HookRun:
             raise
         except Exception as error:  # noqa: BLE001 (application code may raise anything)
             if isinstance(error, TimeoutError) and limit.expired():
-                raise Temporary(f"on_connect {self._name!r} timed out after {timeout_s:g} s") from None
+                raise Temporary(f"{self._label} timed out after {timeout_s:g} s") from None
             raise Temporary(self._failed(error)) from None
         finally:
             self._hold.call_ends()
@@ -208,7 +225,7 @@ class HookRun:
         if cancelled is not None:
             raise cancelled
 
-    async def _enclose(self, connect: Connect) -> None:
+    async def _enclose(self, connect: object) -> None:
         manager: AbstractAsyncContextManager[None] = self._hook.function(connect)
         async with manager:
             self._entered.set_result(None)
@@ -229,8 +246,8 @@ class HookRun:
         elif self._over.is_set():
             # Omit the exception message, which may contain secrets from the hook.
             logger.warning(
-                "on_connect %r failed when the connection was closed: %s%s",
-                self._name,
+                "%s failed when the connection was closed: %s%s",
+                self._label,
                 type(error).__name__,
                 self._place(error),
                 extra=event("callback.failed", log_fields(self._hold)),
@@ -239,7 +256,7 @@ class HookRun:
     def _failed(self, error: BaseException) -> str:
         while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
             error = error.exceptions[0]
-        return f"on_connect {self._name!r} failed: {type(error).__name__}: {message_of(error)}{self._place(error)}"
+        return f"{self._label} failed: {type(error).__name__}: {message_of(error)}{self._place(error)}"
 
     def _place(self, error: BaseException | None) -> str:
         """Return where in the hook's file *error* was raised. It replaces a traceback, which cannot be redacted."""

@@ -5,6 +5,7 @@ Decides when to retry after a connection was lost or rejected.
     rate limit with a delay     RateLimited: retry after the delay, plus up to 10% jitter.
     rate limit without a delay  RateLimited: the agent chooses the delay. This covers 429, 503, close code 1013, and
                                 any close code with a reason such as "too many requests".
+    expired credentials         Not a failure: reconnect. See `is_expiry`.
     any other, even 401 to 404  Temporary: retry with backoff.
 
 `retry_after` defines which headers and statuses indicate a rate limit.
@@ -19,6 +20,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from http import HTTPStatus
 
 from websockets.datastructures import Headers
 from websockets.exceptions import ConnectionClosed, InvalidStatus
@@ -35,6 +37,15 @@ SPREAD = 0.1
 _RATE_LIMITED = re.compile(
     r"too many (requests|connections|attempts)|rate.?limit|try again later|overloaded", re.IGNORECASE
 )
+
+
+# Servers close with these codes when they no longer accept the credentials: policy violation, unauthorized, and the
+# range for private use.
+_UNAUTHORIZED_CODES = frozenset({CloseCode.POLICY_VIOLATION, 3000, *range(4000, 5000)})
+
+# A connection that is closed sooner was rejected: with a reason that says "expired", and with only such a code.
+EXPIRED_AFTER_S = 0.5
+UNAUTHORIZED_AFTER_S = 5.0
 
 
 class RateLimited(Temporary):
@@ -67,6 +78,26 @@ def refusal(error: Exception, *, open_timeout_s: float, clock: Clock, random: Ra
             return Temporary(str(error) or f"not open within {open_timeout_s:g} s")
         case _:
             return Temporary(f"cannot connect: {error}")
+
+
+def is_unauthorized(error: Exception) -> bool:
+    """Return whether the server may have rejected the credentials, in the handshake or with a close code."""
+    if isinstance(error, ConnectionClosed):
+        return error.rcvd is not None and error.rcvd_then_sent is not False and error.rcvd.code in _UNAUTHORIZED_CODES
+    return isinstance(error, InvalidStatus) and error.response.status_code == HTTPStatus.UNAUTHORIZED
+
+
+def is_expiry(error: Exception, open_s: float, *, refreshes: bool) -> bool:
+    """
+    Return whether the server closed a connection that worked for *open_s* seconds because its credentials expired.
+
+    A close code alone counts only if a hook *refreshes* the credentials.
+    """
+    if not isinstance(error, ConnectionClosed) or error.rcvd is None:
+        return False
+    if "expired" in error.rcvd.reason.lower():
+        return open_s >= EXPIRED_AFTER_S
+    return refreshes and is_unauthorized(error) and open_s >= UNAUTHORIZED_AFTER_S
 
 
 def _refused(error: InvalidStatus, clock: Clock, random: Random) -> HandlerError:

@@ -6,7 +6,7 @@ from functools import cached_property
 
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.placement.isolation import protected_voters, suspected
-from pydrm.core.state.records.requirements import Requirements, requirements_of
+from pydrm.core.state.records.requirements import Requirements
 from pydrm.core.state.state import State
 from pydrm.core.suspects import listed
 
@@ -28,7 +28,7 @@ class Unassigned:
             return ""
         if resource in self._suspects:
             return self._suspects[resource]
-        needs = requirements_of(record.definition)
+        needs = self._state.requirements(record.definition)
         if needs not in self._known:
             self._known[needs] = self._why(needs)
         return self._known[needs]

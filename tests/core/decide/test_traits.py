@@ -482,3 +482,20 @@ def test_companions_are_counted_once_however_many_nodes_there_are(monkeypatch: p
         times.append(len(counted))
 
     assert times[0] == times[1]
+
+
+@pytest.mark.parametrize("kind", ["http_poll", "webhook"])
+def test_a_node_without_the_request_hook_loses_its_resources_once_protocol_3_is_active(kind: str):
+    built = house(3, protocol=2)
+    describe(built, "a", "b", kinds=(kind,), hooks=("on_request:customer",))
+    describe(built, "c", kinds=(kind,), hooks=("customer",))
+    add(built, *numbered(6), kind=kind, on_request="customer")
+    built.settle()
+    assert built.loads() == {"a": 2, "b": 2, "c": 2}
+
+    built.do(RaiseProtocol(3))
+    built.do(Place())
+    built.settle()
+
+    assert built.loads() == {"a": 3, "b": 3, "c": 0}
+    assert through_bytes(built.state).index.settled.keys() == built.state.index.settled.keys()

@@ -13,7 +13,7 @@ from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.placement.loads import Loads
 from pydrm.core.decide.placement.rebalance import loads_of, may_leave, next_holders
 from pydrm.core.state.records.assignments import Assignment, Phase
-from pydrm.core.state.records.requirements import Requirements, requirements_of
+from pydrm.core.state.records.requirements import Requirements
 from pydrm.core.state.state import State
 
 _NAMED = 10
@@ -38,7 +38,7 @@ def departure(state: State, node: str) -> list[StopPlan]:
     held = _held(state, node)
     # Another thread may remove resources concurrently; those are skipped.
     records = [(one.resource, state.records.get(one.resource)) for one in held]
-    needs = {resource: requirements_of(record.definition) for resource, record in records if record is not None}
+    needs = {resource: state.requirements(record.definition) for resource, record in records if record is not None}
     candidates = Candidates(state, needs.__getitem__)
     candidates.nodes.pop(node, None)
     loads = Loads(loads_of(state, candidates), candidates.capacities)
@@ -80,7 +80,7 @@ class Blockers:
         record = self._state.records.get(assignment.resource)
         if record is None:
             return "it has just been removed"
-        needs = self._needs[assignment.resource] = requirements_of(record.definition)
+        needs = self._needs[assignment.resource] = self._state.requirements(record.definition)
         alike = (needs, tuple([holder.node for holder in assignment.excluded]))
         if alike not in self._known:
             whys = (f"{name}: {self._candidates.why_not(assignment, name)}" for name in self._others[:_NAMED])

@@ -29,6 +29,7 @@ class Requirements(msgspec.Struct, frozen=True, gc=False, order=True, cache_hash
         labels: (label, value), sorted.
         apart: The anti-affinity group, or "". Its members are placed on different nodes if possible; this is a
             preference, not a constraint.
+        request_hook: The `on_request` hook, or "". Since protocol 3.
     """
 
     kind: str
@@ -36,6 +37,7 @@ class Requirements(msgspec.Struct, frozen=True, gc=False, order=True, cache_hash
     hooks: tuple[str, ...] = ()
     labels: tuple[tuple[str, str], ...] = ()
     apart: str = ""
+    request_hook: str = ""
 
 
 class _Fields(msgspec.Struct, frozen=True, gc=False):
@@ -53,7 +55,11 @@ class _Websocket(_OnMessage, frozen=True, gc=False):
     on_connect: Any = None
 
 
-class _HttpPoll(_Fields, frozen=True, gc=False):
+class _OnRequest(_Fields, frozen=True, gc=False):
+    on_request: Any = None
+
+
+class _HttpPoll(_OnRequest, frozen=True, gc=False):
     on_change: Any = None
     on_response: Any = None
 
@@ -62,6 +68,7 @@ _read = msgspec.msgpack.Decoder(_Fields).decode
 _READERS = {
     "websocket": msgspec.msgpack.Decoder(_Websocket).decode,
     "http_poll": msgspec.msgpack.Decoder(_HttpPoll).decode,
+    "webhook": msgspec.msgpack.Decoder(_OnRequest).decode,
     "redis_pubsub": msgspec.msgpack.Decoder(_OnMessage).decode,
     "redis_stream": msgspec.msgpack.Decoder(_OnMessage).decode,
 }
@@ -103,10 +110,12 @@ def labels_of(value: object) -> tuple[tuple[str, str], ...] | None:
 def _made(kind: str, fields: _Fields) -> Requirements:
     callbacks = [getattr(fields, name, None) for name in ("on_message", "on_change", "on_response")]
     hook = getattr(fields, "on_connect", None)
+    request_hook = getattr(fields, "on_request", None)
     return Requirements(
         kind,
         tuple(sorted({name for name in callbacks if isinstance(name, str) and name})),
         (hook,) if isinstance(hook, str) and hook else (),
         labels_of(fields.requires) or (),
         fields.apart if isinstance(fields.apart, str) else "",
+        request_hook if isinstance(request_hook, str) else "",
     )

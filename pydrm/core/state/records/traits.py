@@ -11,6 +11,9 @@ from pydrm.core.tables.table import Table
 # The default capacity.
 CAPACITY_ONE = 1000
 
+# The prefix of the `on_request` hooks in `Traits.hooks`. To older nodes they are just names that no resource uses.
+REQUEST_HOOK = "on_request:"
+
 
 class Traits(msgspec.Struct, frozen=True, gc=False, array_like=True, omit_defaults=True):
     """
@@ -18,7 +21,7 @@ class Traits(msgspec.Struct, frozen=True, gc=False, array_like=True, omit_defaul
 
     Attributes:
         incarnation: The incarnation that reported them. Later ones inherit the traits until they report their own.
-        kinds, callbacks, hooks: The names registered by its application, sorted. Hooks are the `on_connect` hooks.
+        kinds, callbacks, hooks: The names registered by its application, sorted. For hooks, see `REQUEST_HOOK`.
         labels: (label, value), sorted.
         capacity: Its share of the load in proportion to other nodes, in thousandths.
         config: A digest of its configured resources if it has `apply_on_deploy`, or else "". Since protocol 3.
@@ -43,6 +46,8 @@ class Traits(msgspec.Struct, frozen=True, gc=False, array_like=True, omit_defaul
         for name in needs.hooks:
             if name not in self.hooks:
                 return f"no on_connect {name!r}"
+        if needs.request_hook and REQUEST_HOOK + needs.request_hook not in self.hooks:
+            return f"no on_request {needs.request_hook!r}"
         labels = dict(self.labels)
         for label, value in needs.labels:
             if labels.get(label) != value:
@@ -62,13 +67,24 @@ class TraitsTable(Table[str, Traits]):
         was_older: Whether protocol 1 nodes may have run, for which `requires` was an ordinary field. If so, labels are
             ignored until some node has one; otherwise the upgrade would take resources from their holders.
         counts_labels: Whether label requirements are enforced, according to that rule.
+        counts_request_hooks: Whether any node has an `on_request` hook. If none has, the application may be using that
+            field for its own data.
         are_alike: Whether all nodes in the table can hold the same resources.
         capacities_differ: Whether any node has a non-default capacity.
         zones: The label "zone" of each node that has one.
         revision: Incremented with each change.
     """
 
-    __slots__ = ("_lacking", "_was_older", "are_alike", "capacities_differ", "counts_labels", "revision", "zones")
+    __slots__ = (
+        "_lacking",
+        "_was_older",
+        "are_alike",
+        "capacities_differ",
+        "counts_labels",
+        "counts_request_hooks",
+        "revision",
+        "zones",
+    )
 
     def __init__(self) -> None:
         super().__init__()
@@ -99,6 +115,8 @@ class TraitsTable(Table[str, Traits]):
         traits = self.get(name)
         if traits is None:
             return ""
+        if needs.request_hook and not self.counts_request_hooks:
+            needs = replace(needs, request_hook="")
         return traits.lacks(needs if self.counts_labels else replace(needs, labels=()))
 
     def put(self, key: str, record: Traits) -> Traits | None:
@@ -115,6 +133,7 @@ class TraitsTable(Table[str, Traits]):
     def _follow(self) -> None:
         self.revision += 1
         self.counts_labels = not self._was_older or any(each.labels for each in self.values())
+        self.counts_request_hooks = any(name.startswith(REQUEST_HOOK) for each in self.values() for name in each.hooks)
         self.are_alike = len({(each.kinds, each.callbacks, each.hooks, each.labels) for each in self.values()}) < 2
         self.zones = {each.node: zone for each in self.values() if (zone := dict(each.labels).get("zone"))}
         self.capacities_differ = any(each.capacity != CAPACITY_ONE for each in self.values())

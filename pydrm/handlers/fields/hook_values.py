@@ -1,0 +1,122 @@
+"""
+Validates the values that an `on_connect` or `on_request` hook sets, and redacts them from errors.
+
+A hook sets literal credentials, with no reference to show instead. So every part of its values is redacted, because a
+server may echo one in its close reason.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from urllib.parse import unquote, urlsplit
+
+import attrs
+
+from pydrm.errors import Temporary
+from pydrm.handlers.fields.reader import InvalidField, plain_headers
+from pydrm.handlers.fields.secrets import Secrets
+from pydrm.text.redaction import REDACTED_CHARACTERS_MAX, redact
+
+# Shorter strings, such as "1", would match too much unrelated text.
+_HIDDEN_CHARACTERS_MIN = 4
+_HIDDEN_DIGITS_MIN = 6
+
+# Keys that describe the purpose of a message. Their values are never credentials, and help to explain a rejection.
+_PURPOSES = frozenset({"op", "type", "event", "method", "action", "cmd", "command", "channel", "channels"})
+
+# Matches a URL query in an error message. HTTP clients show the requested URL, including its signature.
+_QUERY = re.compile(r"(https?://[^\s?'\"]*)(\?[^\s'\"]+)?")
+
+
+def checked_headers(value: object, field: str) -> dict[str, str]:
+    """Return the headers that the hook of *field* set. Raises Temporary if they are invalid."""
+    if isinstance(value, Mapping):
+        value = {str(name): str(line) if isinstance(line, (int, float)) else line for name, line in value.items()}
+    try:
+        return plain_headers(value, {})  # type: ignore[arg-type]  # it checks any value
+    except InvalidField as error:
+        raise Temporary(f"{field} set invalid headers: {error}") from None
+
+
+@attrs.frozen(repr=False, kw_only=True)
+class HookSecrets(Secrets):
+    """
+    The secrets of a definition, plus the values that a hook sets for one connection or request.
+
+    Attributes:
+        field: The field that names the hook.
+        current: Returns the current URL and other values, so that they are redacted even if the hook fails partway.
+        known: The values from the definition, which are either public or already redacted.
+    """
+
+    field: str
+    current: Callable[[], tuple[object, object]]
+    known: frozenset[str | bytes]
+
+    @classmethod
+    def of(
+        cls, secrets: Secrets, field: str, current: Callable[[], tuple[str, object]], known: Iterable[str | bytes]
+    ) -> HookSecrets:
+        """Call this before the hook runs."""
+        url = current()[0]
+        return cls(
+            values=secrets.values, field=field, current=current, known=frozenset((url, *_url_texts(url), *known))
+        )
+
+    def redact(self, text: str, most: int = REDACTED_CHARACTERS_MAX) -> str:
+        """Redact the secrets and all values set by the hook from *text*."""
+        text = _QUERY.sub(lambda url: f"{url[1]}?..." if url[2] else url[0], super().redact(text))
+        hidden = {
+            value: f"{{{self.field}}}"
+            for value in {*self._texts()} - self.known
+            if len(value) >= _HIDDEN_CHARACTERS_MIN
+        }
+        # Fragments of a JSON message would include its public parts. Its strings are values of their own.
+        messages = {value: hidden.pop(value) for value in [*hidden] if value.startswith(("{", "["))}
+        return redact(redact(text, messages, parts=False), hidden, most=most)
+
+    def _texts(self) -> Iterator[str]:
+        url, others = self.current()
+        if isinstance(url, str):
+            yield url
+            yield from _url_texts(url)
+        yield from _json_texts(others)
+
+
+def _url_texts(url: str) -> Iterator[str]:
+    """Yield the parts of *url* that may be secret, both verbatim and percent-decoded."""
+    try:
+        parts = urlsplit(url)
+    except ValueError:
+        return
+    login = parts.netloc.rpartition("@")[0].split(":")
+    for text in (*parts.path.split("/"), *re.split("[&=]", parts.query), *login, parts.query):
+        yield text
+        yield unquote(text)
+
+
+def _json_texts(value: object, name: object = None) -> Iterator[str]:
+    """Yield the strings and numbers in *value*, excluding object keys."""
+    if isinstance(value, Mapping):
+        for member, item in value.items():
+            yield from _json_texts(item, member)
+    elif isinstance(value, (list, tuple)):
+        for item in value:
+            yield from _json_texts(item, name)
+    elif isinstance(value, (str, bytes)):
+        if name not in _PURPOSES:
+            yield from _text_parts(value if isinstance(value, str) else value.decode(errors="replace"))
+    elif isinstance(value, (int, float)) and len(str(value)) >= _HIDDEN_DIGITS_MIN:
+        yield str(value)
+
+
+def _text_parts(text: str) -> Iterator[str]:
+    """Yield *text* and its parts: it may be JSON, or words such as "Bearer" and a token."""
+    yield text
+    try:
+        inner = json.loads(text) if text[:1] in ("{", "[") else None
+    except (ValueError, RecursionError):
+        inner = None
+    yield from _json_texts(inner) if inner is not None else text.split()

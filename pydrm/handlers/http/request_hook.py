@@ -1,0 +1,202 @@
+"""
+`RequestHook`: runs an `on_request` hook, which supplies the credentials of each request of a poll or a webhook.
+
+    Rule 1.  The calls for one resource never overlap, so concurrent deliveries refresh an access token only once.
+    Rule 2.  The first 401 is not a failure. The hook is called with `rejected` set, and the request is sent again.
+    Rule 3.  An application without any such hook may predate them and use the field for its own data. It is ignored.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Protocol, TypeVar
+from urllib.parse import urlsplit
+
+import attrs
+
+from pydrm.agent.handles.hold import Hold
+from pydrm.core.state.records.resource import Resource
+from pydrm.errors import InvalidResource, Temporary
+from pydrm.handlers.fields.hook_values import HookSecrets, checked_headers
+from pydrm.handlers.fields.reader import FieldReader, callback_name
+from pydrm.handlers.fields.secrets import Secrets
+from pydrm.handlers.fields.table import Field, FieldTable
+from pydrm.handlers.websocket.connect_hook import ConnectHooks
+
+if TYPE_CHECKING:
+    from pydrm.handlers.http.client import HttpClient
+    from pydrm.handlers.http.response import HttpResponse
+
+ON_REQUEST = Field(callback_name())
+_FIELDS = FieldTable(on_request=ON_REQUEST)
+
+
+@attrs.define
+class OutgoingRequest:
+    """
+    A request that a poll or a webhook is about to send. An `on_request` hook may change it.
+
+    Values set by a hook are not replicated, and pydrm never shows them in logs, details or errors.
+
+    Attributes:
+        url: The URL. A hook may change its path and its query.
+        headers: The request headers, initially those of the definition.
+        hold: The hold for which the request is sent.
+        secret: For a webhook: the signing key (`whsec_...`), or a list of keys. None uses those of the definition.
+        rejected: Whether the previous request got 401 Unauthorized. If so, refresh a cached access token.
+    """
+
+    url: str = attrs.field(repr=False)
+    headers: dict[str, str] = attrs.field(repr=False)
+    hold: Hold = attrs.field(repr=False)
+    secret: str | Sequence[str] | None = attrs.field(default=None, repr=False)
+    rejected: bool = False
+
+    @property
+    def resource(self) -> Resource:
+        """The definition of the resource."""
+        return self.hold.resource
+
+    @property
+    def token(self) -> int:
+        """The fencing token under which the request is sent."""
+        return self.hold.token
+
+
+class _Response(Protocol):
+    @property
+    def status(self) -> int: ...
+
+
+R = TypeVar("R", bound=_Response)
+
+
+def check_hook(resource: Resource, hooks: ConnectHooks) -> None:
+    """Raise InvalidResource if *resource* names a hook that this application lacks, although it has others."""
+    if [*hooks] and (problem := hook_warnings(resource, hooks)):
+        raise InvalidResource(problem[0], resource=resource.id, field="on_request")
+
+
+def hook_warnings(resource: Resource, hooks: ConnectHooks) -> list[str]:
+    """Return a warning if *resource* names a hook that isn't registered."""
+    name = _name(resource)
+    return [hooks.missing(name)] if name and name not in hooks else []
+
+
+def _name(resource: Resource) -> str:
+    return str(_FIELDS.read(FieldReader(resource))["on_request"]) if "on_request" in resource.fields else ""
+
+
+class RequestHook:
+    """The hook of one resource, for one run of its handler."""
+
+    def __init__(self, hooks: ConnectHooks, name: str, hold: Hold) -> None:
+        self._hooks = hooks
+        self._name = name
+        self._hold = hold
+        self._lock = asyncio.Lock()
+        self._refreshes = 0
+
+    @classmethod
+    def of(cls, hold: Hold, hooks: ConnectHooks) -> RequestHook | None:
+        """Return the hook that the resource names, or None. Raises Elsewhere if this node only has other hooks."""
+        name = _name(hold.resource) if [*hooks] else ""
+        return cls(hooks, name, hold) if hooks.enclosing(hold, name) is not None else None
+
+    async def send(
+        self,
+        url: str,
+        headers: Mapping[str, str],
+        send: Callable[[OutgoingRequest], Awaitable[R]],
+        *,
+        timeout_s: float,
+        may_repeat: bool = True,
+    ) -> R:
+        """
+        Call the hook, pass the resulting request to *send*, and return the response.
+
+        Raises:
+            HandlerError: The hook failed, took longer than *timeout_s*, or set an invalid value.
+        """
+        while True:
+            request = OutgoingRequest(url, dict(headers), self._hold)
+            secrets = _secrets_of(request)
+            try:
+                rejected, refreshes = await self._prepare(request, timeout_s)
+                response = await send(request)
+            except Exception as error:
+                # Hooks and HTTP clients quote URLs and credentials in their messages.
+                error.args = (secrets.redact(str(error)),)
+                error.__cause__ = error.__context__ = None
+                raise
+            if response.status != HTTPStatus.UNAUTHORIZED:
+                return response
+            if refreshes == self._refreshes:
+                self._hold.rejected = True
+            if rejected or not may_repeat or self._hold.held_back:
+                return response
+            may_repeat = False
+            await self._hold.may_request()
+
+    async def _prepare(self, request: OutgoingRequest, timeout_s: float) -> tuple[bool, int]:
+        """Run the hook. Return whether it was asked to refresh the credentials, and how often it has been."""
+        url = request.url
+        async with self._lock:
+            rejected = request.rejected = self._hold.rejected
+            run = self._hooks.enclosing(self._hold, self._name)
+            assert run is not None
+            await run.enter(request, timeout_s)
+            if rejected:
+                self._hold.rejected = False
+                self._refreshes += 1
+        request.headers = checked_headers(request.headers, "on_request")
+        if request.url != url and not _same_origin(request.url, url):
+            raise Temporary("on_request set an invalid URL: it may only change the path and the query")
+        return rejected, self._refreshes
+
+
+class HookedClient:
+    """An `HttpClient` for one resource that runs its hook before each request."""
+
+    def __init__(self, client: HttpClient, hook: RequestHook) -> None:
+        self.route = client.route
+        self._client = client
+        self._hook = hook
+
+    async def send(
+        self,
+        hold: Hold,
+        method: str,
+        url: str,
+        headers: Mapping[str, str],
+        body: bytes | None,
+        *,
+        timeout_s: float,
+        bytes_max: int,
+    ) -> HttpResponse:
+        """See `HttpClient.send` and `RequestHook.send`."""
+
+        async def send(request: OutgoingRequest) -> HttpResponse:
+            if hold.held_back:  # a cooldown began while the hook ran
+                await hold.may_request()
+            return await self._client.send(
+                hold, method, request.url, request.headers, body, timeout_s=timeout_s, bytes_max=bytes_max
+            )
+
+        return await self._hook.send(url, headers, send, timeout_s=timeout_s)
+
+
+def _secrets_of(request: OutgoingRequest) -> Secrets:
+    return HookSecrets.of(
+        Secrets(), "on_request", lambda: (request.url, [request.headers, request.secret]), request.headers.values()
+    )
+
+
+def _same_origin(new: object, url: str) -> bool:
+    """Return whether *new* is a URL at the same server, to which cooldowns and address checks already apply."""
+    try:
+        return isinstance(new, str) and new.isprintable() and " " not in new and urlsplit(new)[:2] == urlsplit(url)[:2]
+    except ValueError:
+        return False
