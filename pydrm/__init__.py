@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from pydrm.agent.handles.message import Message
     from pydrm.client.client import Client
     from pydrm.core.state.records.resource import Resource
+    from pydrm.handlers.http.request_hook import OutgoingRequest
     from pydrm.handlers.http_poll.response import Response
     from pydrm.handlers.redis.pubsub import ChannelMessage
     from pydrm.handlers.redis.stream import Entry
@@ -103,6 +104,7 @@ __all__ = [
     "MessageCounts",
     "NodeRow",
     "Outdated",
+    "OutgoingRequest",
     "Permanent",
     "Plan",
     "ProtocolRow",
@@ -151,6 +153,7 @@ _HOMES = {
     "Message": "pydrm.agent.handles.message",
     "MessageCounts": "pydrm.results",
     "NodeRow": "pydrm.results",
+    "OutgoingRequest": "pydrm.handlers.http.request_hook",
     "Plan": "pydrm.results",
     "ProtocolRow": "pydrm.results",
     "Publication": "pydrm.results",

@@ -21,6 +21,7 @@ class HttpPoll(DescribedResource):
         on_change: The name of the callback for changed content.
         on_response: The name of the callback for every usable response, including 304, for which `data` is None.
         next_request: The name of the callback that chooses the next request: see "Pages and cursors".
+        on_request: The name of the hook that supplies the credentials of each request.
         decode: "bytes", "text" or "json": the form of `data`. Default: "bytes".
         jitter: The maximum random delay added to each poll, in seconds; at most `interval`. Default: 0.
         timeout: Timeout for a whole request, in seconds. Default: 30.
@@ -50,6 +51,7 @@ class HttpPoll(DescribedResource):
         on_change: str | None = None,
         on_response: str | None = None,
         next_request: str | None = None,
+        on_request: str | None = None,
         decode: Literal["bytes", "text", "json"] | None = None,
         jitter: float | None = None,
         timeout: float | None = None,

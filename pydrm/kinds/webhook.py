@@ -15,7 +15,8 @@ class Webhook(DescribedResource):
     Args:
         url: An `http://` or `https://` URL, without a username or password.
         topics: A pattern, or a list of up to 32.
-        secret: A key as `whsec_` and base64 (24 to 64 bytes), or a reference to one. This or `secrets` is needed.
+        secret: A key as `whsec_` and base64 (24 to 64 bytes), or a reference to one. This, `secrets` or
+            `on_request` is needed.
         secrets: A list of up to 8 keys; requests are signed with each.
         delivery: "at_least_once" or "at_most_once". Default: "at_least_once".
         ordered: Deliver events sequentially, in publication order. An event waiting for a retry delays later ones; a
@@ -24,6 +25,7 @@ class Webhook(DescribedResource):
         disable_after: Seconds of continuous failure before the webhook is paused; up to 30 days. Default: 5 days.
         allow: Non-public networks that may be connected to, such as "10.1.0.0/16". Default: none.
         headers: Additional headers. A value may be a secret reference.
+        on_request: The name of the hook that supplies the credentials of each request.
         tls_ca: A PEM file of the CAs to trust instead of the system's; an absolute path on the holder.
         tls_cert, tls_key: The PEM files of a client certificate and its key; absolute paths on the holder.
         proxy: A proxy URL template, or "env" to use the proxy environment variables. Default: none.
@@ -47,6 +49,7 @@ class Webhook(DescribedResource):
         disable_after: float | None = None,
         allow: Sequence[str] | None = None,
         headers: Mapping[str, str] | None = None,
+        on_request: str | None = None,
         tls_ca: str | None = None,
         tls_cert: str | None = None,
         tls_key: str | None = None,

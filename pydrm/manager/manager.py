@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from pathlib import Path
@@ -66,6 +66,7 @@ from pydrm.system.incremental_free import free_in_parts
 
 if TYPE_CHECKING:
     from pydrm.admin.local_server import LocalServer
+    from pydrm.handlers.http.request_hook import OutgoingRequest
     from pydrm.handlers.websocket.connect_hook import ConnectHook
     from pydrm.manager.lifecycle.admin_port import AdminPort
     from pydrm.manager.web.remote_node import RemoteNode
@@ -87,6 +88,7 @@ _WATCH_POLL_S = 0.25
 C = TypeVar("C", bound=Callback)
 H = TypeVar("H", bound=Callable[..., Any])
 A = TypeVar("A", bound=HoldHook)
+Q = TypeVar("Q", bound="Callable[[OutgoingRequest], Awaitable[object]]")
 K = TypeVar("K", bound="ConnectHook")
 P = TypeVar("P", bound="Callable[[], Plugin]")
 
@@ -307,6 +309,31 @@ class ResourceManager:
 
         def register(hook: K) -> K:
             self._built_in.connect_hooks.register(name, hook)
+            return hook
+
+        return register
+
+    @overload
+    def on_request(self, name: str) -> Callable[[Q], Q]: ...
+    @overload
+    def on_request(self, name: Q) -> Q: ...
+    def on_request(self, name: Any) -> Any:
+        """
+        Register an async function as the hook for polls and webhooks whose `on_request` field is *name*.
+
+        The hook receives an `OutgoingRequest` before each request, and may set its headers and a webhook's signing
+        secret. This keeps per-customer credentials out of the replicated state.
+
+        Use it as a decorator; *name* defaults to the function's name. Only nodes with the hook hold such resources.
+
+        Raises:
+            ConfigurationError: The function is not a coroutine function, or *name* is already registered.
+        """
+        if callable(name):
+            return self.on_request(_own_name(name))(name)
+
+        def register(hook: Q) -> Q:
+            self._built_in.request_hooks.register(name, hook)
             return hook
 
         return register
@@ -1114,7 +1141,7 @@ class ResourceManager:
         return Abilities(
             kinds=lambda: {*self._kinds, *installed_names()},
             callbacks=lambda: self._callbacks,
-            hooks=lambda: self._built_in.connect_hooks,
+            hooks=self._built_in.hook_names,
             labels=self._config.labels,
             capacity=self._config.capacity,
             config=digest_of(self._config),

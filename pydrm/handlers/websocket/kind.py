@@ -27,8 +27,8 @@ from pydrm.handlers.fields.secrets import Secrets
 from pydrm.handlers.net.tls import TlsContexts
 from pydrm.handlers.websocket.connect_hook import ConnectHooks
 from pydrm.handlers.websocket.endpoint import FIELDS, MAY_HOLD_SECRETS, Endpoint
-from pydrm.handlers.websocket.hook_overrides import HookSecrets, apply_overrides, connect_of
-from pydrm.handlers.websocket.retry_policy import RateLimited, refusal
+from pydrm.handlers.websocket.hook_overrides import apply_overrides, connect_of, secrets_of
+from pydrm.handlers.websocket.retry_policy import RateLimited, is_expiry, is_unauthorized, refusal
 from pydrm.handlers.websocket.session import Session, leave
 from pydrm.handlers.websocket.transports.choice import Transport, connect_by
 from pydrm.handlers.websocket.transports.connection import WebsocketConnection
@@ -87,16 +87,13 @@ class WebsocketKind:
         FieldReader(resource).field("on_message", callback_name(self._callbacks))
         # An application without any hooks may predate them and use this name for a free field, so accept it.
         if hook and hook not in self.hooks and [*self.hooks]:
-            raise InvalidResource(self._missing(hook), resource=resource.id, field="on_connect")
+            raise InvalidResource(self.hooks.missing(hook), resource=resource.id, field="on_connect")
 
     def remark_on(self, resource: Resource) -> str:
         hook = FIELDS.read(FieldReader(resource), ["on_connect"])["on_connect"]
         if hook and hook not in self.hooks:
-            return FIELDS.warning(resource, f"{self._missing(hook)}, so another node has to hold the resource")
+            return FIELDS.warning(resource, f"{self.hooks.missing(hook)}, so another node has to hold the resource")
         return FIELDS.warning(resource)
-
-    def _missing(self, hook: str) -> str:
-        return f"no on_connect {hook!r} is registered on this node (registered: {', '.join(self.hooks) or 'none'})"
 
     def group(self, resource: Resource) -> str:
         """Return the host of the URL, or "" if the host is a template and may differ between resources."""
@@ -116,10 +113,11 @@ class WebsocketKind:
         hook = self.hooks.enclosing(hold, endpoint.options.on_connect)
         connection: WebsocketConnection | None = None
         session: Session | None = None
+        opened_at: float | None = None
         try:
             if hook is not None:
                 connect = connect_of(endpoint, hold)
-                secrets = HookSecrets.of(secrets, connect, endpoint)
+                secrets = secrets_of(secrets, connect, endpoint)
                 with secrets.redacted():
                     await hook.enter(connect, endpoint.options.open_timeout_s)
                     endpoint = apply_overrides(endpoint, connect)
@@ -137,9 +135,12 @@ class WebsocketKind:
             hold.on_send(session.send)
             hold.connected(session)
             hold.ready()
+            hold.rejected, opened_at = False, asyncio.get_running_loop().time()
             await session.receive(self._age_s(endpoint))
         except (OSError, ValueError, WebSocketException) as error:
             failure = self._failure(error, hold, session, endpoint, secrets)
+            if type(failure) is Temporary and not (session is not None and session.broken):
+                failure = _unless_expired(failure, error, hold, opened_at, refreshes=hook is not None)
         finally:
             hold.on_send(None)
             hold.connected(None)
@@ -195,3 +196,15 @@ class WebsocketKind:
             if secrets.values or checkpoint is not None:
                 raise Temporary(f"a template is invalid with its current values: {error}") from None
             raise
+
+
+def _unless_expired(
+    failure: Temporary, error: Exception, hold: Hold, opened_at: float | None, *, refreshes: bool
+) -> HandlerError:
+    """Return a Reconnect instead of *failure* if the credentials have merely expired. A hook *refreshes* them."""
+    open_s = asyncio.get_running_loop().time() - opened_at if opened_at is not None else 0.0
+    expired, unauthorized = is_expiry(error, open_s, refreshes=refreshes), is_unauthorized(error)
+    # A handshake is repeated once. If fresh credentials are rejected too, that is a failure.
+    is_routine = expired or (refreshes and unauthorized and opened_at is None and not hold.rejected)
+    hold.rejected = hold.rejected or expired or unauthorized
+    return Reconnect(f"the credentials have expired ({failure})") if is_routine else failure
