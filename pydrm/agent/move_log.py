@@ -30,6 +30,7 @@ _NAMED = 3
 
 _WHY_LOST = {
     "failover": "whose lease expired",
+    "exit": "whose process exited",
     "restart": "which restarted",
     "stop": "which is stopping",
     "drain": "which is being drained",
@@ -178,9 +179,9 @@ class MoveTracker:
         """Return the longest time that any resource has currently been without a holder. Thread-safe."""
         return now - min(list(self._unheld.values()), default=now)
 
-    def lease_ended(self, node: str, by: Command) -> None:
+    def lease_ended(self, node: str, by: Command, *, has_exited: bool = False) -> None:
         """Record that the command *by* ended the lease of *node*. Its resources lose their holder afterwards."""
-        self._deaths[node] = _DEATHS.get(type(by), "failover")
+        self._deaths[node] = "exit" if has_exited and isinstance(by, Expire) else _DEATHS.get(type(by), "failover")
 
     def note(self, assignment: Assignment, cause: Cause, now: float) -> None:
         """Process a changed assignment."""
@@ -219,7 +220,7 @@ class MoveTracker:
         if origin.node == holder.node or not self.joined:
             return
         if holder.node == self._node:
-            self.taken.note(origin.reason)
+            self.taken.note("failover" if origin.reason == "exit" else origin.reason)
             self._move_log.taken_over(resource, holder.token, origin.node, origin.reason)
         elif origin.node == self._node:
             self._move_log.handed_over(resource, holder.token, holder.node, origin.reason)

@@ -49,4 +49,5 @@ class Arguments(TypedDict, total=False):
     even_after: float | str | None
     labels: Mapping[str, str] | None
     capacity: float | None
+    fast_takeover: bool | Literal["always"] | None
     tune_interpreter: bool | None

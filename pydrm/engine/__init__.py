@@ -19,7 +19,7 @@ from pydrm.engine.config import EngineConfig, EngineStatus
 from pydrm.engine.engine import REQUEST_BYTES_MAX, Engine
 from pydrm.engine.links.rpc import MESSAGE_BYTES_MAX
 from pydrm.engine.links.tls import Security, TlsFiles
-from pydrm.engine.participant import Membership, Participant, Port, RaftStatus
+from pydrm.engine.participant import Membership, Participant, Port, RaftStatus, is_of_process, join_nonce
 from pydrm.engine.runtime.host import Host, SystemHost
 from pydrm.engine.runtime.mailbox import Mailbox
 
@@ -39,5 +39,7 @@ __all__ = [
     "SystemHost",
     "TlsFiles",
     "definition_of",
+    "is_of_process",
+    "join_nonce",
     "resource_of",
 ]

@@ -52,8 +52,11 @@ def run(arguments: argparse.Namespace) -> int:
             witness = closing.enter_context(Witness(directory))
             resources = witness.resources(arguments.resources)
             names = "abcdefghi"[: arguments.nodes]
+            settings = {"fast_takeover": True}
             cluster = closing.enter_context(
-                ProcessCluster(names, resources=resources, lease_ttl_s=LEASE_TTL_S, directory=directory)
+                ProcessCluster(
+                    names, resources=resources, lease_ttl_s=LEASE_TTL_S, directory=directory, settings=settings
+                )
             )
             view = closing.enter_context(_view(len(names), len(resources)))
             demo = _Demo(cluster, witness, view, [str(resource["id"]) for resource in resources], interruption, result)
@@ -97,6 +100,7 @@ class _Demo:
         names = self._cluster.names
         self._do(f"start {_listed(names)}", lambda: self._start(*names))
         killed = self._leader()
+        self._say(self._takeover_from(killed))
         self._do(f"kill -9 {killed}, the leader", lambda: self._kill(killed))
         self._do(f"start {killed} again", lambda: self._start(killed))
         stopped = next(name for name in names if name != killed)
@@ -142,6 +146,13 @@ class _Demo:
             return self._cluster.leader()
         except RuntimeError:
             return self._cluster.names[-1]
+
+    def _takeover_from(self, name: str) -> str:
+        status = self._cluster[name].status()
+        states = {row["node"]: row.get("fast_takeover") for row in (status["nodes"] if status else ())}
+        if states.get(name) == "active":
+            return "fast_takeover is active: the kernel reports when a process exits"
+        return f"fast_takeover is not active ({states.get(name) or 'unknown'}): a crash costs the {LEASE_TTL_S} s lease"
 
     # Output.
 

@@ -38,6 +38,7 @@ class ProcessCluster:
         program: Sequence[str] = PROGRAM,
         with_links: bool = False,
         even_after_s: float | None = 0.0,
+        settings: Mapping[str, Any] | None = None,
     ) -> None:
         """
         Reserve ports and write the configuration files. Nothing is started.
@@ -49,10 +50,12 @@ class ProcessCluster:
             program: The command to run in place of `pydrm`, for example one that patches system calls.
             even_after_s: The delay before rebalancing after a node joins; None omits the setting.
             with_links: Whether the nodes connect through `Links`, so that they can be partitioned.
+            settings: Additional settings for every node.
         """
         self.names = tuple(names)
         self.lease_ttl_s = lease_ttl_s
         self._even_after = {} if even_after_s is None else {"even_after": even_after_s}
+        self._settings = dict(settings or {})
         self._resources = [dict(resource) for resource in resources]
         self._closing = contextlib.ExitStack()
         self._ports = self._closing.enter_context(Ports())
@@ -95,6 +98,7 @@ class ProcessCluster:
             "admin": f"127.0.0.1:{self._ports.reserve()}",
             "lease_ttl": self.lease_ttl_s,
             **self._even_after,
+            **self._settings,
             "peers": peers,
             "resources": self._resources,
         }

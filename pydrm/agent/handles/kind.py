@@ -115,6 +115,18 @@ class Kinds:
         # Cached by kind name, because `isinstance` with a Protocol is slower than the rest of opening a handle.
         self._interfaces: dict[str, Interfaces] = {}
         self._find = find
+        self._custom: list[str] = []
+        self._on_custom: Callable[[str], None] = lambda name: None
+
+    def on_custom(self, callback: Callable[[str], None]) -> None:
+        """Call *callback* with the name of each kind that isn't built in: now, and later before that kind can run."""
+        self._on_custom = callback
+        for name in list(self._custom):
+            callback(name)
+
+    def _note_custom(self, name: str) -> None:
+        self._custom.append(name)
+        self._on_custom(name)
 
     def register(self, name: str, kind: Kind) -> None:
         """
@@ -124,6 +136,7 @@ class Kinds:
             ConfigurationError: *name* is invalid or already registered.
         """
         self._check_free(name)
+        self._note_custom(name)
         self._kinds[name] = kind
 
     def offer(self, name: str, make: Callable[[], Kind]) -> None:
@@ -160,6 +173,8 @@ class Kinds:
         if kind is None:
             kind = self._offered[name]() if name in self._offered else self._find(name)
             if kind is not None:
+                if name not in self._offered:
+                    self._note_custom(name)
                 # Another thread may have been faster.
                 kind = self._kinds.setdefault(name, kind)
         return kind

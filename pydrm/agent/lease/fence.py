@@ -15,7 +15,7 @@ from asyncio.trsock import TransportSocket
 from threading import Lock
 from typing import Any, Protocol
 
-from pydrm.agent.lease.unsent import discard_unsent
+from pydrm.agent.lease.unsent import OwnSocket, discard_unsent
 from pydrm.system.forks import keep_from_children
 
 # The token for connections shared by several handles. Real tokens start at 1.
@@ -33,9 +33,16 @@ class Sock(Protocol):
 
 
 class Fence:
-    """Tracks the sockets of all handles. All methods are thread-safe, fast, and never raise."""
+    """
+    Tracks the sockets of all handles. All methods are thread-safe, fast, and never raise.
 
-    def __init__(self) -> None:
+    Args:
+        resets_at_exit: Whether pydrm's own sockets discard unsent data if the process dies. With `fast_takeover`, that
+            data could otherwise arrive after the next holder has connected.
+    """
+
+    def __init__(self, *, resets_at_exit: bool = False) -> None:
+        self._resets_at_exit = resets_at_exit
         self._writing = Lock()
         # Keyed by incarnation and token. Most handles have one socket, and an empty tuple adds no object for the
         # garbage collector to traverse.
@@ -76,6 +83,8 @@ class Fence:
             if others is None:
                 return False
             keep_from_children(sock.fileno())
+            if self._resets_at_exit and isinstance(sock, OwnSocket):
+                sock.reset_at_exit()
             # Prune closed sockets, because a handler may reconnect for years. There may be thousands of shared sockets,
             # so long lists are only pruned when they have doubled.
             if len(others) < _FEW or len(others) >= self._forget_at:

@@ -55,6 +55,8 @@ def _show_as_json(client: Client) -> None:
 
 def print_nodes(seen: Sequence[Mapping[str, Any]]) -> None:
     columns = ["node", "state", "role", "incarnation", "held"]
+    if any("fast_takeover" in row for row in seen):
+        columns.append("fast_takeover")
     # Older nodes do not send details.
     if any(row.get("detail") for row in seen):
         columns.append("detail")

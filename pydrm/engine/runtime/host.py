@@ -23,6 +23,7 @@ from typing import Any, Protocol
 
 from pydrm.engine.disk.disk import Disk
 from pydrm.engine.disk.local_disk import LocalDisk
+from pydrm.engine.runtime.exit_notices import ExitNotices, KernelNotices
 from pydrm.engine.runtime.interpreter import GilYield, switch_interval
 from pydrm.system.clock import Clock, Random, SystemClock
 from pydrm.system.debuggers import hide_from_debugger
@@ -70,6 +71,9 @@ class Host(Protocol):
     def new_id(self) -> str:
         """Return a random id that no other node has."""
 
+    def exit_notices(self) -> ExitNotices:
+        """Return the exit notices for one run of a node."""
+
     async def resolve(self, name: str, port: int) -> list[Address]:
         """Return the addresses of a name in `discover`; see `pydrm.system.dns.resolve`."""
 
@@ -109,6 +113,9 @@ class SystemHost:
 
     def new_id(self) -> str:
         return secrets.token_hex(8)
+
+    def exit_notices(self) -> ExitNotices:
+        return KernelNotices()
 
     async def resolve(self, name: str, port: int) -> list[Address]:
         return await resolve(name, port)

@@ -14,6 +14,7 @@ from functools import partial
 from itertools import chain, zip_longest
 
 from pydrm.agent.handles.hold import Hold
+from pydrm.agent.lease.unsent import OwnSocket
 from pydrm.system.dns import Address, numeric_host, resolve
 
 # Returns the addresses of a host for a port, as `resolve` does.
@@ -112,7 +113,7 @@ def _interleave(addresses: Sequence[Address]) -> list[Address]:
 
 async def _connect(guard: _Guard, to: Address) -> socket.socket:
     family, address = to
-    sock = socket.socket(family, socket.SOCK_STREAM)
+    sock = OwnSocket(family, socket.SOCK_STREAM)
     try:
         sock.setblocking(False)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -7,6 +7,7 @@ from random import Random
 
 from pydrm.core.state.state import State
 from pydrm.manager.manager import ResourceManager
+from pydrm.testing.simulation.exit_notices import SimKernels
 from pydrm.testing.simulation.held import held_by
 from pydrm.testing.simulation.host import SimHost
 from pydrm.testing.simulation.judge import Judge
@@ -68,6 +69,7 @@ class Stage:
         )
         # A separate seed, for the same reason.
         self.listing = SimListing(self._note, Random(seed + 2))
+        self.kernels = SimKernels(self.scheduler, self.network, Random(seed + 3))
         self.published: list[str] = []
         self._first_asked: dict[str, list[tuple[str, bool]]] = {}
         self._lease_ttl = lease_ttl
@@ -102,6 +104,7 @@ class Stage:
         self.network.give_address(name, address)
         host = SimHost(name, self.scheduler, self.network, Random(self.random.random()), self.third_party)
         node = SimulatedNode(name, host)
+        host.kernels = self.kernels
         host.died = lambda: self._died(node)
         host._engine_stepped = lambda: self._raft_judge.check(node)
         host.exits = lambda code, why: self._note(f"{name}: {why}")
