@@ -24,6 +24,9 @@ _HANDOVER_S = 0.15
 # From this round-trip time on, the messages of a leader change use up a noticeable part of a lease.
 _FAR_S = 0.02
 
+# After the leader's process has exited, the voters request pre-votes at this interval, ordered by name.
+_AFTER_EXIT_S = 0.01
+
 # How long a leader pauses appends so that another voter can catch up, and how soon it may do so again.
 _CATCH_UP_S = 0.8
 _CATCH_UP_AGAIN_S = 5.0
@@ -67,6 +70,10 @@ class PreVotes:
         self._asked_for = term
         self._granted.clear()
         return PreVote(term, last_index, last_term)
+
+    def withdraw(self) -> None:
+        """Ignore the responses to the last request."""
+        self._asked_for = -1
 
     def answered(self, peer: str, answer: PreVoteAnswer) -> bool:
         """Record a response, and return whether a quorum, including this node, has granted its pre-vote."""
@@ -137,6 +144,7 @@ class Elections:
         self._clock = clock
         self._pre_votes = PreVotes(len(peers.voters), stickiness_s)
         self._stood_in: int | None = None  # the term of the candidacy; None after a voter change
+        self._leaderless_term: int | None = None  # the term whose leader is known to have exited
         self._handed_over_at = -math.inf
         self._waits_since = -math.inf
         self._ordered = ("", 0)  # the target and the term of the last transfer
@@ -161,6 +169,14 @@ class Elections:
     def note_leader(self) -> None:
         """Record that a message from the leader arrived."""
         self._pre_votes.note_leader(self._clock.now())
+
+    def leader_exited(self, leader: str) -> None:
+        """Grant pre-votes and request them without waiting for the election timeout. Idempotent within a term."""
+        if self._leaderless_term != self._core.term:
+            self._leaderless_term = self._core.term
+            self._pre_votes.note_leader(-math.inf)
+            rank = sum(name < self._name for name in self._peers.voters if name != leader)
+            self._core.election_due_at = self._clock.now() + rank * _AFTER_EXIT_S
 
     # --- starting an election -----------------------------------------------------------------------------------------
 
@@ -207,12 +223,18 @@ class Elections:
         self._core.tick()
         self._core.election_due_at = deadline
 
-    def answer(self, request: PreVote, commit_index: int) -> PreVoteAnswer:
+    def answer(self, peer: str, request: PreVote, commit_index: int) -> PreVoteAnswer:
         """Return the response to a pre-vote request."""
         _, last_index, last_term = self._journal[-1]
         leads, now = self._core.is_leader(), self._clock.now()
         term = self._core.term
         vote = self._pre_votes.answer(request, now, leads=leads, term=term, last_index=last_index, last_term=last_term)
+        # After the leader's exit all voters ask at about the same time, so all but one must yield.
+        if self._leaderless_term == term and not vote.granted:
+            self._core.election_due_at = min(self._core.election_due_at, now)  # this node has the longer log
+        elif self._leaderless_term == term and peer < self._name:
+            self._pre_votes.withdraw()
+            self._core.election_due_at = now + self._core.new_election_timeout()
         return replace(vote, committed=self._index_and_term(min(commit_index, request.last_index)))
 
     def _index_and_term(self, index: int) -> tuple[int, int]:

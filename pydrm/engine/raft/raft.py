@@ -245,6 +245,11 @@ class Raft:
         self._acknowledgements.forget(peer)
         self._answered = None  # the response may be lost
 
+    def exited(self, peer: str) -> None:
+        """Start an election now if *peer*, whose process has certainly exited, was the leader."""
+        if peer == self.leader and peer != self._name:
+            self._elections.leader_exited(peer)
+
     # --- lagging peers ------------------------------------------------------------------------------------------------
 
     def note_answer(self, peer: str) -> None:
@@ -368,7 +373,7 @@ class Raft:
                 self._order_to_stand = (peer, frame)
             case PreVote():
                 self._note_commit(*frame.committed)
-                self.outbox.append((peer, self._elections.answer(frame, self.commit_index)))
+                self.outbox.append((peer, self._elections.answer(peer, frame, self.commit_index)))
             case PreVoteAnswer():
                 self._note_commit(*frame.committed)
                 if self._counts(peer) and self._elections.would_win(peer, frame) and self._may_stand:
