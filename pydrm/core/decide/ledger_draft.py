@@ -4,7 +4,7 @@
     Rule 1.  Room is made only for an event that doesn't fit. Dead letters are dropped first, oldest first.
     Rule 2.  Since protocol 3, the largest backlog then loses its oldest deliveries. Backlogs are compared by bytes if
              the payloads don't fit, and otherwise by length. A claimed delivery is never dropped.
-    Rule 3.  Backlogs of the same rank take turns, because an event is freed only when all of them have dropped it.
+    Rule 3.  Backlogs of the same rank take turns to free an event, because all of them must drop it.
     Rule 4.  One decision drops a limited number of deliveries. If that isn't enough, the event is still accepted and
              the next decision continues. Each drops more deliveries than it adds, so the excess is bounded.
 """
@@ -132,7 +132,9 @@ class LedgerDraft:
             usage.drop(delivery.event)
             dropped[name] = dropped.get(name, 0) + 1
             size -= len(ledger.events[delivery.event].payload) if ranking is ledger.backlog_bytes else 1
-            heapq.heappush(turns, (-rank_of(size), taken + 1, name, size, oldest_first))
+            # If only the number of deliveries is too high, every drop helps, and fewer backlogs mean fewer records.
+            taken = max(taken, 0) + 1 if usage.events_full() else -1
+            heapq.heappush(turns, (-rank_of(size), taken, name, size, oldest_first))
 
     def _count(self, dropped: dict[str, int]) -> None:
         """Add *dropped* to the count of each subscription, and to the total."""
