@@ -133,8 +133,8 @@ class LedgerDraft:
             dropped[name] = dropped.get(name, 0) + 1
             size -= len(ledger.events[delivery.event].payload) if ranking is ledger.backlog_bytes else 1
             # If only the number of deliveries is too high, every drop helps, and fewer backlogs mean fewer records.
-            taken = max(taken, 0) + 1 if usage.events_full() else -1
-            heapq.heappush(turns, (-rank_of(size), taken, name, size, oldest_first))
+            turn = max(taken, 0) + 1 if usage.events_full() else -1
+            heapq.heappush(turns, (-rank_of(size), turn, name, size, oldest_first))
 
     def _count(self, dropped: dict[str, int]) -> None:
         """Add *dropped* to the count of each subscription, and to the total."""
