@@ -169,14 +169,33 @@ def haproxy(directory: Path, *rules: str) -> Iterator[Server]:
 
 
 @contextlib.contextmanager
-def redis_server(directory: Path) -> Iterator[Server]:
-    """With an append-only file in *directory*, so that its streams survive a kill."""
+def redis_server(directory: Path, *more: str) -> Iterator[Server]:
+    """With an append-only file in *directory*, so that its streams survive a kill. *more* may use "{port}"."""
     binary = program("redis-server", "redis-server")
+    directory.mkdir(exist_ok=True)
     with Ports() as ports:
         port = ports.reserve()
         options = f"--port {port} --bind 127.0.0.1 --dir {directory} --save '' --appendonly yes --appendfsync always"
-        command = [binary, *options.replace("''", "").split()]
+        command = [binary, *options.replace("''", "").split(), *(word.format(port=port) for word in more)]
         with running(command, port, directory) as server:
+            yield server
+
+
+@contextlib.contextmanager
+def redis_sentinel(directory: Path, primary: Server, *lines: str) -> Iterator[Server]:
+    """Monitors *primary* as "Main", with a quorum of one. *lines* are added to its configuration."""
+    binary = program("redis-server", "redis-server")
+    directory.mkdir()
+    with Ports() as ports:
+        port, file = ports.reserve(), directory / "sentinel.conf"
+        own = [
+            f"port {port}",
+            "bind 127.0.0.1",
+            f"dir {directory}",
+            f"sentinel monitor Main 127.0.0.1 {primary.port} 1",
+        ]
+        file.write_text("\n".join([*own, *lines, ""]))
+        with running([binary, str(file), "--sentinel"], port, directory) as server:
             yield server
 
 

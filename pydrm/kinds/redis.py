@@ -12,7 +12,7 @@ class RedisStream(DescribedResource):
     Streams of a Redis server that one node reads. Needs `pip install 'pydrm[redis]'`.
 
     Args:
-        url: `redis://` or `rediss://` (TLS), `[user[:password]@]host[:port][/database]`; a template.
+        url: `redis://`, `rediss://` (TLS), `redis+sentinel://` or `rediss+sentinel://`; a template.
         streams: One name or a list, at most 16; templates.
         username: A template. Default: from the url.
         password: A template. Default: from the url.
@@ -22,6 +22,8 @@ class RedisStream(DescribedResource):
             `stream` and `entry_id`.
         decode: "bytes", "text" or "json": the form of the values. Default: "bytes".
         count: How many entries are requested at once. Default: 100.
+        tls_ca: A PEM file of the CAs to trust instead of the system's; an absolute path on the holder.
+        tls_cert, tls_key: The PEM files of a client certificate and its key; absolute paths on the holder.
     """
 
     __slots__ = ()
@@ -40,6 +42,9 @@ class RedisStream(DescribedResource):
         on_message: str | None = None,
         decode: Literal["bytes", "text", "json"] | None = None,
         count: int | None = None,
+        tls_ca: str | None = None,
+        tls_cert: str | None = None,
+        tls_key: str | None = None,
         **common: Unpack[CommonFields],
     ) -> None:
         self._describe(locals())
@@ -50,7 +55,7 @@ class RedisPubsub(DescribedResource):
     Channels and patterns of a Redis server that one node subscribes to. Needs `pip install 'pydrm[redis]'`.
 
     Args:
-        url: `redis://` or `rediss://` (TLS), `[user[:password]@]host[:port][/database]`; a template.
+        url: `redis://`, `rediss://` (TLS), `redis+sentinel://` or `rediss+sentinel://`; a template.
         username: A template. Default: from the url.
         password: A template. Default: from the url.
         channels: One or a list; templates. At least one channel, pattern or sharded channel is needed.
@@ -60,6 +65,8 @@ class RedisPubsub(DescribedResource):
         decode: "bytes", "text" or "json": the form of `data`. Default: "bytes".
         queue: The maximum number of messages waiting for the callback. On overflow, the oldest is dropped and counted,
             and a warning is logged once. Default: 1000.
+        tls_ca: A PEM file of the CAs to trust instead of the system's; an absolute path on the holder.
+        tls_cert, tls_key: The PEM files of a client certificate and its key; absolute paths on the holder.
     """
 
     __slots__ = ()
@@ -79,6 +86,9 @@ class RedisPubsub(DescribedResource):
         on_message: str | None = None,
         decode: Literal["bytes", "text", "json"] | None = None,
         queue: int | None = None,
+        tls_ca: str | None = None,
+        tls_cert: str | None = None,
+        tls_key: str | None = None,
         **common: Unpack[CommonFields],
     ) -> None:
         self._describe(locals())

@@ -12,12 +12,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from urllib.parse import parse_qsl
 
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import InvalidResource
+from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.fields.route import CLIENT_CERTIFICATE, tls_files
 from pydrm.handlers.fields.table import has_field
 from pydrm.handlers.fields.template import FIELD_PREFIX, TemplateError, TemplateValues, in_url, template_parts
+from pydrm.handlers.redis.server import MAY_HOLD_SECRETS, RedisAddress
 from pydrm.sources.http.secret import names_secret
 
 # The start of a URL, up to its path.
@@ -50,11 +53,15 @@ def chosen_server(resource: Resource, defaults: Mapping[str, Json]) -> str:
 
 def check_client_key(resource: Resource, defaults: Mapping[str, Json]) -> None:
     """Raise InvalidResource if *resource* uses the key of a client certificate that *defaults* does not name."""
-    if _client_key(resource) not in ("", defaults.get("tls_key")):
+    in_query = dict(parse_qsl(str(defaults.get("url")).partition("?")[2]))
+    given = (defaults.get("tls_key"), in_query.get("ssl_keyfile", in_query.get("ssl_certfile")))
+    if _client_key(resource) not in ("", *given):
         raise InvalidResource("refers to a secret, which requires allow_secrets", resource=resource.id, field="tls_key")
 
 
 def _client_key(resource: Resource) -> str:
+    if resource.kind in ("redis_stream", "redis_pubsub"):
+        return RedisAddress.of(FieldReader.of(resource, may_hold_secrets=MAY_HOLD_SECRETS)).route.tls_key
     # An app's own kind may use these names for anything.
     return tls_files(resource, CLIENT_CERTIFICATE).get("tls_key", "") if has_field(resource.kind, "tls_key") else ""
 
@@ -89,7 +96,7 @@ def _chosen_in(template: Json, resource: Resource, defaults: Mapping[str, Json])
                 # A numbered host in the local network, such as "feed{number}".
                 if not (text.isdecimal() and "." not in left and ":" not in left):
                     raise _redirects(resource, field)
-            elif any(character in text for character in ("/?#\\" if in_login else "/?#\\@")):
+            elif any(character in text for character in ("/?#\\" if in_login else "/?#\\@,")):
                 raise _redirects(resource, field)
             is_fixed = False
         before += text

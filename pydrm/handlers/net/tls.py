@@ -7,6 +7,7 @@ The key of a client certificate is a secret: it is subject to the same policy as
 
 from __future__ import annotations
 
+import os
 import ssl
 from collections.abc import Mapping
 from pathlib import Path
@@ -31,14 +32,15 @@ class TlsContexts:
 
     def __init__(self, *protocols: str) -> None:
         self._protocols = protocols
-        self._default: ssl.SSLContext | None = None
+        self._default: tuple[str | None, ssl.SSLContext] | None = None
         self._known: dict[object, tuple[object, ssl.SSLContext]] = {}
 
     def default(self) -> ssl.SSLContext:
-        """Return the context that trusts the system's CAs."""
-        if self._default is None:
-            self._default = self._create({})
-        return self._default
+        """Return the context that trusts the system's CAs, or those in `SSL_CERT_FILE`."""
+        file = os.environ.get("SSL_CERT_FILE")
+        if self._default is None or self._default[0] != file:
+            self._default = (file, self._create({}))
+        return self._default[1]
 
     async def of(self, **paths: str) -> ssl.SSLContext:
         """

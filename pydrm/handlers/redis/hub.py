@@ -5,6 +5,7 @@ Redis replies to commands in order, and pushes messages between the replies. So 
 sent, and matches each reply to the oldest one.
 
 A slow callback must not block the other subscriptions, so each has a bounded queue that drops its oldest message.
+Before that happens, the hub yields to the callback; see `bursts`.
 
 If the connection is lost, all resources report it, and each resubscribes when the agent restarts its handler. The first
 one reconnects for all. The hub has its own backoff, so the reconnect rate does not depend on the number of resources.
@@ -20,6 +21,7 @@ import attrs
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.reports.backoff import Backoff
+from pydrm.handlers.delivery.bursts import make_room
 from pydrm.handlers.redis.server import CommandRefused, ConnectionLost, RedisAddress
 from pydrm.system.clock import Clock, Random
 
@@ -60,6 +62,8 @@ class RedisHub:
         self._heard_at = float("-inf")
         self._expected: deque[_Expected] = deque()
         self._subscriptions: dict[Topic, list[ChannelSubscription]] = {}
+        self._holds: dict[ChannelSubscription, Hold] = {}
+        self._filled: list[ChannelSubscription] = []
         self._tasks: list[asyncio.Task[None]] = []
 
     async def subscribe(self, subscription: ChannelSubscription, hold: Hold) -> None:
@@ -70,14 +74,16 @@ class RedisHub:
             ConnectionLost: There is no connection, or the server did not confirm in time.
             CommandRefused: The server rejected the credentials or a channel.
         """
+        self._holds[subscription] = hold
+        timeout_s = max(OPEN_TIMEOUT_S, self._address.connect_timeout_s + self._address.reply_timeout_s)
         try:
-            async with asyncio.timeout(OPEN_TIMEOUT_S):
+            async with asyncio.timeout(timeout_s):
                 link = await self._connected(hold)
                 for topic in subscription.topics:
                     self._subscriptions.setdefault(topic, []).append(subscription)
                 await asyncio.gather(*self._send(link, subscription.topics))
         except TimeoutError:
-            raise ConnectionLost(f"{self._address} did not confirm within {OPEN_TIMEOUT_S:g} s") from None
+            raise ConnectionLost(f"{self._address} did not confirm within {timeout_s:g} s") from None
 
     async def leave(self, subscription: ChannelSubscription, *, graceful: bool) -> None:
         """
@@ -85,6 +91,7 @@ class RedisHub:
 
         With *graceful*, wait a short time for the server to confirm.
         """
+        self._holds.pop(subscription, None)
         alone = []
         for topic in subscription.topics:
             sharing = self._subscriptions.get(topic, [])
@@ -128,6 +135,7 @@ class RedisHub:
                 self._last_error = str(error)
                 self._not_before = self._clock.now() + self._backoff.next_s()
                 raise
+            self._link.follow_primary(lambda: next((held for held in self._holds.values() if held.valid), None))
             self._opened_at = self._heard_at = self._clock.now()
             self._tasks = [
                 asyncio.create_task(self._listen(self._link), name=f"pydrm {self._address}"),
@@ -143,6 +151,8 @@ class RedisHub:
                 except CommandRefused as refused:
                     self._answer(refused)
                 self._heard_at = self._clock.now()
+                while self._filled:
+                    await make_room(self._filled.pop())
         except ConnectionLost as lost:
             await self._lose(link, str(lost))
         except Exception as error:  # noqa: BLE001 (untrusted input; the connection is unusable after any error)
@@ -156,7 +166,7 @@ class RedisHub:
                 # The connection was lost. A ping now would expect a reply on the next connection and misalign it.
                 return
             silent_s = self._clock.now() - self._heard_at
-            if silent_s > 2 * PING_S:
+            if silent_s > PING_S + max(PING_S, self._address.reply_timeout_s):
                 await self._lose(link, f"{self._address} has not responded for {silent_s:.0f} s")
                 return
             if silent_s >= PING_S / 2:
@@ -216,6 +226,8 @@ class RedisHub:
         heard = PublishedMessage(channel, name if word == "PSUBSCRIBE" else b"", data)
         for subscription in self._subscriptions.get((word, name), ()):
             subscription.put(heard)
+            if subscription.full:
+                self._filled.append(subscription)
 
     def _confirm(self, word: str, name: bytes) -> None:
         first = self._expected[0] if self._expected else None
@@ -266,17 +278,23 @@ class ChannelSubscription:
 
     Attributes:
         overrun: The number of messages dropped because the queue was full.
+        stalled: See `BoundedQueue`.
     """
 
     def __init__(self, topics: tuple[Topic, ...], queue_max: int) -> None:
         self.topics = topics
         self.overrun = 0
+        self.stalled = False
         self._queue: deque[PublishedMessage] = deque(maxlen=queue_max)
         self._any = asyncio.Event()
         self._lost = ""
 
+    @property
+    def full(self) -> bool:
+        return len(self._queue) == self._queue.maxlen
+
     def put(self, heard: PublishedMessage) -> None:
-        if len(self._queue) == self._queue.maxlen:
+        if self.full:
             self.overrun += 1
         self._queue.append(heard)
         self._any.set()
@@ -298,4 +316,5 @@ class ChannelSubscription:
                 raise ConnectionLost(self._lost)
             self._any.clear()
             await self._any.wait()
+        self.stalled = False
         return self._queue.popleft()

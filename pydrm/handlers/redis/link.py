@@ -1,70 +1,62 @@
 """
 `RedisLink`: one connection to a Redis server. Commands are sent at once, replies are read one by one.
 
-This is the only module that imports redis (extra "redis"). It uses that package's connection and parser, but not its
-pools, retries or subscriptions, because the agent schedules and reports reconnects.
+Only this module, `connection` and `sentinel` import redis (extra "redis"). They use that package's connection and
+parser, but not its retries or subscriptions, because the agent schedules and reports reconnects.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Any
 
-from redis.asyncio.connection import Connection, SSLConnection
-from redis.asyncio.retry import Retry
-from redis.backoff import NoBackoff
+import attrs
 from redis.exceptions import AskError, AuthenticationError, MovedError, RedisError, ResponseError
 
 from pydrm.agent.handles.hold import Hold
+from pydrm.errors import Fenced
 from pydrm.handlers.net.abort import abort
-from pydrm.handlers.net.dial import dial
-from pydrm.handlers.net.libraries import require_methods
-from pydrm.handlers.redis.server import CommandRefused, ConnectionLost, Moved, RedisAddress
+from pydrm.handlers.redis.connection import GuardedConnection
+from pydrm.handlers.redis.sentinel import find_primary
+from pydrm.handlers.redis.server import CommandRefused, ConnectionLost, Moved, RedisAddress, Sentinels
 
-# Without the override of `_connect`, redis would open a socket that no hold guards.
-require_methods(Connection, "_connect", "_connection_arguments")
+# How often the Sentinels are asked whether the primary has changed.
+FOLLOW_S = 5.0
 
 # Part of the error that a server sends when it has reached `maxclients`.
 _FULL = "max number of clients"
-_UNREAD_MAX = 256
-
-Dialled = Callable[[str, int], Awaitable[socket.socket]]
 
 
 class RedisLink:
-    def __init__(self, connection: _GuardedConnection) -> None:
+    def __init__(self, connection: GuardedConnection, address: RedisAddress) -> None:
         self._connection = connection
+        self._address = address
+        self._following: asyncio.Task[None] | None = None
+        self._aborted = ""
 
     @classmethod
     async def open(cls, address: RedisAddress, *, hold: Hold, timeout_s: float, shared: bool = False) -> RedisLink:
         """
         Connect and authenticate. *hold* guards the socket, or shares it with other holds of this node.
 
+        With Sentinel, connect to the current primary.
+
         Raises:
-            ConnectionLost: The server could not be reached within *timeout_s*.
+            ConnectionLost: The server could not be reached within *timeout_s*, or the timeout that its URL sets.
             CommandRefused: The server rejected the credentials or the database.
             Fenced: The hold has ended.
         """
-        make = _GuardedTlsConnection if address.secure else _GuardedConnection
-        connection = make(
-            host=address.host,
-            port=address.port,
-            db=address.database,
-            username=address.username or None,
-            password=address.password or None,
-            protocol=2,
-            retry=Retry(NoBackoff(), 0),
-            socket_timeout=timeout_s,
-        )
-        connection.hold, connection.shared, connection.timeout_s = hold, shared, timeout_s
+        if address.sentinels is not None:
+            host, port = await find_primary(address, address.sentinels, hold, shared=shared)
+            address = attrs.evolve(address, host=host, port=port)
+        timeout_s = address.connect_timeout_s or timeout_s
+        connection = GuardedConnection(address, hold, timeout_s=timeout_s, shared=shared)
         try:
             async with asyncio.timeout(timeout_s):
                 await connection.connect()  # type: ignore[no-untyped-call]
         except BaseException as error:
-            await _disconnect(connection)
+            await connection.abort()
             if isinstance(error, (AuthenticationError, ResponseError)):
                 raise CommandRefused(f"{address}: {error}") from error
             if isinstance(error, (RedisError, OSError)):
@@ -75,7 +67,20 @@ class RedisLink:
                     lost.delay = hold.refused(str(lost))
                 raise lost from error
             raise
-        return cls(connection)
+        return cls(connection, address)
+
+    def follow_primary(self, current_hold: Callable[[], Hold | None]) -> None:
+        """
+        With Sentinel, abort the connection once another server is the primary.
+
+        A former primary that is cut off from the Sentinels still replies, but gets no new messages.
+
+        Args:
+            current_hold: Returns a hold that uses this connection, to guard the connections to the Sentinels.
+        """
+        if self._address.sentinels is not None:
+            following = self._follow(self._address.sentinels, current_hold)
+            self._following = asyncio.create_task(following, name=f"pydrm sentinel {self._address}")
 
     def send(self, *words: str | bytes | int) -> None:
         """Send one command, without waiting until the server has read it."""
@@ -103,7 +108,7 @@ class RedisLink:
         except TimeoutError:
             raise ConnectionLost(f"no reply within {timeout_s:g} s") from None
         except (RedisError, OSError) as error:
-            raise ConnectionLost(f"connection lost: {error}") from error
+            raise ConnectionLost(f"connection lost: {self._aborted or error}") from error
 
     async def ask(self, *words: str | bytes | int, timeout_s: float) -> Any:
         """Send a command and return its reply. No other command may be pending. Raises the same errors as `read`."""
@@ -112,73 +117,25 @@ class RedisLink:
 
     async def close(self) -> None:
         """Close the connection immediately. Idempotent."""
-        await _disconnect(self._connection)
+        if self._following is not None:
+            self._following.cancel()
+        await self._connection.abort()
+        if self._following is not None:
+            await asyncio.wait([self._following])
 
-
-class _Protocol(asyncio.StreamReaderProtocol):
-    """
-    A stream protocol that keeps the last data received before a connection reset.
-
-    A server that rejects a connection sends an error and closes it. If a write fails in the meantime, asyncio closes
-    the connection without reading that error.
-    """
-
-    def __init__(self, reader: asyncio.StreamReader, sock: socket.socket) -> None:
-        super().__init__(reader)
-        self._sock = sock
-        self.last_received = b""
-
-    def data_received(self, data: bytes) -> None:
-        self.last_received = data[:_UNREAD_MAX]
-        super().data_received(data)
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        with contextlib.suppress(OSError):
-            self.last_received = self._sock.recv(_UNREAD_MAX, socket.MSG_DONTWAIT) or self.last_received
-        super().connection_lost(exc)
-
-
-class _GuardedConnection(Connection):
-    """A redis-py connection opened with `dial`, so that its socket is guarded before it connects."""
-
-    hold: Hold
-    shared = False
-    timeout_s: float = 0.0
-    writer: asyncio.StreamWriter | None = None
-    stream: _Protocol | None = None
-
-    async def _connect(self) -> None:
-        options = dict(self._connection_arguments())
-        host, port = options.pop("host"), options.pop("port")
-        if options.get("ssl"):
-            options["server_hostname"] = host
-        sock = await dial(self.hold, host, port, timeout_s=self.timeout_s, shared=self.shared)
-        try:
-            # As `asyncio.open_connection` does, with another protocol.
-            loop = asyncio.get_running_loop()
-            reader = asyncio.StreamReader(loop=loop)
-            protocol = _Protocol(reader, sock)
-            transport, _ = await loop.create_connection(lambda: protocol, sock=sock, **options)
-        except BaseException:
-            sock.close()
-            raise
-        self._reader, self.stream = reader, protocol
-        self._writer = self.writer = asyncio.StreamWriter(transport, protocol, reader, loop)
-
-    @property
-    def last_received(self) -> str:
-        """The beginning of the last data that the server sent."""
-        return self.stream.last_received.decode(errors="replace") if self.stream is not None else ""
-
-
-class _GuardedTlsConnection(_GuardedConnection, SSLConnection):
-    def __init__(self, **options: Any) -> None:
-        # Before redis 6, the default accepts a certificate for any host.
-        super().__init__(ssl_cert_reqs="required", ssl_check_hostname=True, **options)
-
-
-async def _disconnect(connection: _GuardedConnection) -> None:
-    if connection.writer is not None:
-        abort(connection.writer.transport)
-    with contextlib.suppress(RedisError, OSError):
-        await connection.disconnect(nowait=True)
+    async def _follow(self, sentinels: Sentinels, current_hold: Callable[[], Hold | None]) -> None:
+        primary = ours = (self._address.host, self._address.port)
+        while primary == ours:
+            await asyncio.sleep(FOLLOW_S)
+            if (hold := current_hold()) is None:
+                continue
+            try:
+                primary = await find_primary(self._address, sentinels, hold, shared=False)
+            except (ConnectionLost, Fenced):
+                pass  # the primary works without its Sentinels
+            finally:
+                # An unreachable Sentinel does not mean that this node cannot reach the resource.
+                hold.probe = None
+        self._aborted = f"the primary of {sentinels.service!r} is now {primary[0]}:{primary[1]}"
+        assert self._connection.writer is not None
+        abort(self._connection.writer.transport)

@@ -120,7 +120,8 @@ class StreamPosition:
     The checkpoint of a redis_stream resource.
 
     Attributes:
-        definition: The digest of the definition; see `_StreamPlan.digest`.
+        definition: The digest of the address and the streams. Nodes of 0.1.0 drop the marks if it is not theirs. This
+            version keeps them, because an address does not identify the data: `StreamInfo` detects a replaced stream.
         marks: How far each stream was read, by its name.
     """
 
@@ -128,17 +129,17 @@ class StreamPosition:
     marks: Mapping[str, Mark]
 
     @classmethod
-    def read(cls, checkpoint: Any, definition: str) -> StreamPosition:
-        """Return the position in *checkpoint*. It is empty if that is malformed or belongs to another definition."""
-        if not isinstance(checkpoint, Mapping) or checkpoint.get("definition") != definition:
-            return cls(definition, {})
+    def read(cls, checkpoint: Any) -> StreamPosition:
+        """Return the position in *checkpoint*, without the parts that are malformed."""
+        if not isinstance(checkpoint, Mapping):
+            return cls("", {})
         marks = {}
         found = checkpoint.get("marks")
         for stream, mark in found.items() if isinstance(found, Mapping) else ():
             match mark:
                 case [str(id), int(number)] if is_entry_id(id):
                     marks[stream] = Mark(id, number)
-        return cls(definition, marks)
+        return cls(str(checkpoint.get("definition", "")), marks)
 
     def to_json(self) -> dict[str, Json]:
         return {

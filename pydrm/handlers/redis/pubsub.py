@@ -43,6 +43,8 @@ from pydrm.handlers.redis.server import (
     ConnectionLost,
     RedisAddress,
     is_installed,
+    url_warnings,
+    warn_of_secret_url,
 )
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import event, get_logger
@@ -131,7 +133,7 @@ class RedisPubsubKind:
             raise InvalidResource(MISSING, resource=resource.id, field="kind")
 
     def remark_on(self, resource: Resource) -> str:
-        return FIELDS.warning(resource)
+        return FIELDS.warning(resource, *url_warnings(resource))
 
     def held_back_as(self, resource: Resource) -> str:
         return held_back_as(resource)
@@ -146,6 +148,7 @@ class RedisPubsubKind:
             await self._hear(plan, hold, callback)
 
     async def _hear(self, plan: _PubsubPlan, hold: Hold, callback: Callback | None) -> None:
+        warning = warn_of_secret_url(plan.address, hold)
         subscription = ChannelSubscription(plan.topics, plan.queue_max)
         async with self._shared_hub(plan.address) as hub:
             try:
@@ -154,7 +157,7 @@ class RedisPubsubKind:
                     self._return_of(plan.address).set_result(None)
                     del self._returns[plan.address]
                 hold.answered()
-                hold.ready()
+                hold.ready(warning)
                 await self._receive(subscription, hold, callback, plan.decode)
             except ConnectionLost as lost:
                 lost.sooner = self._return_of(plan.address)

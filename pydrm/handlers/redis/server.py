@@ -8,29 +8,58 @@ the redis package.
 from __future__ import annotations
 
 import asyncio
+import contextlib
+from functools import lru_cache
 from importlib.util import find_spec
-from urllib.parse import unquote
 
 import attrs
 
-from pydrm.errors import Temporary
-from pydrm.handlers.fields.reader import FieldReader, template, url
-from pydrm.handlers.fields.table import strict
-from pydrm.handlers.net.urls import ascii_host
+from pydrm.agent.handles.hold import Hold
+from pydrm.core.state.records.resource import Resource
+from pydrm.errors import InvalidResource, Temporary
+from pydrm.handlers.fields.reader import FieldReader, template
+from pydrm.handlers.fields.route import DIRECT, TLS_FIELDS, Route, tls_files
+from pydrm.handlers.fields.secrets import references
+from pydrm.handlers.fields.table import FieldTable, strict
+from pydrm.handlers.fields.template import TemplateError
+from pydrm.handlers.redis.url import redis_url
+from pydrm.system.log import event, get_logger
+
+logger = get_logger(__name__)
 
 MAY_HOLD_SECRETS = ("url", "username", "password")
 
 # Rows for the field tables of both Redis kinds.
 ADDRESS_FIELDS = {
-    "url": strict(url("redis", "rediss")),
+    "url": strict(redis_url),
     "username": strict(template("")),
     "password": strict(template("")),
+    **TLS_FIELDS,
 }
+_ADDRESS = FieldTable(**ADDRESS_FIELDS)
+
+
+@attrs.frozen
+class Sentinels:
+    """The hosts and ports of the Sentinels that monitor the primary named *service*, and their credentials."""
+
+    servers: tuple[tuple[str, int], ...]
+    service: str
+    username: str = attrs.field(repr=False)
+    password: str = attrs.field(repr=False)
 
 
 @attrs.frozen
 class RedisAddress:
-    """A Redis server and its credentials. `str(address)` omits the credentials and is safe to log."""
+    """
+    A Redis server and its credentials. `str(address)` omits the credentials and is safe to log.
+
+    Attributes:
+        host, port: With `sentinels`, the service name and 0 until the primary has been found.
+        route: The TLS files.
+        connect_timeout_s, reply_timeout_s: The timeouts that the URL sets, or 0.
+        warning: Describes the parts of the URL that are ignored, or is "".
+    """
 
     host: str
     port: int
@@ -38,36 +67,64 @@ class RedisAddress:
     database: int
     username: str = attrs.field(repr=False)
     password: str = attrs.field(repr=False)
+    route: Route = DIRECT
+    sentinels: Sentinels | None = None
+    client_name: str = ""
+    connect_timeout_s: float = 0.0
+    reply_timeout_s: float = 0.0
+    warning: str = attrs.field(default="", eq=False)
 
     @classmethod
     def of(cls, read: FieldReader) -> RedisAddress:
-        """
-        Read the fields `url`, `username` and `password`. Raises InvalidResource.
-
-        The URL is `redis[s]://[user[:password]@]host[:port][/database]`. The other two fields take precedence over it.
-        """
-        (_, parts), username, password = (read.field(name, row.read) for name, row in ADDRESS_FIELDS.items())
-        # Errors must not quote any part of the URL, which may be a secret.
-        database = parts.path.strip("/")
-        if database and not (database.isascii() and database.isdigit() and len(database) < 6):
-            raise read.wrong(
-                "url", "must have a database number as its path, or no path; percent-encode any / in a password"
-            )
-        try:
-            host = ascii_host(parts.hostname or "")
-        except ValueError:
-            raise read.wrong("url", "has an invalid host") from None
+        """Read `ADDRESS_FIELDS`. The other fields take precedence over the URL. Raises InvalidResource."""
+        values = _ADDRESS.read(read)
+        url, options = values["url"], values["url"].options
+        host, port = (url.service, 0) if url.service else url.servers[0]
+        username, password = (
+            options.get(name, "") if read.resource.get(name) is None else values[name]
+            for name in ("username", "password")
+        )
+        cert = options.get("ssl_certfile", "")
+        route = Route(None, options.get("ssl_ca_certs", ""), cert, options.get("ssl_keyfile", cert))
+        login = (options.get("sentinel_username", ""), options.get("sentinel_password", ""))
         return cls(
             host=host,
-            port=parts.port or 6379,
-            secure=parts.scheme == "rediss",
-            database=int(database or 0),
-            username=unquote(parts.username or "") if read.resource.get("username") is None else username,
-            password=unquote(parts.password or "") if read.resource.get("password") is None else password,
+            port=port,
+            secure=url.secure,
+            database=int(options["db"]),
+            username=username,
+            password=password,
+            route=attrs.evolve(route, **tls_files(read.resource)),  # type: ignore[arg-type]
+            sentinels=Sentinels(url.servers, url.service, *login) if url.service else None,
+            client_name=options.get("client_name", ""),
+            connect_timeout_s=float(options.get("socket_connect_timeout", 0)),
+            reply_timeout_s=float(options.get("socket_timeout", 0)),
+            warning=url.warning,
         )
 
     def __str__(self) -> str:
-        return f"Redis at {self.host}:{self.port}"
+        return f"Redis at {self.host}:{self.port}" if self.port else f"the Redis primary {self.host!r}"
+
+
+def url_warnings(resource: Resource) -> list[str]:
+    """Return the warning about the URL of *resource*, if any. For a URL with secrets, see `warn_of_secret_url`."""
+    with contextlib.suppress(InvalidResource, TemplateError):
+        if not references([resource.get("url")]):
+            return list(filter(None, [FieldReader.of(resource).field("url", redis_url).warning]))
+    return []
+
+
+def warn_of_secret_url(address: RedisAddress, hold: Hold) -> str:
+    """Log and return the warning about a URL that only its holder can read, or return ""."""
+    if not address.warning or not references([hold.resource.get("url")]):
+        return ""
+    _warn_once(hold.resource.id, address.warning)
+    return address.warning
+
+
+@lru_cache(maxsize=1024)
+def _warn_once(id: str, warning: str) -> None:
+    logger.warning("%s", warning, extra=event("resource.remark", resource=id))
 
 
 MISSING = "requires the redis package: pip install pydrm[redis]"

@@ -43,6 +43,8 @@ from pydrm.handlers.redis.server import (
     Moved,
     RedisAddress,
     is_installed,
+    url_warnings,
+    warn_of_secret_url,
 )
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
@@ -145,7 +147,7 @@ class RedisStreamKind:
             raise InvalidResource(MISSING, resource=resource.id, field="kind")
 
     def remark_on(self, resource: Resource) -> str:
-        return FIELDS.warning(resource)
+        return FIELDS.warning(resource, *url_warnings(resource))
 
     def held_back_as(self, resource: Resource) -> str:
         return held_back_as(resource)
@@ -165,7 +167,7 @@ class RedisStreamKind:
                 try:
                     await reader.run(link)
                 except Moved as moved:
-                    address = attrs.evolve(address, host=moved.host or address.host, port=moved.port)
+                    address = attrs.evolve(address, host=moved.host or address.host, port=moved.port, sentinels=None)
                 finally:
                     await link.close()
         raise Temporary("too many Redis Cluster redirects; all streams of a resource must be on one node")
@@ -182,23 +184,37 @@ class _Reader:
         self._hold = hold
         self._callback = callback
         self._clock = clock
-        self._marks: dict[str, Mark] = dict(StreamPosition.read(hold.last_checkpoint, plan.digest).marks)
+        self._warning = warn_of_secret_url(plan.address, hold)
+        self._timeout_s = plan.address.reply_timeout_s or REPLY_TIMEOUT_S
+        self._saved = StreamPosition.read(hold.last_checkpoint)
+        self._marks = {stream: mark for stream, mark in self._saved.marks.items() if stream in plan.streams}
         self._looked_at = float("-inf")
 
     async def run(self, link: RedisLink) -> None:
         """Read from *link* until an exception is raised. After Moved, call it again with a new link."""
         self._link = link
-        new = [stream for stream in self._plan.streams if stream not in self._marks]
+        link.follow_primary(lambda: self._hold)
         await self._look()
-        if new:
+        if self._saved.definition != self._plan.digest or self._saved.marks.keys() != self._marks.keys():
+            self._warn_of_dropped()
             # Save the position before reporting the resource as open, so that no later entry can be missed.
             await self._hold.checkpoint(self._position())
         self._hold.answered()
-        self._hold.ready()
+        self._hold.ready(self._warning)
         while True:
             read, full = await self._read_some()
             if (full or not read) and self._clock.now() - self._looked_at >= LOOK_AGAIN_S:
                 await self._look(reports=full)
+
+    def _warn_of_dropped(self) -> None:
+        """Warn about saved positions that the next checkpoint no longer has."""
+        extra = event("stream.position_dropped", log_fields(self._hold))
+        if self._hold.last_checkpoint is not None and not self._saved.marks:
+            logger.warning("the checkpoint has no stream positions; starting at %r", self._plan.start, extra=extra)
+        for stream, mark in self._saved.marks.items():
+            if stream not in self._marks:
+                text = "the stream %r is no longer in the definition; dropping its position %s"
+                logger.warning(text, stream, mark.id, extra=extra)
 
     async def _look(self, *, reports: bool = True) -> None:
         """
@@ -238,7 +254,7 @@ class _Reader:
     async def _info(self, stream: str) -> list[Any] | None:
         """Return the reply to XINFO STREAM; None if the stream does not exist."""
         try:
-            reply: list[Any] = await self._link.ask("XINFO", "STREAM", stream, timeout_s=REPLY_TIMEOUT_S)
+            reply: list[Any] = await self._link.ask("XINFO", "STREAM", stream, timeout_s=self._timeout_s)
         except CommandRefused as refused:
             if "no such key" in str(refused):
                 return None
@@ -264,7 +280,7 @@ class _Reader:
         block_ms = round(BLOCK_S * 1000)
         reply = await self._link.ask(
             "XREAD", "COUNT", plan.count, "BLOCK", block_ms, "STREAMS", *plan.streams, *ids,
-            timeout_s=BLOCK_S + REPLY_TIMEOUT_S,
+            timeout_s=BLOCK_S + self._timeout_s,
         )  # fmt: skip
         read, full = 0, False
         for name, entries in reply or ():

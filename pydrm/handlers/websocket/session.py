@@ -23,6 +23,7 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.message import Message
 from pydrm.core.state.records.resource import Json
 from pydrm.errors import InvalidResource, Reconnect, Temporary
+from pydrm.handlers.delivery.bursts import make_room
 from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, call
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.decoding import json_message
@@ -174,8 +175,7 @@ class Session:
             if delivering.done():
                 delivering.result()
             if queue.full:
-                # Several messages may arrive at once; yield to the delivery task before dropping one.
-                await asyncio.sleep(0)
+                await make_room(queue)
             if not queue.full:
                 queue.put(data)
             elif self._endpoint.options.when_full == "drop_oldest":
@@ -261,6 +261,7 @@ class _Queue:
     """A queue of messages between the reading task and the delivery task."""
 
     def __init__(self, size: int) -> None:
+        self.stalled = False
         self._size = size
         self._messages: deque[str | bytes] = deque()
         self._filled = asyncio.Event()
@@ -283,6 +284,7 @@ class _Queue:
         while not self._messages:
             self._filled.clear()
             await self._filled.wait()
+        self.stalled = False
         return self._messages.popleft()
 
     def done(self) -> None:

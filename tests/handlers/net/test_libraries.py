@@ -34,8 +34,7 @@ def test_credentials_are_decoded_exactly_once(written: str, meant: tuple[str, st
     [
         ("http.client", "aiohttp", "ClientRequest", "send"),
         ("http.client", "aiohttp", "BaseConnector", "_create_connection"),
-        ("redis.link", "redis.asyncio.connection", "Connection", "_connect"),
-        ("redis.link", "redis.asyncio.connection", "Connection", "_connection_arguments"),
+        ("redis.connection", "redis.asyncio.connection", "Connection", "_connect"),
     ],
 )
 def test_a_library_without_the_method_that_a_guard_overrides_is_rejected(

@@ -69,14 +69,14 @@ def test_where_a_new_resource_begins(start: str, mark: Mark) -> None:
 
 @pytest.mark.parametrize(
     "checkpoint",
-    [None, b"bytes", [], {"definition": "other", "marks": {"s": ["1-0", 1]}}, {"definition": "d", "marks": {"s": "1"}},
+    [None, b"bytes", [], {"definition": "d", "marks": {"s": "1"}},
      {"definition": "d", "marks": {"s": ["x", 1]}}, {"definition": "d", "marks": 7}],
 )  # fmt: skip
 def test_a_checkpoint_that_cannot_be_used_marks_nothing(checkpoint: Any) -> None:
-    assert StreamPosition.read(checkpoint, "d").marks == {}
+    assert StreamPosition.read(checkpoint).marks == {}
 
 
 def test_a_position_survives_its_checkpoint() -> None:
     position = StreamPosition("d", {"s": Mark("1-0", 1), "t": Mark(NONE, 0)})
 
-    assert StreamPosition.read(position.to_json(), "d") == position
+    assert StreamPosition.read(position.to_json()) == position

@@ -20,7 +20,7 @@ from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource, Temporary, Unavailable
 from pydrm.handlers.delivery.callbacks import Callbacks
-from pydrm.handlers.redis import link
+from pydrm.handlers.redis import connection
 from pydrm.handlers.redis.pubsub import RedisPubsubKind
 from pydrm.handlers.redis.stream import Entry, RedisStreamKind
 from pydrm.system.clock import SystemClock
@@ -430,14 +430,14 @@ def test_a_server_that_has_no_connection_left_is_left_alone(
     waits_s: float, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It says why and closes the connection, perhaps before this node has sent or read anything."""
-    dial = link.dial
+    dial = connection.dial
 
     async def slowly(*arguments: Any, **options: Any) -> Any:
         sock = await dial(*arguments, **options)
         time.sleep(waits_s)  # noqa: ASYNC251 (the loop is to stand still)
         return sock
 
-    monkeypatch.setattr(link, "dial", slowly)
+    monkeypatch.setattr(connection, "dial", slowly)
 
     async def scene(server: Server, writer: Any, inbox: Inbox) -> None:
         async with ResourceManager(cluster="orders", node="a") as drm:

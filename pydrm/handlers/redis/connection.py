@@ -1,0 +1,104 @@
+"""`GuardedConnection`: a redis-py connection whose socket is guarded before it connects."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+
+from redis.asyncio.connection import Connection
+from redis.asyncio.retry import Retry
+from redis.backoff import NoBackoff
+from redis.exceptions import RedisError
+
+from pydrm.agent.handles.hold import Hold
+from pydrm.handlers.net.abort import abort
+from pydrm.handlers.net.dial import dial
+from pydrm.handlers.net.libraries import require_methods
+from pydrm.handlers.net.tls import TlsContexts
+from pydrm.handlers.redis.server import RedisAddress
+
+# Without the override of `_connect`, redis would open a socket that no hold guards.
+require_methods(Connection, "_connect")
+
+_UNREAD_MAX = 256
+
+_tls = TlsContexts()
+
+
+class GuardedConnection(Connection):
+    """
+    A connection to *address* that *hold* guards, or shares with other holds of this node. Always call `abort`.
+
+    Attributes:
+        writer: The stream for commands, once connected.
+    """
+
+    def __init__(self, address: RedisAddress, hold: Hold, *, timeout_s: float, shared: bool) -> None:
+        super().__init__(
+            host=address.host,
+            port=address.port,
+            db=address.database,
+            username=address.username or None,
+            password=address.password or None,
+            client_name=address.client_name or None,
+            protocol=2,
+            retry=Retry(NoBackoff(), 0),
+            socket_timeout=timeout_s,
+        )
+        self.writer: asyncio.StreamWriter | None = None
+        self._stream: _Protocol | None = None
+        self._target, self._hold, self._timeout_s, self._shared = address, hold, timeout_s, shared
+
+    @property
+    def last_received(self) -> str:
+        """The beginning of the last data that the server sent."""
+        return self._stream.last_received.decode(errors="replace") if self._stream is not None else ""
+
+    async def abort(self) -> None:
+        """Close the connection immediately. Idempotent."""
+        if self.writer is not None:
+            abort(self.writer.transport)
+        with contextlib.suppress(RedisError, OSError):
+            await self.disconnect(nowait=True)
+
+    async def _connect(self) -> None:
+        target = self._target
+        tls = await _tls.of(**target.route.tls_files) if target.secure else None
+        sock = await dial(self._hold, target.host, target.port, timeout_s=self._timeout_s, shared=self._shared)
+        try:
+            # As `asyncio.open_connection` does, with another protocol.
+            loop = asyncio.get_running_loop()
+            reader = asyncio.StreamReader(loop=loop)
+            protocol = _Protocol(reader, sock)
+            transport, _ = await loop.create_connection(
+                lambda: protocol, sock=sock, ssl=tls, server_hostname=target.host if tls else None
+            )
+        except BaseException:
+            sock.close()
+            raise
+        self._reader, self._stream = reader, protocol
+        self._writer = self.writer = asyncio.StreamWriter(transport, protocol, reader, loop)
+
+
+class _Protocol(asyncio.StreamReaderProtocol):
+    """
+    A stream protocol that keeps the last data received before a connection reset.
+
+    A server that rejects a connection sends an error and closes it. If a write fails in the meantime, asyncio closes
+    the connection without reading that error.
+    """
+
+    def __init__(self, reader: asyncio.StreamReader, sock: socket.socket) -> None:
+        super().__init__(reader)
+        self._sock = sock
+        self.last_received = b""
+
+    def data_received(self, data: bytes) -> None:
+        self.last_received = data[:_UNREAD_MAX]
+        super().data_received(data)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        with contextlib.suppress(OSError):
+            self.last_received = self._sock.recv(_UNREAD_MAX, socket.MSG_DONTWAIT) or self.last_received
+        super().connection_lost(exc)

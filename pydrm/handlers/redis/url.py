@@ -1,0 +1,131 @@
+"""
+`RedisUrl`: the parts of a Redis URL, with the query options of redis-py that pydrm supports. Pure.
+
+    redis[s]://[user[:password]@]host[:port][/database][?options]
+    redis[s]+sentinel://[user[:password]@]host[:port],host[:port]/service[/database][?options]
+
+Version 0.1.0 accepted any query, so an unknown or invalid option is only a warning. Errors and warnings never quote a
+value, because the URL may be a secret.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from urllib.parse import SplitResult, parse_qsl, unquote
+
+import attrs
+
+from pydrm.core.state.records.resource import Json
+from pydrm.handlers.fields.reader import InvalidField, Values, checked_url, url
+from pydrm.handlers.fields.template import in_url, render
+from pydrm.handlers.net.urls import ascii_host
+
+REDIS_PORT = 6379
+SENTINEL_PORT = 26379
+SENTINELS_MAX = 16
+
+_SENTINEL_SCHEMES = ("redis+sentinel", "rediss+sentinel")
+_SENTINEL_URL = re.compile(r"(rediss?\+sentinel://(?:[^/?#]*@)?)([^/?#]*)(.*)", re.DOTALL | re.IGNORECASE)
+_read_plain = url("redis", "rediss")
+
+# For each supported option, the pattern of its values and their description.
+_DATABASE = (r"[0-9]{1,5}", "a database number")
+_SECONDS = (r"(?=.*[1-9])[0-9]{1,4}(\.[0-9]*)?", "a positive number of seconds")
+_TEXT = (r"(?s).+", "a value")
+_PATH = (r"[^\x00-\x1f]+", "a path")
+_OPTIONS = {
+    "db": _DATABASE,
+    "username": _TEXT,
+    "password": _TEXT,
+    "client_name": (r"[!-~]+", "printable ASCII without spaces"),
+    "socket_timeout": _SECONDS,
+    "socket_connect_timeout": _SECONDS,
+}
+_TLS_OPTIONS = {
+    "ssl_ca_certs": _PATH,
+    "ssl_certfile": _PATH,
+    "ssl_keyfile": _PATH,
+    "ssl_cert_reqs": (r"(?i)(cert_)?required", '"required", because certificates are always verified; set tls_ca'),
+    "ssl_check_hostname": (r"(?i)true|yes|y|1", '"true", because the hostname is always verified'),
+}
+_SENTINEL_OPTIONS = {"sentinel_username": _TEXT, "sentinel_password": _TEXT}
+
+
+@attrs.frozen(repr=False)
+class RedisUrl:
+    """
+    A parsed URL.
+
+    Attributes:
+        servers: The host and port of the server, or of each Sentinel.
+        service: The name under which the Sentinels know the primary, or "" without Sentinel.
+        options: The valid options. The user, password and database from the rest of the URL are included.
+        warning: Describes the parts that are ignored, or is "".
+    """
+
+    secure: bool
+    servers: tuple[tuple[str, int], ...]
+    service: str
+    options: Mapping[str, str]
+    warning: str
+
+
+def redis_url(value: Json, values: Values) -> RedisUrl:
+    """Accept a URL template. Raises InvalidField or TemplateError."""
+    found = _SENTINEL_URL.fullmatch(render(value, values, in_url)) if isinstance(value, str) else None
+    if found is None:
+        servers = [_read_plain(value, values)[1]]
+    elif found[2].count(",") >= SENTINELS_MAX:
+        raise InvalidField(f"must have at most {SENTINELS_MAX} Sentinels")
+    else:
+        hosts = found[2].split(",")
+        servers = [checked_url(found[1] + host + found[3], _SENTINEL_SCHEMES, shown=str(value)) for host in hosts]
+    parts = servers[0]
+    secure, service, database = parts.scheme.startswith("rediss"), "", parts.path.strip("/")
+    if found is not None:
+        service, _, database = database.partition("/")
+        if not service:
+            raise InvalidField("must name the Sentinel service, as in redis+sentinel://a:26379,b:26379/mymaster")
+    if database and not re.fullmatch(_DATABASE[0], database):
+        raise InvalidField("must have a database number as its path, or no path; percent-encode any / in a password")
+    supported = _OPTIONS | (_TLS_OPTIONS if secure else {}) | (_SENTINEL_OPTIONS if service else {})
+    options, warnings = _read_query(parts.query, supported)
+    if not service and parts.port == SENTINEL_PORT:
+        warnings.append("the url has the port of a Sentinel; to follow its primary, use redis+sentinel://HOST/SERVICE")
+    # As in redis-py, `db` takes precedence over the path, and the credentials before the host over the options.
+    login = {"username": parts.username, "password": parts.password}
+    return RedisUrl(
+        secure=secure,
+        servers=tuple((_host(one), one.port or (SENTINEL_PORT if service else REDIS_PORT)) for one in servers),
+        service=unquote(service),
+        options={"db": database or "0", **options, **{name: unquote(text) for name, text in login.items() if text}},
+        warning="; ".join(warnings),
+    )
+
+
+def _host(parts: SplitResult) -> str:
+    try:
+        return ascii_host(parts.hostname or "")
+    except ValueError:
+        raise InvalidField("has an invalid host") from None
+
+
+def _read_query(query: str, supported: Mapping[str, tuple[str, str]]) -> tuple[dict[str, str], list[str]]:
+    """Return the valid options, and warnings about the others. If an option is repeated, the first one counts."""
+    options: dict[str, str] = {}
+    problems: dict[str, str] = {}
+    for name, text in parse_qsl(query, keep_blank_values=True):
+        if name in supported and re.fullmatch(supported[name][0], text):
+            options.setdefault(name, text)
+        elif name in supported:
+            problems[name] = f"expected {supported[name][1]}"
+        elif name in _TLS_OPTIONS or name in _SENTINEL_OPTIONS:
+            problems[name] = f"it requires {'rediss' if name in _TLS_OPTIONS else 'redis+sentinel'}://"
+        elif len(problems) < len(_OPTIONS):
+            # Other text may be the rest of a password that is not percent-encoded.
+            problems[name if text and re.fullmatch(r"[A-Za-z_]{1,40}", name) else "..."] = "it is not supported"
+    if "ssl_keyfile" in options and "ssl_certfile" not in options:
+        del options["ssl_keyfile"]
+        problems["ssl_keyfile"] = "it requires ssl_certfile"
+    return options, [f"ignoring the url option {name}: {problem}" for name, problem in problems.items()]
