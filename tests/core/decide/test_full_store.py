@@ -6,7 +6,7 @@ import pytest
 
 from pydrm.core.commands.ledger import Publish
 from pydrm.core.commands.resources import RemoveResources
-from pydrm.core.decide import ledger_draft
+from pydrm.core.decide import ledger as deciding
 from pydrm.core.machine import decide
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.history import Happened
@@ -86,7 +86,7 @@ def test_a_delivery_in_flight_is_never_dropped(monkeypatch: pytest.MonkeyPatch):
 
 def test_a_large_event_is_accepted_although_one_step_cannot_make_room(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(events, "PAYLOADS_BYTES_MAX", 100)
-    monkeypatch.setattr(ledger_draft, "STEPS_MAX", 4)
+    monkeypatch.setattr(deciding, "STEPS_MAX", 4)
     built = started()
     subscribe(built, "dead")
     subscribe(built, "other", topics=("other",))
