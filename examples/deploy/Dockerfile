@@ -5,7 +5,7 @@ FROM python:3.13-slim
 COPY setup.py setup.cfg pyproject.toml README.md LICENSE /src/
 COPY pydrm /src/pydrm
 COPY examples/deploy/requirements.txt /src/
-RUN pip install --no-cache-dir '/src[cli]' -r /src/requirements.txt
+RUN pip install --no-cache-dir '/src[cli,metrics]' -r /src/requirements.txt
 
 WORKDIR /app
 COPY examples/deploy/callbacks.py examples/deploy/web.py ./

@@ -1,4 +1,8 @@
-# Three voters, and a web app as a worker: docker compose -f examples/deploy/compose.yaml up --build
+# Three named voters with volumes, and a web app as a non-voting node.
+#
+#   export ORDERS_ADMIN_TOKEN=$(openssl rand -hex 32)
+#   docker compose -f examples/deploy/compose.yaml up --build
+#
 # http://127.0.0.1:8000/holders shows who holds what.
 x-node: &node
   build:
@@ -8,6 +12,7 @@ x-node: &node
   # More than drain_timeout: the node hands over first.
   stop_grace_period: 30s
   configs: [pydrm.toml]
+  secrets: [admin-token]
 
 name: orders
 
@@ -18,6 +23,7 @@ services:
       - a:/var/lib/orders
     environment:
       PYDRM_CONFIG: /pydrm.toml
+      PYDRM_ADMIN_TOKEN_FILE: /run/secrets/admin-token
       PYDRM_NODE: a
 
   b:
@@ -26,6 +32,7 @@ services:
       - b:/var/lib/orders
     environment:
       PYDRM_CONFIG: /pydrm.toml
+      PYDRM_ADMIN_TOKEN_FILE: /run/secrets/admin-token
       PYDRM_NODE: b
 
   c:
@@ -34,12 +41,14 @@ services:
       - c:/var/lib/orders
     environment:
       PYDRM_CONFIG: /pydrm.toml
+      PYDRM_ADMIN_TOKEN_FILE: /run/secrets/admin-token
       PYDRM_NODE: c
 
   web:
     <<: *node
     environment:
       PYDRM_CONFIG: /pydrm.toml
+      PYDRM_ADMIN_TOKEN_FILE: /run/secrets/admin-token
       PYDRM_NODE: web
       PYDRM_ROLE: worker
     ports:
@@ -51,13 +60,18 @@ volumes:
   b:
   c:
 
+secrets:
+  admin-token:
+    environment: ORDERS_ADMIN_TOKEN
+
 configs:
   pydrm.toml:
     content: |
       [pydrm]
       cluster = "orders"
       bind = "0.0.0.0:7001"
-      admin = "127.0.0.1:8001"
+      admin = "0.0.0.0:8001"
+      probes_bind = "0.0.0.0:8002"
       data_dir = "/var/lib/orders/data"
       # Only these containers reach this network. For TLS see docs/deploying.md.
       insecure = true

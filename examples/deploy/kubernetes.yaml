@@ -1,4 +1,7 @@
-# Three voters, and a web app whose pods are workers: kubectl apply -f examples/deploy/kubernetes.yaml
+# Three named voters with volumes, and a web app whose pods are non-voting nodes.
+#
+#   kubectl create secret generic orders --from-literal=admin.token="$(openssl rand -hex 32)"
+#   kubectl apply -f examples/deploy/kubernetes.yaml
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -8,7 +11,7 @@ data:
     [pydrm]
     cluster = "orders"
     bind = "0.0.0.0:7001"
-    admin = "127.0.0.1:8001"
+    admin = "0.0.0.0:8001"
     probes_bind = "0.0.0.0:8002"
     data_dir = "/var/lib/orders/data"
     # The NetworkPolicy below lets only these pods in. For TLS see docs/deploying.md.
@@ -25,7 +28,7 @@ data:
     url = "wss://example.com/btc"
     on_message = "trades"
 ---
-# Gives each voter its name, orders-0.orders.
+# Gives each voter its name, such as orders-0.orders, for its peers, pydrm.Client and Prometheus.
 apiVersion: v1
 kind: Service
 metadata:
@@ -40,6 +43,10 @@ spec:
   ports:
     - name: peers
       port: 7001
+    - name: admin
+      port: 8001
+    - name: probes
+      port: 8002
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -48,7 +55,8 @@ metadata:
 spec:
   replicas: 3
   serviceName: orders
-  # One after the other, the first pod would wait for ever for the second one.
+  # With OrderedReady, the first pod would wait forever for the second one. With Parallel, a rollout does not wait for
+  # a voter that was down before it began, and then two are missing. So start a rollout only while all three are ready.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -80,6 +88,8 @@ spec:
           env:
             - name: PYDRM_CONFIG
               value: /etc/orders/pydrm.toml
+            - name: PYDRM_ADMIN_TOKEN_FILE
+              value: /run/secrets/orders/admin.token
             - name: PYDRM_NODE
               valueFrom:
                 fieldRef:
@@ -87,16 +97,18 @@ spec:
           ports:
             - name: peers
               containerPort: 7001
+            - name: admin
+              containerPort: 8001
             - name: probes
               containerPort: 8002
-          # Red when the node has ended.
+          # Fails when the node has failed.
           livenessProbe:
             httpGet:
               path: /livez
               port: probes
             periodSeconds: 10
             timeoutSeconds: 5
-          # Red until the node has joined. So a rollout waits for each pod, and two are never missing.
+          # Fails until the node has joined and is connected to the other living voters. A rollout waits for that.
           readinessProbe:
             httpGet:
               path: /readyz
@@ -112,10 +124,16 @@ spec:
               mountPath: /var/lib/orders
             - name: config
               mountPath: /etc/orders
+            - name: secrets
+              mountPath: /run/secrets/orders
       volumes:
         - name: config
           configMap:
             name: orders
+        - name: secrets
+          secret:
+            secretName: orders
+            defaultMode: 0440
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -125,7 +143,7 @@ spec:
           requests:
             storage: 1Gi
 ---
-# Drained machines take one voter at a time with them.
+# Evictions, such as those of `kubectl drain`, stop one voter at a time. This does not limit rollouts.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -156,6 +174,7 @@ spec:
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
+        fsGroup: 10001
       containers:
         - name: web
           image: orders
@@ -163,6 +182,8 @@ spec:
           env:
             - name: PYDRM_CONFIG
               value: /etc/orders/pydrm.toml
+            - name: PYDRM_ADMIN_TOKEN_FILE
+              value: /run/secrets/orders/admin.token
             - name: PYDRM_NODE
               valueFrom:
                 fieldRef:
@@ -172,6 +193,8 @@ spec:
           ports:
             - name: http
               containerPort: 8000
+            - name: admin
+              containerPort: 8001
             - name: probes
               containerPort: 8002
           livenessProbe:
@@ -193,10 +216,16 @@ spec:
           volumeMounts:
             - name: config
               mountPath: /etc/orders
+            - name: secrets
+              mountPath: /run/secrets/orders
       volumes:
         - name: config
           configMap:
             name: orders
+        - name: secrets
+          secret:
+            secretName: orders
+            defaultMode: 0440
 ---
 apiVersion: v1
 kind: Service
@@ -211,7 +240,21 @@ spec:
       port: 80
       targetPort: http
 ---
-# Strangers reach the web app, but not the nodes.
+# One address for each pod of the web app, for Prometheus.
+apiVersion: v1
+kind: Service
+metadata:
+  name: orders-nodes
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app: orders
+    part: web
+  ports:
+    - name: probes
+      port: 8002
+---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -228,6 +271,18 @@ spec:
               app: orders
       ports:
         - port: 7001
+    # pydrm.Client in any pod of this namespace. It needs the admin token.
+    - from:
+        - podSelector: {}
+      ports:
+        - port: 8001
+    # Prometheus, in this namespace or in "monitoring".
+    - from:
+        - podSelector: {}
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: monitoring
+      ports:
         - port: 8002
     - ports:
         - port: 8000

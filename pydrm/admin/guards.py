@@ -94,7 +94,8 @@ async def refuse_web_pages(request: web.Request, handler: Handler) -> web.Stream
         return failure(Problem(403, "read-only", message))
     IS_READ_ONLY.set(role == "read-only")
     if not access.is_restricted and not _is_own_host(request.host, request.app[OWN_HOST]):
-        return failure(Problem(403, "forbidden", f"invalid Host header: {request.host!r}"))
+        remedy = "use the node's IP address, or set admin_token_file on the node and send its token"
+        return failure(Problem(403, "forbidden", f"invalid Host header: {request.host!r}; {remedy}"))
     if request.method == "POST" and request.content_type not in ("application/json", *LINES_TYPES):
         return failure(Problem(415, "wrong-type", "the content type must be application/json or application/x-ndjson"))
     return await handler(request)

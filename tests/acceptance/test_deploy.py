@@ -5,12 +5,14 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
 import sys
 import time
 import tomllib
+import urllib.error
 import urllib.request
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -26,6 +28,7 @@ from tests.waiting import PATIENCE_S
 
 ROOT = Path(__file__).parents[2]
 URL = "wss://example.com/btc"
+TOKEN = "a-token-for-this-test-only"
 
 
 @attrs.frozen
@@ -33,6 +36,8 @@ class Running:
     process: subprocess.Popen[bytes]
     admin: str
     web: str
+    probes: str
+    environment: Mapping[str, str]
 
 
 @pytest.mark.parametrize("platform", READERS)
@@ -40,14 +45,18 @@ def test_every_process_joins_and_the_holder_hands_over(tmp_path: Path, platform:
     services = list(READERS[platform]())
     with Witness(tmp_path) as witness, started(services, tmp_path, witness.url) as running:
         try:
+            if "discover" in services[0].config:
+                init(platform, list(running.values()))
             for service in services:
                 wait_joined(running[service.name])
+                if "probes_bind" in service.config:
+                    check_access(running[service.name])
                 if "web:app" in service.command:
                     wait_for_holder(f"{running[service.name].web}/holders")
             assert witness.wait_until(lambda diary: "btc" in diary.held(), timeout_s=PATIENCE_S)
             [first] = witness.diary().held()["btc"]
 
-            holder = running[first.node].process
+            holder = running[first.node if first.node in running else first.node.rpartition("-")[0]].process
             holder.terminate()
 
             # uvicorn ends itself by the signal that has stopped it.
@@ -61,8 +70,29 @@ def test_every_process_joins_and_the_holder_hands_over(tmp_path: Path, platform:
             raise
 
 
-def answer_of(url: str) -> dict[str, Any]:
-    with urllib.request.urlopen(url, timeout=PATIENCE_S) as answer:
+def init(platform: str, replicas: Sequence[Running]) -> None:
+    """Run the command from the file's header in the first replica's environment, until all replicas respond."""
+    [arguments] = re.findall(r" pydrm (init .*)", (DEPLOY / f"{platform}.yaml").read_text())
+    command = [sys.executable, "-m", "pydrm", *arguments.split()]
+    deadline_s = time.monotonic() + PATIENCE_S
+    while (run := subprocess.run(command, env=replicas[0].environment, capture_output=True, check=False)).returncode:
+        assert time.monotonic() < deadline_s, run.stderr
+        time.sleep(1.0)
+
+
+def check_access(node: Running) -> None:
+    """Check that the metrics are public, and that the admin API needs the token and accepts a service name."""
+    with urllib.request.urlopen(f"{node.probes}/metrics", timeout=PATIENCE_S) as response:
+        assert b"pydrm_has_lease" in response.read()
+    with pytest.raises(urllib.error.HTTPError, match="401") as rejected:
+        urllib.request.urlopen(f"{node.admin}/v1/status", timeout=PATIENCE_S)
+    rejected.value.close()
+    assert answer_of(f"{node.admin}/v1/status", Host="orders-0.orders:8001")["cluster"] == "orders"
+
+
+def answer_of(url: str, **headers: str) -> dict[str, Any]:
+    request = urllib.request.Request(url, headers={"Authorization": f"Bearer {TOKEN}", **headers})
+    with urllib.request.urlopen(request, timeout=PATIENCE_S) as answer:
         found: dict[str, Any] = json.load(answer)
         return found
 
@@ -91,47 +121,63 @@ def wait_joined(node: Running) -> None:
 def started(services: Sequence[Service], directory: Path, url: str) -> Iterator[Mapping[str, Running]]:
     """Run each service with the files of a machine of its own, and addresses on loopback."""
     with Ports() as ports, contextlib.ExitStack() as ends:
-        [voters] = {tuple(tomllib.loads(service.config)["pydrm"]["peers"]) for service in services}
-        peers = {name: f"127.0.0.1:{ports.reserve()}" for name in voters}
+        [voters] = {tuple(tomllib.loads(service.config)["pydrm"].get("peers", ())) for service in services}
+        peers = {name: f"127.0.0.1:{ports.reserve()}" for name in voters or [service.name for service in services]}
         running = {}
         for service in services:
             machine = directory / service.name
-            admin, web = (f"127.0.0.1:{ports.reserve()}" for _ in range(2))
+            admin, web, probes = (f"127.0.0.1:{ports.reserve()}" for _ in range(3))
             environment = os.environ | dict(service.environment)
             environment["PYDRM_CONFIG"] = written(machine, service, url)
             environment |= {
                 "PYTHONPATH": str(ROOT),
                 "PYDRM_BIND": peers.get(service.name) or f"127.0.0.1:{ports.reserve()}",
                 "PYDRM_ADMIN": admin,
-                "PYDRM_PEERS": ",".join(f"{name}={address}" for name, address in peers.items()),
+                "PYDRM_PROBES_BIND": probes,
             }
+            if voters:
+                environment["PYDRM_PEERS"] = ",".join(f"{name}={address}" for name, address in peers.items())
+            else:
+                # The default name is the container's host name.
+                environment |= {"PYDRM_DISCOVER": ",".join(peers.values()), "PYDRM_NODE": service.name}
+            if "PYDRM_ADMIN_TOKEN_FILE" in service.environment:
+                (machine / "admin.token").write_text(TOKEN)
+                environment["PYDRM_ADMIN_TOKEN_FILE"] = str(machine / "admin.token")
             command = service.local_command(web_port=web.partition(":")[2])
             with (machine / "log").open("wb") as log:
                 process = subprocess.Popen(command, cwd=DEPLOY, env=environment, stdout=log, stderr=log)
             ends.callback(process.wait)
             ends.callback(process.kill)
-            running[service.name] = Running(process, f"http://{admin}", f"http://{web}")
+            running[service.name] = Running(
+                process, f"http://{admin}", f"http://{web}", f"http://{probes}", environment
+            )
         yield running
 
 
 def written(machine: Path, service: Service, url: str) -> str:
     """Write the files that *service* reads below *machine*; return the path of its configuration."""
-    config = service.config.replace("/etc/orders/", f"{machine}/").replace("/var/lib/orders/", f"{machine}/")
+    config = re.sub("/(etc|var/lib|run/secrets)/orders/", f"{machine}/", service.config)
     assert URL in config
     machine.mkdir()
     path = machine / "pydrm.toml"
     path.write_text(config.replace(URL, url))
     if "tls_cert" in config:
-        certify(service.name, machine)
+        certify(service.name, machine, shared="discover" in config)
     return str(path)
 
 
-def certify(name: str, machine: Path) -> None:
+def certify(name: str, machine: Path, *, shared: bool) -> None:
     """Give *machine* a certificate from a CA that it shares with the others."""
     certificates = machine.parent / "certificates"
     make = [sys.executable, "-m", "pydrm", "certs"]
     if not certificates.exists():
         subprocess.run([*make, "init", "--cluster", "orders", "--dir", certificates], check=True)
+        if shared:
+            subprocess.run([*make, "replicas", "--dir", certificates], check=True)
+    if shared:
+        for made in ("ca.pem", "replicas.pem", "replicas.key"):
+            shutil.copy(certificates / made, machine)
+        return
     subprocess.run([*make, "node", name, "--dir", certificates], check=True)
     for made, read in (("ca.pem", "ca.pem"), (f"{name}.pem", "node.pem"), (f"{name}.key", "node.key")):
         shutil.copy(certificates / made, machine / read)

@@ -217,6 +217,7 @@ def test_a_foreign_host_name_is_refused(host: str) -> None:
     async def talk(ask: Ask) -> None:
         status, answer = await ask("GET", "/v1/status", headers={"Host": host})
         assert (status, answer["reason"]) == (403, "forbidden")
+        assert "set admin_token_file" in str(answer)
 
     served(FakeManager(), talk)
 

@@ -12,6 +12,7 @@ import shlex
 import shutil
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -28,7 +29,7 @@ SYSTEMD_MACHINES = ("alpha", "beta", "gamma")
 class Service:
     """
     Attributes:
-        name: The name of the node.
+        name: The name of the node. An identical replica adds a suffix to its own.
         command: The command line, as it is written in the file.
         environment: The variables that the file sets.
         config: The content of the file that PYDRM_CONFIG names.
@@ -60,8 +61,8 @@ def unit_settings(path: Path) -> dict[str, list[str]]:
     return settings
 
 
-def kubernetes_documents() -> list[dict[str, Any]]:
-    return list(yaml.safe_load_all((DEPLOY / "kubernetes.yaml").read_text()))
+def kubernetes_documents(file: str = "kubernetes.yaml") -> list[dict[str, Any]]:
+    return list(yaml.safe_load_all((DEPLOY / file).read_text()))
 
 
 def _systemd() -> Iterator[Service]:
@@ -76,20 +77,23 @@ def _systemd() -> Iterator[Service]:
         yield Service(machine, shlex.split(command), environment, config, float(stop_timeout))
 
 
-def _compose() -> Iterator[Service]:
-    document = yaml.safe_load((DEPLOY / "compose.yaml").read_text())
+def _compose(file: str) -> Iterator[Service]:
+    document = yaml.safe_load((DEPLOY / file).read_text())
     config = document["configs"]["pydrm.toml"]["content"]
     for name, service in document["services"].items():
         command = service.get("command") or _image_command()
         stop_timeout_s = float(service["stop_grace_period"].removesuffix("s"))
-        yield Service(name, command, service["environment"], config, stop_timeout_s)
+        replicas = service.get("deploy", {}).get("replicas")
+        for container in [f"{name}-{number + 1}" for number in range(replicas)] if replicas else [name]:
+            yield Service(container, command, service["environment"], config, stop_timeout_s)
 
 
-def _kubernetes() -> Iterator[Service]:
-    documents = {document["kind"]: document for document in kubernetes_documents()}
+def _kubernetes(file: str) -> Iterator[Service]:
+    documents = {document["kind"]: document for document in kubernetes_documents(file)}
     config = documents["ConfigMap"]["data"]["pydrm.toml"]
     for kind, suffix in (("StatefulSet", str), ("Deployment", "5d8f-{}".format)):
-        workload = documents[kind]
+        if (workload := documents.get(kind)) is None:
+            continue
         spec = workload["spec"]["template"]["spec"]
         [container] = spec["containers"]
         for number in range(workload["spec"]["replicas"]):
@@ -112,6 +116,6 @@ def _image_command() -> list[str]:
 
 READERS: Mapping[str, Callable[[], Iterator[Service]]] = {
     "systemd": _systemd,
-    "compose": _compose,
-    "kubernetes": _kubernetes,
+    **{path.stem: partial(_compose, path.name) for path in sorted(DEPLOY.glob("compose*.yaml"))},
+    **{path.stem: partial(_kubernetes, path.name) for path in sorted(DEPLOY.glob("kubernetes*.yaml"))},
 }

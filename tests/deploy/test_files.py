@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import sys
@@ -11,11 +12,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
 from tests.counterparts import program
 from tests.deploy.services import DEPLOY, READERS, kubernetes_documents, unit_settings
 
 UNITS = sorted((DEPLOY / "systemd").glob("*.service"))
+MANIFESTS = sorted(path.name for path in DEPLOY.glob("kubernetes*.yaml"))
+COMPOSE_FILES = sorted(path.name for path in DEPLOY.glob("compose*.yaml"))
+ROOT = DEPLOY.parents[1]
 
 
 def complaints(unit: Path, text: str, directory: Path) -> str:
@@ -42,9 +47,10 @@ def test_a_process_is_killed_only_after_its_node_had_time_to_hand_over(platform:
         assert service.stop_timeout_s > drain_timeout_s
 
 
-def test_names_in_the_manifest_lead_to_each_other() -> None:
+@pytest.mark.parametrize("file", MANIFESTS)
+def test_names_in_the_manifest_lead_to_each_other(file: str) -> None:
     """Kubernetes takes a name that nothing has, and waits."""
-    documents = kubernetes_documents()
+    documents = kubernetes_documents(file)
     workloads = [document for document in documents if document["kind"] in ("StatefulSet", "Deployment")]
     labels = [workload["spec"]["template"]["metadata"]["labels"] for workload in workloads]
     services = {document["metadata"]["name"] for document in documents if document["kind"] == "Service"}
@@ -58,23 +64,130 @@ def test_names_in_the_manifest_lead_to_each_other() -> None:
         ports = {port["name"] for port in container["ports"]}
 
         assert {mount["name"] for mount in container["volumeMounts"]} == set(volumes)
-        assert {volume["configMap"]["name"] for volume in pod["volumes"]} <= config_maps
+        assert {volume["configMap"]["name"] for volume in pod["volumes"] if "configMap" in volume} <= config_maps
         assert {probe["httpGet"]["port"] for probe in found("Probe", container)} <= ports
         assert workload["spec"].get("serviceName") in {None, *services}
     for selector in found("elector", documents):
         wanted = selector.get("matchLabels", selector)
-        assert any(wanted.items() <= of_pod.items() for of_pod in labels), wanted
+        assert "kubernetes.io/metadata.name" in wanted or any(wanted.items() <= of_pod.items() for of_pod in labels), (
+            wanted
+        )
 
 
 def test_voters_in_kubernetes_find_each_other_before_they_are_ready() -> None:
     """A new cluster forms when all voters are there. One that waited for the first to be ready would never form."""
     documents = kubernetes_documents()
     [voters] = [document for document in documents if document["kind"] == "StatefulSet"]
-    [service] = [document for document in documents if document.get("spec", {}).get("clusterIP") == "None"]
+    service = service_named(documents, voters["spec"]["serviceName"])
 
     assert voters["spec"]["podManagementPolicy"] == "Parallel"
-    assert voters["spec"]["serviceName"] == service["metadata"]["name"]
+    assert service["spec"]["clusterIP"] == "None"
     assert service["spec"]["publishNotReadyAddresses"] is True
+
+
+def service_named(documents: list[dict[str, Any]], name: str) -> dict[str, Any]:
+    [service] = [one for one in documents if (one["kind"], one["metadata"]["name"]) == ("Service", name)]
+    return service
+
+
+def settings_of(file: str) -> dict[str, Any]:
+    [config] = {service.config for service in READERS[file.removesuffix(".yaml")]()}
+    return tomllib.loads(config)["pydrm"]
+
+
+def pods_at(documents: list[dict[str, Any]], address: str, *, namespace: str = "default") -> set[str]:
+    """Return the workloads that a pod in *namespace* reaches at *address*, through DNS and the NetworkPolicy."""
+    host, port = address.rsplit(":", 1)
+    assert namespace == "default" or host.endswith(".default.svc.cluster.local")
+    pod, _, name = host.removesuffix(".default.svc.cluster.local").rpartition(".")
+    service = service_named(documents, name)["spec"]
+    assert int(port) in [one["port"] for one in service["ports"]]
+    [policy] = [document["spec"] for document in documents if document["kind"] == "NetworkPolicy"]
+    [rule] = [rule for rule in policy["ingress"] if {"port": int(port)} in rule["ports"]]
+    other_namespace = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}}}
+    assert ({"podSelector": {}} if namespace == "default" else other_namespace) in rule["from"]
+    reached = set()
+    for workload in (document for document in documents if document["kind"] in ("StatefulSet", "Deployment")):
+        spec, name_of = workload["spec"], workload["metadata"]["name"]
+        has_pod = spec.get("serviceName") == name and pod in [f"{name_of}-{n}" for n in range(spec["replicas"])]
+        if service["selector"].items() <= spec["template"]["metadata"]["labels"].items() and (has_pod or not pod):
+            reached.add(name_of)
+    assert reached, address
+    return reached
+
+
+@pytest.mark.parametrize("file", MANIFESTS)
+def test_the_documented_prometheus_job_reaches_every_workload(file: str) -> None:
+    documents = kubernetes_documents(file)
+    [block] = re.findall(r"```yaml\n(scrape_configs:.*?)```", (ROOT / "docs/monitoring.md").read_text(), re.DOTALL)
+    [job] = yaml.safe_load(block)["scrape_configs"]
+    targets = [f"{name}:{config['port']}" for config in job["dns_sd_configs"] for name in config["names"]]
+    assert all(service_named(documents, one.partition(".")[0])["spec"]["clusterIP"] == "None" for one in targets)
+    if "peers" in settings_of(file):
+        targets += job["static_configs"][0]["targets"]
+
+    reached = {name for target in targets for name in pods_at(documents, target, namespace="monitoring")}
+
+    assert reached == {one["metadata"]["name"] for one in documents if "template" in one.get("spec", {})}
+    assert {f"0.0.0.0:{target.rpartition(':')[2]}" for target in targets} == {settings_of(file)["probes_bind"]}
+    assert re.search(r"pip install .*\[.*metrics.*\]", (DEPLOY / "Dockerfile").read_text())
+
+
+def test_the_documented_clients_reach_the_admin_api() -> None:
+    identical, named = re.findall(r'`Client\("(.*?)"\)`', (ROOT / "docs/deploying.md").read_text())
+
+    for file, addresses in (("kubernetes-replicas.yaml", identical), ("kubernetes.yaml", named)):
+        for address in addresses.split(","):
+            assert pods_at(kubernetes_documents(file), address) == {"orders"}
+            assert settings_of(file)["admin"] == f"0.0.0.0:{address.rpartition(':')[2]}"
+
+
+@pytest.mark.parametrize("file", MANIFESTS)
+def test_each_pod_mounts_its_token_and_certificates_from_the_secret_that_the_header_creates(file: str) -> None:
+    text, settings = (DEPLOY / file).read_text(), settings_of(file)
+    [name] = re.findall(r"kubectl create secret generic (\S+)", text)
+    keys = re.findall(r"--from-(?:literal=|file=certs/)([\w.]+)", text)
+
+    for template in found("template", kubernetes_documents(file)):
+        [container] = template["spec"]["containers"]
+        [volume] = [
+            one["name"] for one in template["spec"]["volumes"] if one.get("secret", {}).get("secretName") == name
+        ]
+        [mount] = [one["mountPath"] for one in container["volumeMounts"] if one["name"] == volume]
+        [token] = [one["value"] for one in container["env"] if one["name"] == "PYDRM_ADMIN_TOKEN_FILE"]
+        read = {token, *(path for setting, path in settings.items() if setting.startswith("tls_"))}
+
+        assert read == {f"{mount}/{key}" for key in keys}
+        assert "fsGroup" in template["spec"]["securityContext"]  # only the group may read the files
+
+
+@pytest.mark.parametrize("file", COMPOSE_FILES)
+def test_each_container_has_the_admin_token(file: str) -> None:
+    text = (DEPLOY / file).read_text()
+    document = yaml.safe_load(text)
+
+    for service in document["services"].values():
+        [secret] = service["secrets"]
+        assert service["environment"]["PYDRM_ADMIN_TOKEN_FILE"] == f"/run/secrets/{secret}"
+        assert f" {document['secrets'][secret]['environment']}=" in text
+
+
+def test_identical_replicas_discover_each_other_before_they_are_ready_and_are_never_all_stopped() -> None:
+    documents = kubernetes_documents("kubernetes-replicas.yaml")
+    name, port = settings_of("kubernetes-replicas.yaml")["discover"].split(":")
+    service = service_named(documents, name)["spec"]
+    [deployment] = [document["spec"] for document in documents if document["kind"] == "Deployment"]
+    compose = yaml.safe_load((DEPLOY / "compose-replicas.yaml").read_text())
+
+    assert (service["clusterIP"], service["publishNotReadyAddresses"]) == ("None", True)
+    assert {"name": "peers", "port": int(port)} in service["ports"]
+    assert deployment["strategy"]["rollingUpdate"]["maxUnavailable"] == 0
+    assert settings_of("compose-replicas.yaml")["discover"].partition(":")[0] in compose["services"]
+
+
+def test_the_linters_check_every_file() -> None:
+    for file in (*MANIFESTS, *COMPOSE_FILES):
+        assert f"examples/deploy/{file}" in (ROOT / "tox.ini").read_text()
 
 
 def test_a_unit_is_started_again_and_watched() -> None:
@@ -103,6 +216,6 @@ def test_the_image_has_the_files_that_its_commands_need() -> None:
     copied = (DEPLOY / "Dockerfile").read_text()
     assert shutil.which("pydrm", path=str(Path(sys.executable).parent))
 
-    for service in [*READERS["compose"](), *READERS["kubernetes"]()]:
+    for service in (service for platform in READERS.keys() - {"systemd"} for service in READERS[platform]()):
         [module] = [word.partition(":")[0] for word in service.command if ":" in word]
         assert f"examples/deploy/{module}.py" in copied

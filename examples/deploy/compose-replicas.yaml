@@ -1,0 +1,50 @@
+# Identical replicas of a web app, without names or volumes; see docs/identical-replicas.md.
+#
+#   export COMPOSE_FILE=examples/deploy/compose-replicas.yaml ORDERS_ADMIN_TOKEN=$(openssl rand -hex 32)
+#   docker compose up --build --detach
+#   docker compose exec orders pydrm init --replicas 3
+#   docker compose up --detach --no-recreate --scale orders=5
+name: orders-replicas
+
+services:
+  orders:
+    build:
+      context: ../..
+      dockerfile: examples/deploy/Dockerfile
+    command: ["uvicorn", "web:app", "--host", "0.0.0.0", "--port", "8000"]
+    deploy:
+      replicas: 3
+    restart: always
+    # Longer than drain_timeout, so that the replica can hand over its resources and its vote.
+    stop_grace_period: 30s
+    configs: [pydrm.toml]
+    secrets: [admin-token]
+    environment:
+      PYDRM_CONFIG: /pydrm.toml
+      PYDRM_ADMIN_TOKEN_FILE: /run/secrets/admin-token
+    ports:
+      # A free port for each replica: docker compose port orders 8000
+      - "127.0.0.1::8000"
+
+secrets:
+  admin-token:
+    environment: ORDERS_ADMIN_TOKEN
+
+configs:
+  pydrm.toml:
+    content: |
+      [pydrm]
+      cluster = "orders"
+      # Docker's DNS returns one address for each container of the service.
+      discover = "orders:7001"
+      voters = 3
+      admin = "0.0.0.0:8001"
+      probes_bind = "0.0.0.0:8002"
+      # Only these containers reach this network. For TLS see docs/identical-replicas.md.
+      insecure = true
+
+      [[pydrm.resources]]
+      id = "btc"
+      kind = "websocket"
+      url = "wss://example.com/btc"
+      on_message = "trades"

@@ -1,0 +1,187 @@
+# Identical replicas of a web app in a Deployment, without volumes; see docs/identical-replicas.md.
+#
+#   pydrm certs init --cluster orders && pydrm certs replicas
+#   kubectl create secret generic orders --from-literal=admin.token="$(openssl rand -hex 32)" \
+#     --from-file=certs/replicas.pem --from-file=certs/replicas.key --from-file=certs/ca.pem
+#   kubectl apply -f examples/deploy/kubernetes-replicas.yaml
+#
+# When all pods are running, form the cluster, once. They are not ready until then.
+#
+#   kubectl exec deploy/orders -- pydrm init --replicas 3
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: orders
+data:
+  pydrm.toml: |
+    [pydrm]
+    cluster = "orders"
+    discover = "orders-nodes:7001"
+    voters = 3
+    admin = "0.0.0.0:8001"
+    probes_bind = "0.0.0.0:8002"
+    tls_cert = "/run/secrets/orders/replicas.pem"
+    tls_key = "/run/secrets/orders/replicas.key"
+    tls_ca = "/run/secrets/orders/ca.pem"
+
+    [[pydrm.resources]]
+    id = "btc"
+    kind = "websocket"
+    url = "wss://example.com/btc"
+    on_message = "trades"
+---
+# One address for each pod, for `discover` and for Prometheus.
+apiVersion: v1
+kind: Service
+metadata:
+  name: orders-nodes
+spec:
+  clusterIP: None
+  # A replica must find the others before it can become ready.
+  publishNotReadyAddresses: true
+  selector:
+    app: orders
+  ports:
+    - name: peers
+      port: 7001
+    - name: probes
+      port: 8002
+---
+# The web app, and the admin API for pydrm.Client("orders:8001").
+apiVersion: v1
+kind: Service
+metadata:
+  name: orders
+spec:
+  selector:
+    app: orders
+  ports:
+    - name: http
+      port: 80
+      targetPort: http
+    - name: admin
+      port: 8001
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: orders
+spec:
+  replicas: 3
+  # The state lives in the replicas, so a new one must be ready before an old one stops. Never use Recreate.
+  strategy:
+    type: RollingUpdate
+    rollingUpdate:
+      maxSurge: 1
+      maxUnavailable: 0
+  selector:
+    matchLabels:
+      app: orders
+  template:
+    metadata:
+      labels:
+        app: orders
+    spec:
+      # Longer than drain_timeout, so that the replica can hand over its resources and its vote.
+      terminationGracePeriodSeconds: 30
+      securityContext:
+        runAsNonRoot: true
+        fsGroup: 10001
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app: orders
+      containers:
+        - name: web
+          image: orders
+          command: ["uvicorn", "web:app", "--host", "0.0.0.0", "--port", "8000"]
+          env:
+            - name: PYDRM_CONFIG
+              value: /etc/orders/pydrm.toml
+            - name: PYDRM_ADMIN_TOKEN_FILE
+              value: /run/secrets/orders/admin.token
+          ports:
+            - name: peers
+              containerPort: 7001
+            - name: http
+              containerPort: 8000
+            - name: admin
+              containerPort: 8001
+            - name: probes
+              containerPort: 8002
+          # Passes without quorum, because the survivors have the last copies of the state.
+          livenessProbe:
+            httpGet:
+              path: /livez
+              port: probes
+            periodSeconds: 10
+            timeoutSeconds: 5
+          readinessProbe:
+            httpGet:
+              path: /readyz
+              port: probes
+            periodSeconds: 2
+            timeoutSeconds: 5
+          resources:
+            requests:
+              cpu: 100m
+              memory: 128Mi
+          volumeMounts:
+            - name: config
+              mountPath: /etc/orders
+            - name: secrets
+              mountPath: /run/secrets/orders
+      volumes:
+        - name: config
+          configMap:
+            name: orders
+        - name: secrets
+          secret:
+            secretName: orders
+            defaultMode: 0440
+---
+# Evictions, such as those of `kubectl drain`, stop one replica at a time.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: orders
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app: orders
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: orders
+spec:
+  podSelector:
+    matchLabels:
+      app: orders
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels:
+              app: orders
+      ports:
+        - port: 7001
+    # pydrm.Client in any pod of this namespace. It needs the admin token.
+    - from:
+        - podSelector: {}
+      ports:
+        - port: 8001
+    # Prometheus, in this namespace or in "monitoring".
+    - from:
+        - podSelector: {}
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: monitoring
+      ports:
+        - port: 8002
+    - ports:
+        - port: 8000
