@@ -157,8 +157,11 @@ class Permanent(HandlerError):
 
 class Reconnect(HandlerError):
     """
-    Raise this from a handler or a websocket callback to close the connection and open a new one.
+    Raise this from a handler, or from the callback of a websocket or an HTTP stream, to close and reconnect.
 
     This doesn't count as a failure. However, if the connection was open for less than 5 seconds, the usual backoff
     applies.
     """
+
+    # Internal. The delay in seconds after a connection that ended regularly. It replaces the backoff.
+    _delay_s: float | None = None

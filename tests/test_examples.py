@@ -57,6 +57,10 @@ def test_an_account_at_an_exchange_is_held_through_all_that_exchanges_do_and_a_k
     assert last == "the exchange complains about nothing"
 
 
+def test_the_event_stream_resumes_after_each_response() -> None:
+    assert printed("events.py", "--events", "4")[:4] == [f"order {n}: {n}0 EUR" for n in (1, 2, 3, 4)]
+
+
 def test_a_custom_kind_holds_its_resource() -> None:
     *lines, last = printed("lines.py")
 

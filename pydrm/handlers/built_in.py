@@ -2,6 +2,9 @@
 `BuiltIn`: a manager's instances of the built-in kinds.
 
 Each kind is imported and instantiated when its first resource appears, so unused kinds cost nothing.
+
+A kind that is newer than the first release yields to an application's own kind of the same name. If only some nodes
+have that handler, the others stop reporting the kind, so that its resources never reach the built-in handler.
 """
 
 from __future__ import annotations
@@ -10,9 +13,13 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from pydrm.agent.handles.kind import Kind, Kinds
+from pydrm.core.decide.protocol import in_force, seen_since
+from pydrm.core.state.records.requirements import BUILT_IN_MARKERS
 from pydrm.core.state.records.traits import REQUEST_HOOK
+from pydrm.core.state.state import State
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.delivery.counters import Counts
+from pydrm.handlers.installed import installed_names
 from pydrm.handlers.websocket.connect_hook import ConnectHooks
 from pydrm.system.clock import Clock, Random
 
@@ -56,6 +63,8 @@ class BuiltIn:
         kinds.offer("redis_pubsub", self._redis_pubsub)
         kinds.offer("redis_stream", self._redis_stream)
         kinds.offer("webhook", lambda: self.webhook)
+        if "http_stream" not in installed_names():
+            kinds.offer("http_stream", self._http_stream, replaceable=True)
 
     def hook_names(self) -> list[str]:
         """Return the names of all hooks, as a node reports them to the cluster."""
@@ -90,6 +99,13 @@ class BuiltIn:
             self._callbacks, clock=self._clock, random=self._random, counts=self.counts, hooks=self.request_hooks
         )
 
+    def _http_stream(self) -> Kind:
+        from pydrm.handlers.http_stream.kind import HttpStreamKind
+
+        return HttpStreamKind(
+            self._callbacks, clock=self._clock, random=self._random, counts=self.counts, hooks=self.connect_hooks
+        )
+
     def _redis_pubsub(self) -> Kind:
         from pydrm.handlers.redis.pubsub import RedisPubsubKind
 
@@ -99,3 +115,28 @@ class BuiltIn:
         from pydrm.handlers.redis.stream import RedisStreamKind
 
         return RedisStreamKind(self._callbacks, clock=self._clock, counts=self.counts)
+
+
+def reported_kinds(kinds: Kinds) -> set[str]:
+    """Return the names that a node reports as its kinds, including the markers of the replaceable built-in ones."""
+    names = {*kinds, *installed_names()}
+    return names | {BUILT_IN_MARKERS[name] for name in names if kinds.is_replaceable(name)}
+
+
+def shadowed(kind: str, node: str, state: State | None) -> str:
+    """Return why *node* must not use the replaceable built-in *kind*, or "". Thread-safe."""
+    if state is None or state.settings is None:
+        return ""
+    reported = [traits for name in [*state.traits] if (traits := state.traits.get(name)) is not None]
+    for traits in reported:
+        if traits.node != node and traits.has_own(kind):
+            return f"node {traits.node!r} has its own handler for {kind!r}, which replaces the built-in kind"
+    if any(BUILT_IN_MARKERS[kind] in traits.kinds for traits in reported):
+        return ""
+    # Under protocol 1, nodes don't report their kinds.
+    was_older = state.traits.was_older if in_force(state.settings, 2) else not seen_since(state, 1, 2)
+    if was_older and any(
+        one.lives and one.name != node and one.name not in state.traits for one in [*state.nodes.values()]
+    ):
+        return f"the built-in kind {kind!r} is not available until the cluster is upgraded; see `pydrm upgrade`"
+    return ""

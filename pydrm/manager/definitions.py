@@ -50,7 +50,7 @@ REMARKS_MAX = 1000
 TYPO_RATIO = 0.8
 
 # The kinds whose `url` field is a template.
-URL_TEMPLATE_KINDS = ("websocket", "http_poll")
+URL_TEMPLATE_KINDS = ("websocket", "http_poll", "http_stream")
 
 _SPECIAL_IN_URL = frozenset("&#%+")
 
@@ -82,14 +82,17 @@ class DefinitionBuilder:
         if kind is None:
             registered = ", ".join(self._kinds)
             message = f"no handler is registered for {resource.kind!r} (registered: {registered}); {see('handlers')}"
+            message = self._kinds.why_unavailable(resource.kind) or message
             raise InvalidResource(message, resource=resource.id, field="kind")
         check_size(resource.id, resource.fields)
         interfaces = self._kinds.interfaces(resource.kind)
         _reject_typos(resource, interfaces.fields, getattr(kind, "table", None))
-        resource = _validated(resource, kind)
+        is_built_in = resource.kind in BUILT_IN or self._kinds.is_replaceable(resource.kind)
+        resource = _validated(resource, kind, is_built_in)
         if (state := self._state()) is not None:
             self._check_id(resource, state)
-        self._warn_of_raw_values(resource)
+        if is_built_in:
+            self._warn_of_raw_values(resource)
         self._warn_of(self._kinds.remark_on(resource), resource)
         self._warn_of(_remark_on_requires(resource), resource)
         if not isinstance(resource.get("apart", ""), str):
@@ -162,7 +165,7 @@ def _no_resource(value: object) -> InvalidResource:
     return InvalidResource(f"must be a Resource, not {value!r}{hint}", resource=repr(value)[:40], field="id")
 
 
-def _validated(resource: Resource, kind: Kind) -> Resource:
+def _validated(resource: Resource, kind: Kind, is_built_in: bool) -> Resource:
     """
     Validate *resource*, converting "10s" to 10 where *kind* expects seconds, and 10.0 where it expects an integer.
 
@@ -183,7 +186,7 @@ def _validated(resource: Resource, kind: Kind) -> Resource:
             converted: object = value
             if error.field in COMMON_FIELDS:
                 converted = whole(value)
-            elif resource.kind in BUILT_IN:
+            elif is_built_in:
                 converted = _seconds(value) if isinstance(value, str) else whole(value)
             if converted is value:
                 raise

@@ -18,6 +18,7 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.http_poll.kind import HttpPollKind
+from pydrm.handlers.http_stream.kind import HttpStreamKind
 from pydrm.handlers.redis.pubsub import RedisPubsubKind
 from pydrm.handlers.redis.stream import RedisStreamKind
 from pydrm.handlers.webhook.kind import WebhookKind
@@ -83,6 +84,36 @@ def test_http_poll_keeps_what_is_promised_of_all_kinds() -> None:
         asyncio.run(
             check_kind(kind, Resource("r", kind="http_poll", url=url, interval=0.05), counterpart, refused=refused)
         )
+
+
+class Streamed(Polled):
+    """A server of events. A resource counts as held while a response is open."""
+
+    def __init__(self, port: int) -> None:
+        super().__init__(port)
+        self._requests: list[web.Request] = []
+
+    def is_held(self) -> bool:
+        return any(request.transport is not None for request in self._requests)
+
+    async def _answer(self, request: web.Request) -> Any:
+        self._requests.append(request)
+        response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
+        await response.prepare(request)
+        with contextlib.suppress(ConnectionError):
+            while True:
+                await response.write(b"data: hello\n\n")
+                await asyncio.sleep(0.02)
+        return response
+
+
+def test_http_stream_keeps_what_is_promised_of_all_kinds() -> None:
+    with Ports() as ports:
+        counterpart = Streamed(ports.reserve())
+        kind = HttpStreamKind(Callbacks(), clock=SystemClock(), random=random.Random(7))
+        url = f"http://127.0.0.1:{counterpart.port}/"
+        refused = [(Resource("r", kind="http_stream", url=url, format="xml"), "format")]
+        asyncio.run(check_kind(kind, Resource("r", kind="http_stream", url=url), counterpart, refused=refused))
 
 
 def test_webhook_keeps_what_is_promised_of_all_kinds() -> None:

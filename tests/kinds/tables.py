@@ -15,6 +15,7 @@ from pathlib import Path
 
 from pydrm.kinds.described import CommonFields, DescribedResource
 from pydrm.kinds.http_poll import HttpPoll
+from pydrm.kinds.http_stream import HttpStream
 from pydrm.kinds.redis import RedisPubsub, RedisStream
 from pydrm.kinds.sources import FileSource, HttpSource, SourceFields
 from pydrm.kinds.webhook import Webhook
@@ -25,6 +26,7 @@ __all__ = ["KINDS", "field_table", "renewed"]
 KINDS: tuple[type[DescribedResource], ...] = (
     Websocket,
     HttpPoll,
+    HttpStream,
     RedisStream,
     RedisPubsub,
     Webhook,

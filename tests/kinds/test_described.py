@@ -8,12 +8,13 @@ from pathlib import Path
 import pytest
 
 import pydrm
-from pydrm import FileSource, HttpPoll, HttpSource, RedisPubsub, RedisStream, Resource, Webhook, Websocket
+from pydrm import FileSource, HttpPoll, HttpSource, HttpStream, RedisPubsub, RedisStream, Resource, Webhook, Websocket
 from pydrm.engine import definition_of
 from pydrm.errors import InvalidResource
 from pydrm.handlers.fields.reader import FieldReader, seconds
 from pydrm.handlers.fields.table import Field, FieldTable
 from pydrm.handlers.http_poll.kind import HttpPollKind
+from pydrm.handlers.http_stream.kind import HttpStreamKind
 from pydrm.handlers.redis.pubsub import RedisPubsubKind
 from pydrm.handlers.redis.stream import RedisStreamKind
 from pydrm.handlers.webhook.kind import WebhookKind
@@ -29,6 +30,10 @@ PAIRS = [
     (
         HttpPoll("a", url="http://x.example", interval=5, weight=3, overlap=True, budget="x"),
         Resource("a", kind="http_poll", url="http://x.example", interval=5, weight=3, overlap=True, budget="x"),
+    ),
+    (
+        HttpStream("a", url="http://x.example", format="ndjson"),
+        Resource("a", kind="http_stream", url="http://x.example", format="ndjson"),
     ),
     (
         RedisStream("a", url="redis://x.example", streams=["s"]),
@@ -130,7 +135,7 @@ def test_the_tables_of_the_docs_are_those_of_the_classes():
 
 
 def test_a_class_describes_the_fields_that_its_kind_reads():
-    kinds = [WebsocketKind, HttpPollKind, RedisStreamKind, RedisPubsubKind, WebhookKind]
+    kinds = [WebsocketKind, HttpPollKind, HttpStreamKind, RedisStreamKind, RedisPubsubKind, WebhookKind]
 
     for described, kind in zip(KINDS, kinds, strict=False):
         assert fields_of(described) == set(kind.table.rows), described

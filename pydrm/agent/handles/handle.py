@@ -407,7 +407,7 @@ class Handle:
                 self._report_failure(Condition.FAILED, message_of(error) or "the handler failed permanently")
                 return None
             case Reconnect():
-                return self._reconnects(message_of(error) or "requested by the application")
+                return self._reconnects(message_of(error) or "requested by the application", error._delay_s)
             case Elsewhere():
                 return self._failed(message_of(error) or "the handler requested another node", elsewhere=True)
             case Temporary():
@@ -439,6 +439,8 @@ class Handle:
             self._failures = max(self._failures + 1, self._give_up_after if elsewhere else 0)
             gives_up = self.stage is HandleStage.LIVE and 0 < self._give_up_after <= self._failures
             delay = max(self._backoff.next_s(), DECISION_S if gives_up else 0.0)
+            if self._hold is not None and self._hold.retry_s is not None:
+                delay = max(delay, self._hold.retry_s)
         next_try_ms = round((self._clock.wall() + delay) * 1000) if delay > NEXT_TRY_SHOWN_S else 0
         self._report_failure(Condition.RETRYING, detail, error, next_try_ms)
         if gives_up:
@@ -470,12 +472,16 @@ class Handle:
         self._timer = asyncio.get_running_loop().call_later(min(self.failing_s, FAILING_AGAIN_S), self._on_timer)
         self._on_give_up(self)
 
-    def _reconnects(self, why: str) -> float:
+    def _reconnects(self, why: str, asked_s: float | None) -> float:
         """Return the delay in seconds before a requested reconnect, which doesn't count as a failure."""
         if self._was_stable():
             self._backoff.reset()
             self._failures = self._short_lived = 0
-            delay = 0.0
+            delay = asked_s or 0.0
+        elif asked_s is not None:
+            self._backoff.reset()
+            self._failures, self._short_lived = 0, self._short_lived + 1
+            delay = asked_s
         else:
             self._short_lived += 1
             # An application that keeps requesting reconnects must not connect more often than one that keeps failing.

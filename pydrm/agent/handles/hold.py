@@ -17,7 +17,7 @@ import msgspec
 from pydrm.agent.checkpoints.waiters import Waiter
 from pydrm.agent.events.deliveries import DeliveryAccess
 from pydrm.agent.events.publishing import Publication
-from pydrm.agent.handles.running_call import RunningCall
+from pydrm.agent.handles.running_call import RunningCall, lost_sends
 from pydrm.agent.handles.services import GroupBudget, HoldOwner, LedgerAccess
 from pydrm.agent.lease.fence import SHARED, Fence
 from pydrm.agent.lease.lease import Lease
@@ -75,6 +75,7 @@ class Hold:
         "_lease",
         "_ledger",
         "_owner",
+        "_redactors",
         "_revoked",
         "_sender",
         "incarnation",
@@ -83,6 +84,7 @@ class Hold:
         "refresher",
         "rejected",
         "resource",
+        "retry_s",
         "running_call",
         "stays",
         "token",
@@ -118,6 +120,9 @@ class Hold:
         self.rejected = False
         # Internal. The state of the message callbacks.
         self.running_call = RunningCall()
+        # Internal. The minimum delay after a failure, if the third party has set one.
+        self.retry_s: float | None = None
+        self._redactors: dict[object, Callable[[str], str]] | None = None
         self._lease = lease
         self._fence = fence
         self._clock = clock
@@ -167,6 +172,24 @@ class Hold:
         :meta private:
         """
         self._owner.stalled(detail)
+
+    def redact_with(self, key: object, redactor: Callable[[str], str]) -> None:
+        """
+        Make `redact` use *redactor*, in place of the previous one for *key*.
+
+        :meta private:
+        """
+        self._redactors = {**(self._redactors or {}), key: redactor}
+
+    def redact(self, text: str) -> str:
+        """
+        Return *text* without the secrets that the handler has read.
+
+        :meta private:
+        """
+        for redactor in (self._redactors or {}).values():
+            text = redactor(text)
+        return text
 
     def _fenced(self) -> Fenced:
         return Fenced(f"resource {self.resource.id!r} is no longer held by {self.node!r} under token {self.token}")
@@ -394,7 +417,12 @@ class Hold:
             raise Fenced(f"resource {self.resource.id!r} is no longer held under token {self.token}; nothing was sent")
         if self._sender is None:
             raise Permanent(f"the handler of resource {self.resource.id!r} does not send")
-        await self._sender(data)
+        try:
+            await self._sender(data)
+        except Exception:
+            if not self.is_connected and (lost := lost_sends.get()) is not None:
+                lost.add(self.token)
+            raise
         if not self.valid:
             raise Fenced(f"the hold of resource {self.resource.id!r} ended while sending; the data may have been sent")
 

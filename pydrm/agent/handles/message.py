@@ -54,12 +54,7 @@ class Message:
 
     async def reply(self, data: str | bytes) -> None:
         """Send *data* over the connection on which this message arrived; see `Hold.send`."""
-        try:
-            await self.hold.send(data)
-        except Exception:
-            if self._connection is not None and not self._connection.is_open:
-                self.hold.running_call.reply_failed = True
-            raise
+        await self.hold.send(data)
 
     def reconnect(self, why: str = "") -> None:
         """

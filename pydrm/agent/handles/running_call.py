@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from contextvars import ContextVar
 
 import msgspec
+
+# Set while a callback that may be retried is running, and inherited by the tasks that it starts. It collects the
+# fencing tokens of the holds to whose lost connections the callback tried to send.
+lost_sends: ContextVar[set[int] | None] = ContextVar("pydrm_lost_sends", default=None)
 
 
 # Tens of thousands of holds have one each, so exclude it from garbage collection.
@@ -15,16 +20,14 @@ class RunningCall(msgspec.Struct, gc=False):
     Attributes:
         is_running: Whether a callback is running.
         is_closing: Whether the hold is being released. No new message may be delivered.
-        reply_failed: Whether the running callback tried to reply on a connection that is lost.
     """
 
     is_running: bool = False
     is_closing: bool = False
-    reply_failed: bool = False
     _returned: asyncio.Future[None] | None = None
 
     def begin(self) -> None:
-        self.is_running, self.reply_failed = True, False
+        self.is_running = True
 
     def end(self) -> None:
         """Record that the callback has returned. `wait` resumes only after the caller's next `await`."""

@@ -7,6 +7,8 @@ aren't UTF-8 do (PEP 383). Converting an exception to a string may also fail.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
 from pydrm.text.escaping import one_line, shortened
 
@@ -24,10 +26,10 @@ def encodable(text: str) -> str:
     return text if text.isascii() else text.encode("utf-8", "replace").decode()
 
 
-def message_of(error: BaseException) -> str:
+def message_of(error: BaseException, redact: Callable[[str], str] = str) -> str:
     """Return the message of *error* on one line, shortened if it is huge, or "" if it has none. Never raises."""
     try:
-        return one_line(encodable(shortened(str(error))))
+        return one_line(encodable(shortened(redact(str(error)))))
     except Exception as failure:  # noqa: BLE001 (a foreign `__str__` may raise anything)
         return f"(str() failed: {type(failure).__name__})"
 

@@ -11,8 +11,6 @@ from collections.abc import Iterator, Sequence
 from hashlib import blake2b
 from typing import Any
 
-from msgspec.structs import replace
-
 from pydrm.core.state.changes import (
     Answered,
     AssignmentChanged,
@@ -62,7 +60,7 @@ from pydrm.core.state.records.checkpoints import Watermark
 from pydrm.core.state.records.definitions import Definition, ParkedCause, Record
 from pydrm.core.state.records.nodes import Cordon, Incarnation, Node
 from pydrm.core.state.records.rebalancing import Evenness, Impairment
-from pydrm.core.state.records.requirements import Requirements, requirements_of
+from pydrm.core.state.records.requirements import Requirements, before_protocol_3, requirements_of
 from pydrm.core.state.records.settings import Settings
 from pydrm.core.state.records.tables import AssignmentTable, CheckpointTable, RecordTable
 from pydrm.core.state.records.traits import TraitsTable
@@ -71,7 +69,7 @@ from pydrm.core.tables.table import Table
 
 AUDIT_ENTRIES_MAX = 1000
 
-_REQUEST_HOOKS_SINCE = 3
+_NEWER_REQUIREMENTS_SINCE = 3
 
 
 class State:
@@ -176,16 +174,16 @@ class State:
         return clocks[len(clocks) // 2] if clocks else 0
 
     def set_settings(self, settings: Settings | None) -> None:
-        counted = self._counts_request_hooks
+        counted = self._has_newer_requirements
         self.settings = settings
-        if self._counts_request_hooks and not counted:
+        if self._has_newer_requirements and not counted:
             # This scan runs once in the life of a cluster.
             for record in self.records.values():
-                if b"on_request" in record.definition.fields:
+                if record.definition.kind == "http_stream" or b"on_request" in record.definition.fields:
                     needs = requirements_of(record.definition)
-                    if needs.request_hook:
+                    if before_protocol_3(needs) != needs:
                         assignment = self.assignments[record.definition.id, 0]
-                        self.index.reindex(assignment, replace(needs, request_hook=""), needs)
+                        self.index.reindex(assignment, before_protocol_3(needs), needs)
         self.history.is_kept = settings is not None and settings.protocol >= HISTORY_SINCE
 
     def lease_ttls_s(self) -> tuple[float, float]:
@@ -257,12 +255,12 @@ class State:
     def requirements(self, definition: Definition) -> Requirements:
         """Return the requirements of *definition* under the active protocol."""
         needs = requirements_of(definition)
-        # Older nodes index without the hook, and the index determines the order of moves.
-        return replace(needs, request_hook="") if needs.request_hook and not self._counts_request_hooks else needs
+        # Older nodes index without the newer requirements, and the index determines the order of moves.
+        return needs if self._has_newer_requirements else before_protocol_3(needs)
 
     @property
-    def _counts_request_hooks(self) -> bool:
-        return self.settings is not None and self.settings.protocol >= _REQUEST_HOOKS_SINCE
+    def _has_newer_requirements(self) -> bool:
+        return self.settings is not None and self.settings.protocol >= _NEWER_REQUIREMENTS_SINCE
 
     def reindex(self, before: Definition, definition: Definition) -> None:
         """Update the index for a resource whose definition changed. For `evolve`."""

@@ -18,6 +18,7 @@ import attrs
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.message import Message
+from pydrm.agent.handles.running_call import lost_sends
 from pydrm.errors import ConfigurationError, Elsewhere, Fenced, Permanent, Reconnect
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.log_fields import log_fields
@@ -154,6 +155,7 @@ async def _call_until_done(
     try:
         while not hold.running_call.is_closing or (continues and retries is None):
             begun = _begin(hold, counts)
+            lost_sends.set(lost := set[int]())
             try:
                 return await callback.function(message)
             except (Exception, asyncio.CancelledError) as error:
@@ -163,10 +165,10 @@ async def _call_until_done(
                 if isinstance(error, Permanent):
                     _log_failure(hold, logger, f"{describe(message)} is skipped, because the error is permanent")
                     return None
-                if reconnects and hold.running_call.reply_failed:
+                if reconnects and hold.token in lost:
                     # No retry could succeed, because the connection is only replaced after this call.
                     _log_failure(hold, logger, f"{describe(message)} is not retried, because its connection is lost")
-                    raise Reconnect("a callback cannot reply on a lost connection") from None
+                    raise Reconnect("a callback cannot send on a lost connection") from None
                 retries = retries or Retries(callback, hold, describe(message), logger)
                 delay_s = retries.failed(error)
             finally:

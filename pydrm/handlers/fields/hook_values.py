@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from math import inf
 from urllib.parse import unquote, urlsplit
 
 import attrs
@@ -17,6 +18,7 @@ import attrs
 from pydrm.errors import Temporary
 from pydrm.handlers.fields.reader import InvalidField, plain_headers
 from pydrm.handlers.fields.secrets import Secrets
+from pydrm.handlers.websocket.connect_hook import Connect
 from pydrm.text.redaction import REDACTED_CHARACTERS_MAX, redact
 
 # Shorter strings, such as "1", would match too much unrelated text.
@@ -38,6 +40,23 @@ def checked_headers(value: object, field: str) -> dict[str, str]:
         return plain_headers(value, {})  # type: ignore[arg-type]  # it checks any value
     except InvalidField as error:
         raise Temporary(f"{field} set invalid headers: {error}") from None
+
+
+def checked_max_age(value: object) -> float | None:
+    """Return the `max_age` that an `on_connect` hook set. Raises Temporary if it is invalid."""
+    if value is None:
+        return None
+    if isinstance(value, bool) or not isinstance(value, (int, float)) or not 0 < value < inf:
+        raise Temporary("on_connect set an invalid max_age: expected a positive number of seconds, or None")
+    return value
+
+
+def connect_secrets(secrets: Secrets, connect: Connect) -> Secrets:
+    """Extend *secrets*, also for the hold, by whatever an `on_connect` hook is going to set in *connect*."""
+    known = (*connect.headers.values(), *connect.subscribe)
+    secrets = HookSecrets.of(secrets, "on_connect", lambda: (connect.url, [connect.headers, connect.subscribe]), known)
+    connect.hold.redact_with("on_connect", secrets.redact)
+    return secrets
 
 
 @attrs.frozen(repr=False, kw_only=True)

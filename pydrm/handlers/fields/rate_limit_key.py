@@ -28,6 +28,15 @@ _UNIT = r"(?>\{[^{}]*\}|[^/?#])"
 _BEFORE_PATH = re.compile(rf"(?:{_UNIT}*://)?{_UNIT}*")
 
 
+def group_of(resource: Resource) -> str:
+    """Return the default budget group: the host of the URL, or "" if the host is a template and may differ."""
+    try:
+        host = urlsplit(str(resource.get("url"))).hostname
+    except ValueError:
+        return ""
+    return host if host is not None and "{" not in host else ""
+
+
 def held_back_as(resource: Resource) -> str:
     """
     Return the rate limit key for the `url` field, such as "api.example.com" or "127.0.0.1:9001".

@@ -110,9 +110,9 @@ class FieldReader:
                 raise self.wrong(name, f"is unknown; {hint}")
 
 
-def read_held(hold: Hold, secrets: Secrets, read: Callable[[FieldReader], T]) -> T:
+def read_held(hold: Hold, secrets: Secrets, read: Callable[[FieldReader], T], *, more: Values = _NO_VALUES) -> T:
     """
-    Call *read* with a reader for the resource of *hold*, rendering templates with *secrets*.
+    Call *read* with a reader for the resource of *hold*, rendering templates with *secrets* and *more*.
 
     Raises:
         Temporary: A field is invalid. The definition was validated when it was added, so a secret must be wrong, and it
@@ -120,9 +120,9 @@ def read_held(hold: Hold, secrets: Secrets, read: Callable[[FieldReader], T]) ->
         InvalidResource: A field is invalid, and the definition has no secrets.
     """
     try:
-        return read(FieldReader.of(hold.resource, node=hold.node, token=hold.token, secrets=secrets))
+        return read(FieldReader.of(hold.resource, node=hold.node, token=hold.token, secrets=secrets, more=more))
     except InvalidResource as error:
-        if not secrets.values:
+        if not secrets.values and not more:
             raise
         raise Temporary(f"a template is invalid with its current values: {secrets.redact(str(error))}") from None
 
@@ -340,7 +340,7 @@ def _headers(value: Json, fill: Callable[[str], str]) -> dict[str, str]:
     return filled
 
 
-def url(*schemes: str) -> Read[tuple[str, SplitResult]]:
+def url(*schemes: str, encode: Callable[[str, str, str], str] = in_url) -> Read[tuple[str, SplitResult]]:
     """
     Accept a URL with a host and one of *schemes*. Return the rendered URL and its parts.
 
@@ -352,7 +352,7 @@ def url(*schemes: str) -> Read[tuple[str, SplitResult]]:
             raise InvalidField("is missing")
         if not isinstance(value, str):
             raise InvalidField(f"must be a string, not {value!r}")
-        filled = with_placeholder_scheme(render(value, values, in_url), value, schemes[0])
+        filled = with_placeholder_scheme(render(value, values, encode), value, schemes[0])
         try:
             return filled, checked_url(filled, schemes, shown=value)
         except InvalidField as error:

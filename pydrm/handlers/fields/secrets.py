@@ -68,10 +68,14 @@ class Secrets:
         Raises:
             Temporary: A secret is missing. Another node may have it, or it may be added to this node later.
         """
+        names = tuple(fields)
         try:
-            return await cls.read(map(hold.resource.get, fields))
+            secrets = await cls.read(map(hold.resource.get, names))
         except SecretMissing as missing:
             raise Temporary(f"{missing} on node {hold.node!r}") from None
+        if secrets.values:
+            hold.redact_with(names, secrets.redact)
+        return secrets
 
     @classmethod
     def unread(cls, templates: Iterable[Json]) -> Secrets:

@@ -30,12 +30,13 @@ from pydrm.handlers.fields.reader import COMMON_FIELDS, FieldReader, InvalidFiel
 from pydrm.handlers.fields.template import TemplateError, is_in_template
 from pydrm.kinds.described import DescribedResource, fields_of, is_argument
 from pydrm.kinds.http_poll import HttpPoll
+from pydrm.kinds.http_stream import HttpStream
 from pydrm.kinds.redis import RedisPubsub, RedisStream
 from pydrm.kinds.webhook import Webhook
 from pydrm.kinds.websocket import Websocket
 from pydrm.text.parsing import whole
 
-_KINDS: tuple[type[DescribedResource], ...] = (Websocket, HttpPoll, RedisStream, RedisPubsub, Webhook)
+_KINDS: tuple[type[DescribedResource], ...] = (Websocket, HttpPoll, RedisStream, RedisPubsub, Webhook, HttpStream)
 
 # The minimum similarity, according to `difflib`, for a name to count as a typo.
 _TYPO_RATIO = 0.8
@@ -178,5 +179,7 @@ def has_field(kind: str, name: str) -> bool:
 def _fields_of_other_kinds(kind: str) -> Mapping[str, str]:
     """Map each field that *kind* does not have to the name of a kind that has it."""
     own = next((fields_of(described) for described in _KINDS if kind == described.KIND), frozenset())
+    # Applications used this common word for their own data before http_stream had it.
+    own |= {"format"}
     # Reversed, so that the first kind wins.
     return {name: described.KIND for described in reversed(_KINDS) for name in fields_of(described) if name not in own}

@@ -123,6 +123,7 @@ class RequestHook:
         while True:
             request = OutgoingRequest(url, dict(headers), self._hold)
             secrets = _secrets_of(request)
+            self._hold.redact_with("on_request", secrets.redact)
             try:
                 rejected, refreshes = await self._prepare(request, timeout_s)
                 response = await send(request)
@@ -175,6 +176,7 @@ class HookedClient:
         *,
         timeout_s: float,
         bytes_max: int,
+        redirects: bool = False,
     ) -> HttpResponse:
         """See `HttpClient.send` and `RequestHook.send`."""
 
@@ -182,7 +184,14 @@ class HookedClient:
             if hold.held_back:  # a cooldown began while the hook ran
                 await hold.may_request()
             return await self._client.send(
-                hold, method, request.url, request.headers, body, timeout_s=timeout_s, bytes_max=bytes_max
+                hold,
+                method,
+                request.url,
+                request.headers,
+                body,
+                timeout_s=timeout_s,
+                bytes_max=bytes_max,
+                redirects=redirects,
             )
 
         return await self._hook.send(url, headers, send, timeout_s=timeout_s)

@@ -15,11 +15,22 @@ from __future__ import annotations
 import re
 import zlib
 from collections.abc import Mapping
+from typing import Protocol
 
 import attrs
 from websockets.datastructures import Headers
 
 _STATUS = re.compile(r"HTTP/1\.[01] ([2-5][0-9][0-9])\b")
+
+
+class ResponseHead(Protocol):
+    """The status and headers of a response, whether or not its body has been read."""
+
+    @property
+    def status(self) -> int: ...
+
+    @property
+    def headers(self) -> Mapping[str, str]: ...
 
 
 @attrs.frozen

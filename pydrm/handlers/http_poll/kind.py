@@ -13,13 +13,12 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from importlib import import_module
 from typing import TYPE_CHECKING
-from urllib.parse import urlsplit
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.delivery.counters import Counts
-from pydrm.handlers.fields.rate_limit_key import held_back_as
+from pydrm.handlers.fields.rate_limit_key import group_of, held_back_as
 from pydrm.handlers.fields.reader import FieldReader, callback_name, read_held
 from pydrm.handlers.fields.route import Route, route_fields
 from pydrm.handlers.fields.secrets import Secrets
@@ -81,9 +80,7 @@ class HttpPollKind:
         return FIELDS.warning(resource, *hook_warnings(resource, self.hooks))
 
     def group(self, resource: Resource) -> str:
-        """Return the host of the URL, or "" if the host is a template and may differ between resources."""
-        host = urlsplit(str(resource.get("url"))).hostname
-        return host if host is not None and "{" not in host else ""
+        return group_of(resource)
 
     def held_back_as(self, resource: Resource) -> str:
         return held_back_as(resource)

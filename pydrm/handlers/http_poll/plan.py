@@ -10,23 +10,23 @@ from collections.abc import Mapping
 
 import attrs
 
-from pydrm.core.state.records.resource import Json, Resource
+from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.delivery.decoding import DECODES
 from pydrm.handlers.fields.reader import (
     FieldReader,
-    Values,
     anything,
     callback_name,
     choice,
     duration,
+    flag,
     headers,
     number,
     url,
     whole_number,
 )
+from pydrm.handlers.fields.request import body, request_of
 from pydrm.handlers.fields.route import LENIENT_ROUTE
-from pydrm.handlers.fields.table import FieldTable, lenient, strict
-from pydrm.handlers.fields.template import render, render_json
+from pydrm.handlers.fields.table import Field, FieldTable, lenient, strict
 from pydrm.handlers.http.request_hook import ON_REQUEST
 from pydrm.handlers.http.retry_after import RETRY_AFTER_S_MAX
 
@@ -74,6 +74,7 @@ class PollPlan:
     on_response: str
     next_request: str
     pages_max: int
+    follow_redirects: bool
     digest: str
 
     @classmethod
@@ -82,12 +83,8 @@ class PollPlan:
         values = FIELDS.read(read)
         del values["on_request"]
         address, parts = values.pop("url")
-        if parts.username is not None or parts.password is not None:
-            raise read.wrong("url", "must not contain a username or password; use an Authorization header")
-        if values["body"] is not None and values["method"] != "POST":
-            raise read.wrong("body", f"cannot be sent with {values['method']}; it requires the method POST")
-        if values["body"] is not None and not isinstance(read.resource["body"], str):
-            values["headers"] = {"Content-Type": "application/json"} | values["headers"]
+        request = request_of(read, values["method"], (address, parts), values["headers"], values["body"])
+        values["headers"] = request.headers
         if values["fresh_max_s"] is None:
             values["fresh_max_s"] = FRESH_MAX_S if read.resource.get("max_wait") is None else values["wait_max_s"]
         values["jitter_s"] = read.field("jitter", number(0.0, 0, values["interval_s"], unit="seconds"))
@@ -98,15 +95,6 @@ class PollPlan:
             digest=_digest(read.resource),
             **values,
         )
-
-
-def _body(value: Json, values: Values) -> bytes | None:
-    """Render and encode a request body: a string as UTF-8, any other value as JSON."""
-    if value is None:
-        return None
-    if isinstance(value, str):
-        return render(value, values).encode()
-    return json.dumps(render_json(value, values), ensure_ascii=False, separators=(",", ":")).encode()
 
 
 def _digest(resource: Resource) -> str:
@@ -120,7 +108,7 @@ FIELDS = FieldTable(
     method=strict(choice(*METHODS)),
     interval=strict(number(None, INTERVAL_LEAST_S, INTERVAL_MOST_S, unit="seconds"), "interval_s"),
     headers=strict(headers),
-    body=strict(_body),
+    body=strict(body),
     # Validated by `PollPlan.of`, because the interval is its upper limit.
     jitter=strict(anything, "jitter_s"),
     timeout=strict(number(TIMEOUT_S, 0.01, 3600, unit="seconds"), "timeout_s"),
@@ -133,5 +121,6 @@ FIELDS = FieldTable(
     max_pages=strict(whole_number(PAGES_MAX, 1, 100_000), "pages_max"),
     max_fresh=lenient(duration(None, INTERVAL_MOST_S, allow_zero=True), "fresh_max_s"),
     on_request=ON_REQUEST,
+    follow_redirects=Field(flag),
     **LENIENT_ROUTE,
 )

@@ -37,6 +37,7 @@ from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, Callback
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.decoding import decoded
 from pydrm.handlers.delivery.log_fields import log_fields
+from pydrm.handlers.http.redirects import is_redirect, target_of
 from pydrm.handlers.http.response import BodyTooLong, HttpResponse, RequestFailed
 from pydrm.handlers.http.retry_after import OVERLOADED, is_transient, requested_delay_s
 from pydrm.handlers.http_poll.circuit_breakers import CircuitBreakers
@@ -250,6 +251,7 @@ class Poller:
                 plan.body,
                 timeout_s=plan.timeout_s,
                 bytes_max=plan.bytes_max,
+                redirects=plan.follow_redirects,
             )
         except asyncio.CancelledError:
             if position.failures:
@@ -277,7 +279,11 @@ class Poller:
         else:
             self._circuits.succeeded(self._host, plan.url)
         if not (200 <= fetched.status < 300 or (fetched.status == 304 and conditions)):
-            raise self._refused(fetched, f"HTTP status {fetched.status}")
+            detail = f"HTTP status {fetched.status}"
+            if is_redirect(fetched):
+                target = self._hold.redact(target_of(url_of(position.target, plan.url), fetched))
+                detail += f", a redirect, which is not followed; change url to {target}, or set follow_redirects"
+            raise self._refused(fetched, detail)
         self._hold.succeeded()
         return fetched
 
@@ -357,8 +363,6 @@ class Poller:
 
     def _refused(self, fetched: HttpResponse, detail: str) -> Temporary:
         """Return the error for an unusable status, and start a cooldown if the server requested one."""
-        if 300 <= fetched.status < 400 and "Location" in fetched.headers:
-            detail += ", a redirect, which is not followed"
         interval_s, most_s = self._plan.interval_s, self._plan.wait_max_s
         asked_s = requested_delay_s(
             fetched.status, lambda name: fetched.headers.get(name, ""), wall=self._clock.wall(), most_s=most_s

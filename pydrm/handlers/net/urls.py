@@ -81,6 +81,17 @@ def with_parameters(url: str, values: Mapping[str, str]) -> str:
     return urlunsplit(parts._replace(query="&".join([*kept, urlencode(values)])))
 
 
+def without_query(url: str) -> str:
+    """Return *url* for messages, without the user, password and query, which may be secrets."""
+    try:
+        parts = urlsplit(url)
+        host = parts.hostname or ""
+        host = f"[{host}]" if ":" in host else host
+        return urlunsplit((parts.scheme, host + (f":{parts.port}" if parts.port else ""), parts.path, "", ""))
+    except ValueError:
+        return "a malformed URL"
+
+
 def _encoded(found: re.Match[str]) -> str:
     return quote(found[0], safe="", errors="replace")
 

@@ -35,6 +35,8 @@ from pydrm.system.log import event, get_logger
 
 logger = get_logger(__name__)
 
+HELD_BACK_S = 0.1
+
 # An async function, or an async generator, which may be decorated as a context manager.
 ConnectHook = Callable[["Connect"], Awaitable[object] | AsyncIterable[object] | AbstractAsyncContextManager[object]]
 
@@ -49,9 +51,9 @@ class Connect:
     Values set by a hook may be secret, so pydrm never shows them in logs, details or errors.
 
     Attributes:
-        url: A `ws://` or `wss://` URL, initially the rendered URL of the definition.
+        url: The URL, initially the rendered URL of the definition.
         headers: The request headers.
-        subscribe: The first messages to send: a string, bytes, an object (sent as JSON), or a list of them.
+        subscribe: A websocket's first messages: a string, bytes, an object (sent as JSON), or a list of them.
         hold: The hold for which the connection is made.
         max_age: Seconds after which this connection is replaced, minus up to 10% jitter; initially as in the
             definition. Set it to the remaining lifetime of the access token.
@@ -192,6 +194,11 @@ class HookRun:
             raise Temporary(self._failed(error)) from None
         finally:
             self._hold.call_ends()
+
+    def check_cooldown(self) -> None:
+        """Raise Temporary if a cooldown began while the hook ran. The agent waits for it to end before retrying."""
+        if self._hold.held_back:
+            raise Temporary("a rate limit cooldown began while on_connect was running", delay=HELD_BACK_S)
 
     def cuts(self, cut: Callable[[str], None]) -> None:
         """Call *cut* with the reason if the hook ends while the connection is open."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from math import inf
 
 import attrs
 from msgspec.structs import replace
@@ -12,8 +11,7 @@ from websockets.uri import WebSocketURI
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.errors import Temporary
-from pydrm.handlers.fields.hook_values import HookSecrets, checked_headers
-from pydrm.handlers.fields.secrets import Secrets
+from pydrm.handlers.fields.hook_values import checked_headers, checked_max_age
 from pydrm.handlers.websocket.connect_hook import Connect
 from pydrm.handlers.websocket.endpoint import Endpoint, message_text, url_parts
 
@@ -35,7 +33,7 @@ def apply_overrides(endpoint: Endpoint, connect: Connect) -> Endpoint:
     url, uri = (endpoint.url, endpoint.uri) if connect.url == endpoint.url else _url(connect.url)
     options = endpoint.options
     if connect.max_age != options.max_age_s:
-        options = attrs.evolve(options, max_age_s=_max_age(connect.max_age))
+        options = attrs.evolve(options, max_age_s=checked_max_age(connect.max_age))
     return replace(
         endpoint,
         url=url,
@@ -44,20 +42,6 @@ def apply_overrides(endpoint: Endpoint, connect: Connect) -> Endpoint:
         headers=checked_headers(connect.headers, "on_connect"),
         subscribe=tuple(_messages(connect.subscribe)),
     )
-
-
-def secrets_of(secrets: Secrets, connect: Connect, endpoint: Endpoint) -> Secrets:
-    """Extend *secrets* by whatever a hook is going to set in *connect*."""
-    known = (*endpoint.headers.values(), *endpoint.subscribe)
-    return HookSecrets.of(secrets, "on_connect", lambda: (connect.url, [connect.headers, connect.subscribe]), known)
-
-
-def _max_age(value: object) -> float | None:
-    if value is None:
-        return None
-    if isinstance(value, bool) or not isinstance(value, (int, float)) or not 0 < value < inf:
-        raise Temporary("on_connect set an invalid max_age: expected a positive number of seconds, or None")
-    return value
 
 
 def _url(url: object) -> tuple[str, WebSocketURI]:

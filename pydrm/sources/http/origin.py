@@ -26,11 +26,12 @@ from pydrm.handlers.fields.secrets import SecretMissing, Secrets, reading
 from pydrm.handlers.http.conditional import validators
 from pydrm.handlers.http.response import BodyTooLong, HttpResponse, RequestFailed, all_lines
 from pydrm.handlers.http.retry_after import OVERLOADED, is_transient, requested_delay_s
+from pydrm.handlers.net.urls import without_query
 from pydrm.sources.fetching import Api, FetchedList, Fetcher, FetchFailed
 from pydrm.sources.formats.chunked_json import AT_ONCE_BYTES_MAX, decode_json
 from pydrm.sources.formats.json_values import reject_repeated_keys
 from pydrm.sources.formats.reader import list_at
-from pydrm.sources.http.request import HttpRequest, NoNextPage, next_link, next_url, without_query
+from pydrm.sources.http.request import HttpRequest, NoNextPage, next_link, next_url
 from pydrm.sources.http.secret import revealed
 from pydrm.sources.options import SourceOptions
 from pydrm.system.clock import Clock

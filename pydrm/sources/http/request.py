@@ -24,7 +24,7 @@ from pydrm.handlers.fields.reader import (
     whole_number,
 )
 from pydrm.handlers.fields.table import FieldTable, strict
-from pydrm.handlers.net.urls import linked_url, server_of, with_parameters
+from pydrm.handlers.net.urls import linked_url, server_of, with_parameters, without_query
 from pydrm.sources.entries import member_path
 from pydrm.sources.http.secret import names_secret
 
@@ -113,17 +113,6 @@ def next_url(request: HttpRequest, first: str, current: str, link: str, content:
     if elsewhere:
         raise NoNextPage(f"the next page is on another server, at {without_query(url)}")
     return _same_user(url, first)
-
-
-def without_query(url: str) -> str:
-    """Return *url* for messages, without the user, password and query, which may be secrets."""
-    try:
-        parts = urlsplit(url)
-        host = parts.hostname or ""
-        host = f"[{host}]" if ":" in host else host
-        return urlunsplit((parts.scheme, host + (f":{parts.port}" if parts.port else ""), parts.path, "", ""))
-    except ValueError:
-        return "a malformed URL"
 
 
 def _same_user(url: str, first: str) -> str:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,7 @@ from tests.counterparts import redis_server
 from tests.handlers.http_server import site
 from tests.waiting import until
 
-KINDS = ["websocket", "queued websocket", "http_poll", "redis_stream", "redis_pubsub"]
+KINDS = ["websocket", "queued websocket", "http_poll", "http_stream", "redis_stream", "redis_pubsub"]
 LAST = 4
 
 
@@ -64,6 +65,12 @@ async def feed(kind: str, directory: Path, callback: Callable[..., Any], **setti
 
     async def answer(request: web.Request) -> web.StreamResponse:
         after = int(request.query.get("after", 0))
+        if request.path == "/events":
+            events = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
+            await events.prepare(request)
+            for n in range(int(request.headers.get("Last-Event-ID", 0)) + 1, LAST + 1):
+                await events.write(b'id: %d\ndata: {"n": %d}\n\n' % (n, n))
+            await asyncio.Event().wait()
         if "Upgrade" not in request.headers:
             return web.json_response({"n": after + 1})
         sockets.append(connection := web.WebSocketResponse())
@@ -88,6 +95,8 @@ async def feed(kind: str, directory: Path, callback: Callable[..., Any], **setti
             fields |= {"url": url, "checkpoint_field": "n", "checkpoint_start": "0"}
             if kind == "queued websocket":
                 kind, fields["when_full"] = "websocket", "disconnect"
+            elif kind == "http_stream":
+                fields = {"url": f"{at.url}events", "on_message": "store"}
             elif kind == "http_poll":
                 fields = {"url": at.url, "interval": 0.05, "on_change": "store", "next_request": "next_page"}
         await stack.enter_async_context(drm)
@@ -231,7 +240,9 @@ def test_a_callback_that_hangs_is_cancelled_in_time_for_a_graceful_close(
     assert "did not finish within close_timeout" in caplog.text
 
 
-def test_a_reply_on_a_lost_connection_reconnects_instead_of_being_retried_forever(tmp_path: Path) -> None:
+@pytest.mark.parametrize("way", ["reply", "hold.send", "drm.send"])
+def test_a_reply_on_a_lost_connection_reconnects_instead_of_being_retried_forever(way: str, tmp_path: Path) -> None:
+    managers: list[ResourceManager] = []
     replied: list[int] = []
     is_lost = asyncio.Event()
     holds: list[Hold] = []
@@ -239,11 +250,13 @@ def test_a_reply_on_a_lost_connection_reconnects_instead_of_being_retried_foreve
     async def store(message: Message) -> None:
         holds.append(message.hold)
         await is_lost.wait()
-        await message.reply("ack")
+        send = {"reply": message.reply, "hold.send": message.hold.send, "drm.send": partial(managers[0].send, "r")}
+        await asyncio.gather(send[way]("ack"))
         replied.append(message.data["n"])
 
     async def scenario() -> None:
         async with feed("websocket", tmp_path, store) as at:
+            managers.append(at.drm)
             await at.open()
             await until(lambda: bool(holds))
             await at.sockets[0].close()
@@ -254,6 +267,52 @@ def test_a_reply_on_a_lost_connection_reconnects_instead_of_being_retried_foreve
     asyncio.run(scenario())
 
     assert replied == [1, 2, 3, 4]
+
+
+def test_a_failed_send_by_another_task_does_not_end_the_retries(tmp_path: Path) -> None:
+    attempts: list[Message] = []
+    has_sent = asyncio.Event()
+
+    async def store(message: Message) -> None:
+        attempts.append(message)
+        if len(attempts) == 1:
+            await has_sent.wait()
+            raise ConnectionError("the database is down")
+
+    async def scenario() -> None:
+        async with feed("websocket", tmp_path, store) as at:
+            await at.open()
+            await until(lambda: attempts)
+            await at.sockets[0].close()
+            await until(lambda: not attempts[0].hold.is_connected)
+            with pytest.raises(Temporary):
+                await attempts[0].hold.send("hello")
+            has_sent.set()
+            await until(lambda: len(attempts) > 1)
+
+    asyncio.run(scenario())
+
+    assert attempts[1] is attempts[0]
+
+
+@pytest.mark.parametrize("kind", ["websocket", "http_poll", "http_stream"])
+def test_the_detail_of_a_retried_message_shows_no_part_of_a_secret(
+    kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    secret, literal = "zq7-referenced-93kd-0a1b", "xw4-literal-55hv-9c8d"
+    monkeypatch.setenv("FEED_KEY", secret)
+
+    async def store(message: Message) -> None:
+        raise ValueError(f"rejected {secret}, {secret[:14]} and {literal}")
+
+    async def scenario() -> None:
+        async with feed(kind, tmp_path, store) as at:
+            headers = {"X-Feed": "{env:FEED_KEY}", "Authorization": f"Bearer {literal}"}
+            await at.drm.add(Resource.from_dict({**at.resource.to_dict(), "headers": headers}))
+            await until(lambda: "stuck" in at.row["detail"])
+            assert at.row["detail"].endswith("ValueError: rejected {env:FEED_KEY}, {env:FEED_KEY} and {redacted}")
+
+    asyncio.run(scenario())
 
 
 def test_a_cancelled_operation_in_the_callback_is_retried(tmp_path: Path) -> None:

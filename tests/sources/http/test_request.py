@@ -9,7 +9,8 @@ import pytest
 
 from pydrm import InvalidResource, Resource
 from pydrm.handlers.fields.reader import FieldReader
-from pydrm.sources.http.request import HttpRequest, NoNextPage, next_link, next_url, without_query
+from pydrm.handlers.net.urls import without_query
+from pydrm.sources.http.request import HttpRequest, NoNextPage, next_link, next_url
 from tests.sources.build import manager
 
 URL = "https://api.example/list"

@@ -13,11 +13,16 @@ from __future__ import annotations
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from pydrm.core.state.records.definitions import Definition
 
 LABELS_MAX = 16
 LABEL_CHARACTERS_MAX = 64
+
+# Built-in kinds that are newer than the first release, so an application may have its own kind of that name. Each has
+# a marker, which a node lists among its kinds if it uses the built-in one.
+BUILT_IN_MARKERS = {"http_stream": "http_stream (built-in)"}
 
 
 class Requirements(msgspec.Struct, frozen=True, gc=False, order=True, cache_hash=True):
@@ -51,7 +56,7 @@ class _OnMessage(_Fields, frozen=True, gc=False):
     on_message: Any = None
 
 
-class _Websocket(_OnMessage, frozen=True, gc=False):
+class _Connection(_OnMessage, frozen=True, gc=False):
     on_connect: Any = None
 
 
@@ -66,7 +71,8 @@ class _HttpPoll(_OnRequest, frozen=True, gc=False):
 
 _read = msgspec.msgpack.Decoder(_Fields).decode
 _READERS = {
-    "websocket": msgspec.msgpack.Decoder(_Websocket).decode,
+    "websocket": msgspec.msgpack.Decoder(_Connection).decode,
+    "http_stream": msgspec.msgpack.Decoder(_Connection).decode,
     "http_poll": msgspec.msgpack.Decoder(_HttpPoll).decode,
     "webhook": msgspec.msgpack.Decoder(_OnRequest).decode,
     "redis_pubsub": msgspec.msgpack.Decoder(_OnMessage).decode,
@@ -93,6 +99,13 @@ def requirements_of(definition: Definition) -> Requirements:
         return needs
     except TypeError:  # dicts and lists are unhashable
         return _made(kind, fields)
+
+
+def before_protocol_3(needs: Requirements) -> Requirements:
+    """Return *needs* as older nodes read them from the same definition."""
+    if needs.kind == "http_stream":
+        return replace(needs, callbacks=(), hooks=())
+    return replace(needs, request_hook="") if needs.request_hook else needs
 
 
 def labels_of(value: object) -> tuple[tuple[str, str], ...] | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
-from pydrm.core.state.records.requirements import Requirements
+from pydrm.core.state.records.requirements import BUILT_IN_MARKERS, Requirements
 from pydrm.core.tables.table import Table
 
 # The default capacity.
@@ -40,6 +40,9 @@ class Traits(msgspec.Struct, frozen=True, gc=False, array_like=True, omit_defaul
         """Describe the first requirement in *needs* that the node doesn't meet, or return ""."""
         if needs.kind not in self.kinds:
             return f"no handler for {needs.kind!r}"
+        if self.has_own(needs.kind):
+            # The application defines the meaning of these fields.
+            needs = replace(needs, callbacks=(), hooks=())
         for name in needs.callbacks:
             if name not in self.callbacks:
                 return f"no callback {name!r}"
@@ -53,6 +56,10 @@ class Traits(msgspec.Struct, frozen=True, gc=False, array_like=True, omit_defaul
             if labels.get(label) != value:
                 return f"{label}={labels[label]}" if label in labels else f"no label {label}"
         return ""
+
+    def has_own(self, kind: str) -> bool:
+        """Return whether the node's application has its own handler in place of the built-in *kind*."""
+        return kind in BUILT_IN_MARKERS and kind in self.kinds and BUILT_IN_MARKERS[kind] not in self.kinds
 
     def parts(self) -> tuple[object, ...]:
         parts = (self.node, self.incarnation, self.kinds, self.callbacks, self.hooks, self.labels, self.capacity)

@@ -1,0 +1,285 @@
+"""
+`Receiver`: the message loop of a connection that belongs to one resource, with its queue and its timers.
+
+    when_full     who reads the connection     while the callback is slow
+    wait          the task that delivers       Data waits in the connection's buffer. When it is full, the server waits.
+    drop_oldest   another task                 Messages wait here. When the queue is full, the oldest is dropped.
+    disconnect    another task                 Messages wait here. When the queue is full, the connection is aborted.
+
+So the default needs neither a second task nor a second queue.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, ClassVar, Generic, NoReturn, Protocol, TypeVar
+
+from pydrm.agent.handles.hold import Hold
+from pydrm.core.state.records.resource import Json
+from pydrm.errors import InvalidResource
+from pydrm.handlers.delivery.bursts import make_room
+from pydrm.handlers.delivery.counters import Counts
+from pydrm.handlers.delivery.log_fields import log_fields
+from pydrm.system.clock import Random
+from pydrm.system.log import event
+
+# Checkpoints are saved as MessagePack, which only supports integers in this range.
+INTEGER_MIN, INTEGER_MAX = -(2**63), 2**64 - 1
+
+AGE_SPREAD = 0.1
+
+Receiving = Callable[["IdleTimer | None"], Coroutine[Any, Any, NoReturn]]
+
+T = TypeVar("T")
+
+
+class ReceiverOptions(Protocol):
+    """The fields `queue`, `when_full` and `idle_timeout` of a resource."""
+
+    @property
+    def queue(self) -> int: ...
+
+    @property
+    def when_full(self) -> str: ...
+
+    @property
+    def idle_timeout_s(self) -> float | None: ...
+
+
+class Receiver(ABC, Generic[T]):
+    """
+    A subclass reads messages of type *T* from its connection, and delivers them.
+
+    Attributes:
+        CLOSED: The error that means that the connection has ended.
+        broken: Why this node aborted the connection, or "".
+        given_up: Why a reconnect was requested, or None.
+    """
+
+    __slots__ = ("_counts", "_hold", "_idle", "_options", "_warned", "broken", "given_up")
+
+    LOGGER: ClassVar[logging.Logger]
+    CLOSED: ClassVar[type[Exception]]
+
+    def __init__(self, hold: Hold, options: ReceiverOptions, counts: Counts) -> None:
+        self.broken = ""
+        self.given_up: str | None = None
+        self._hold = hold
+        self._options = options
+        self._counts = counts
+        self._idle: IdleTimer | None = None
+        self._warned = False
+
+    def receive(self, max_age_s: float | None = None) -> Coroutine[Any, Any, NoReturn]:
+        """
+        Deliver messages until `CLOSED` or Fenced is raised.
+
+        Reconnect after *max_age_s* seconds, if given.
+        """
+        # Returning a coroutine instead of being one saves a few hundred bytes per connection.
+        receiving = self._receive if self._options.when_full == "wait" else self._receive_queued
+        idle_timeout_s = self._options.idle_timeout_s
+        if idle_timeout_s is None and max_age_s is None:
+            return receiving(None)
+        return self._receive_with_timers(receiving, idle_timeout_s, max_age_s)
+
+    def cut(self, why: str) -> None:
+        """Abort the connection, recording *why* unless a reason is already set."""
+        self.broken = self.broken or why
+        self._abort()
+
+    @abstractmethod
+    def _next(self) -> Awaitable[T]:
+        """Wait for the next message. Raises `CLOSED` when there are no more."""
+
+    @abstractmethod
+    async def _deliver(self, data: T) -> None:
+        """Decode *data*, call the callback and note the checkpoint. Raises Fenced if the hold has ended."""
+
+    @abstractmethod
+    def _abort(self) -> None:
+        """Abort the connection. Messages that were already received may still be returned by `_next`."""
+
+    @abstractmethod
+    def _closed(self) -> Exception:
+        """Return an instance of `CLOSED`."""
+
+    @abstractmethod
+    def reconnect(self, why: str) -> None:
+        """Set `given_up` and close the connection. Idempotent."""
+
+    async def _receive_with_timers(
+        self, receiving: Receiving, idle_timeout_s: float | None, max_age_s: float | None
+    ) -> NoReturn:
+        idle = self._idle = IdleTimer(idle_timeout_s, self.cut) if idle_timeout_s is not None else None
+        age = None
+        if max_age_s is not None:
+            why = f"the previous connection was open for {max_age_s:.0f} s"
+            age = asyncio.get_running_loop().call_later(max_age_s, self.reconnect, why)
+        try:
+            await receiving(idle)
+        finally:
+            if idle is not None:
+                idle.stop()
+            if age is not None:
+                age.cancel()
+
+    async def _receive(self, idle: IdleTimer | None) -> NoReturn:
+        while True:
+            data = await self._next()
+            if idle is None:
+                await self._deliver(data)
+                continue
+            idle.busy()
+            await self._deliver(data)
+            idle.heard()
+
+    async def _receive_queued(self, idle: IdleTimer | None) -> NoReturn:
+        queue = _Queue[T](self._options.queue)
+        delivering = asyncio.create_task(self._deliver_all(queue), name=f"pydrm {self._hold.resource.id} queue")
+        try:
+            await self._fill(queue, delivering, idle)
+        except self.CLOSED:
+            # Deliver queued messages first, so that the next connection resumes after them.
+            emptied = asyncio.create_task(queue.until_done())
+            try:
+                await asyncio.wait({delivering, emptied}, return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                emptied.cancel()
+            raise
+        finally:
+            delivering.cancel()
+            await asyncio.gather(delivering, return_exceptions=True)
+
+    async def _fill(self, queue: _Queue[T], delivering: asyncio.Task[None], idle: IdleTimer | None) -> NoReturn:
+        while True:
+            data = await self._next()
+            if idle is not None:
+                idle.heard()
+            if delivering.done():
+                delivering.result()
+            if queue.full:
+                await make_room(queue)
+            if not queue.full:
+                queue.put(data)
+            elif self._options.when_full == "drop_oldest":
+                queue.drop_oldest()
+                queue.put(data)
+                self._counts.overflowed_messages += 1
+            else:
+                self.cut(f"queue overflow: {self._options.queue} messages are waiting for the callback")
+                raise self._closed()
+
+    async def _deliver_all(self, queue: _Queue[T]) -> None:
+        while True:
+            await self._deliver(await queue.take())
+            queue.done()
+
+    def _note(self, position: Json) -> None:
+        if position is None:
+            return
+        if isinstance(position, int) and not INTEGER_MIN <= position <= INTEGER_MAX:
+            # A string renders the same in a template.
+            position = str(position)
+        try:
+            self._hold.note_checkpoint(position)
+        except InvalidResource as error:
+            self._warn("the position of a message cannot be saved: %s", error)
+
+    def _undecodable(self, error: Exception) -> None:
+        self._counts.undecodable_messages += 1
+        self._warn("a message that is not JSON is dropped: %s", error)
+
+    def _warn(self, text: str, error: object) -> None:
+        """Log a warning once per connection, then at DEBUG level, because the problem often affects every message."""
+        self.LOGGER.log(
+            logging.DEBUG if self._warned else logging.WARNING,
+            text,
+            error,
+            extra=event("message.unusable", log_fields(self._hold)),
+        )
+        self._warned = True
+
+
+def spread_age_s(max_age_s: float | None, random: Random) -> float | None:
+    """Return the age in seconds at which to replace a connection, with up to 10% jitter to spread reconnects."""
+    return max_age_s * (1 - AGE_SPREAD * random.random()) if max_age_s is not None else None
+
+
+class _Queue(Generic[T]):
+    """A queue of messages between the reading task and the delivery task."""
+
+    def __init__(self, size: int) -> None:
+        self.stalled = False
+        self._size = size
+        self._messages: deque[T] = deque()
+        self._filled = asyncio.Event()
+        self._done = asyncio.Event()
+        self._done.set()
+
+    @property
+    def full(self) -> bool:
+        return len(self._messages) >= self._size
+
+    def put(self, message: T) -> None:
+        self._messages.append(message)
+        self._filled.set()
+        self._done.clear()
+
+    def drop_oldest(self) -> None:
+        self._messages.popleft()
+
+    async def take(self) -> T:
+        while not self._messages:
+            self._filled.clear()
+            await self._filled.wait()
+        self.stalled = False
+        return self._messages.popleft()
+
+    def done(self) -> None:
+        """Mark the last message taken as delivered."""
+        if not self._messages:
+            self._done.set()
+
+    async def until_done(self) -> None:
+        await self._done.wait()
+
+
+class IdleTimer:
+    """
+    Aborts a connection that has been idle for too long.
+
+    A single timer periodically checks the time of the last message. Resetting a timer for each message would cost more
+    than handling the message.
+    """
+
+    def __init__(self, timeout_s: float, cut: Callable[[str], None]) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._timeout_s = timeout_s
+        self._cut = cut
+        self._heard_at = self._loop.time()
+        self._busy = False
+        self._timer = self._loop.call_later(timeout_s, self._look)
+
+    def busy(self) -> None:
+        """Suspend the timeout while a callback runs, because the connection is not read during that time."""
+        self._busy = True
+
+    def heard(self) -> None:
+        """Restart the timeout after a message arrived or its callback returned."""
+        self._heard_at = self._loop.time()
+        self._busy = False
+
+    def stop(self) -> None:
+        self._timer.cancel()
+
+    def _look(self) -> None:
+        left_s = self._timeout_s if self._busy else self._heard_at + self._timeout_s - self._loop.time()
+        if left_s <= 0:
+            self._cut(f"no message for {self._timeout_s:g} s")
+        else:
+            self._timer = self._loop.call_later(left_s, self._look)

@@ -1,0 +1,92 @@
+"""
+The fields `checkpoint_field` and `checkpoint_start`, and the template value `{checkpoint}`. Pure.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import attrs
+
+from pydrm.core.state.records.resource import Json, Resource
+from pydrm.errors import InvalidResource
+from pydrm.handlers.fields.reader import InvalidField, Values
+from pydrm.handlers.fields.template import in_url, quoted
+
+
+def checkpoint_text(resource: Resource, checkpoint: Json | bytes) -> str:
+    """
+    Format a checkpoint for templates: strings unchanged, bytes as UTF-8, anything else as JSON.
+
+    Without a checkpoint, return the `checkpoint_start` field, which defaults to "".
+    """
+    if checkpoint is None:
+        start = resource.get("checkpoint_start", "")
+        if not isinstance(start, (str, int, float)) or isinstance(start, bool):
+            raise InvalidResource(
+                f"must be a string or a number, not {start!r}", resource=resource.id, field="checkpoint_start"
+            )
+        return str(start)
+    if isinstance(checkpoint, bytes):
+        return checkpoint.decode(errors="replace")
+    return (
+        checkpoint if isinstance(checkpoint, str) else json.dumps(checkpoint, ensure_ascii=False, separators=(",", ":"))
+    )
+
+
+def in_url_with_checkpoint(name: str, value: str, before: str) -> str:
+    """Encode a value like `in_url`, and percent-encode the checkpoint, which comes from the third party."""
+    return quoted(value) if name == "checkpoint" else in_url(name, value, before)
+
+
+@attrs.frozen
+class PositionPath:
+    """
+    Locates the stream position in a decoded message, so that the next connection can resume from it.
+
+    Attributes:
+        path: Object keys and list indexes, from outermost to innermost.
+    """
+
+    path: tuple[str | int, ...]
+
+    def of(self, message: Any) -> Json:
+        """Return the position in *message*; None if there is none, or if it is neither a string nor a number."""
+        for step in self.path:
+            if isinstance(message, dict):
+                message = message.get(step)
+            elif (
+                isinstance(message, list)
+                and (number := _number(step)) is not None
+                and -len(message) <= number < len(message)
+            ):
+                message = message[number]
+            else:
+                return None
+        return message if isinstance(message, (str, int, float)) and not isinstance(message, bool) else None
+
+
+def position_of(value: Json, values: Values) -> PositionPath | None:
+    """
+    Parse a path such as "data.id", or ["data", "id"] if a key contains a dot. Numbers are list indexes.
+
+    Raises:
+        InvalidField: *value* is not a path.
+    """
+    if value is None:
+        return None
+    steps = value.split(".") if isinstance(value, str) else value
+    if not isinstance(steps, list) or not steps or not all(_is_step(step) for step in steps):
+        raise InvalidField(f'must be a path such as "data.id", or a list of names and numbers, not {value!r}')
+    return PositionPath(tuple(step if isinstance(step, (str, int)) else "" for step in steps))
+
+
+def _is_step(step: Json) -> bool:
+    return (isinstance(step, str) and step != "") or (isinstance(step, int) and not isinstance(step, bool))
+
+
+def _number(step: str | int) -> int | None:
+    if isinstance(step, int):
+        return step
+    return int(step) if step.removeprefix("-").isdecimal() and len(step) < 10 else None

@@ -1,0 +1,1 @@
+"""The "http_stream" kind: server-sent events and newline-delimited JSON."""

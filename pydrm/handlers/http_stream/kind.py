@@ -1,0 +1,186 @@
+"""
+The handler of the "http_stream" kind: an HTTP response that stays open while the node holds the resource.
+
+As for websockets, each run of the handler is one connection, and the agent restarts the handler.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from http import HTTPStatus
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from pydrm.agent.handles.handle import STABLE_S
+from pydrm.agent.handles.hold import Hold
+from pydrm.core.state.records.resource import Resource
+from pydrm.errors import HandlerError, InvalidResource, Permanent, Reconnect, Temporary
+from pydrm.handlers.delivery.callbacks import Callback, Callbacks
+from pydrm.handlers.delivery.counters import Counts
+from pydrm.handlers.delivery.receiver import spread_age_s
+from pydrm.handlers.fields.checkpoint import checkpoint_text
+from pydrm.handlers.fields.hook_values import connect_secrets
+from pydrm.handlers.fields.rate_limit_key import group_of, held_back_as
+from pydrm.handlers.fields.reader import FieldReader, callback_name, read_held
+from pydrm.handlers.fields.secrets import Secrets
+from pydrm.handlers.http.rejection import rejection, reported, temporary
+from pydrm.handlers.http.response import RequestFailed, ResponseHead
+from pydrm.handlers.http.retry_after import RETRY_AFTER_S_MAX
+from pydrm.handlers.http_stream.plan import FIELDS, MAY_HOLD_SECRETS, SSE_TYPE, StreamPlan
+from pydrm.handlers.http_stream.session import StreamEnded, StreamSession
+from pydrm.handlers.websocket.connect_hook import Connect, ConnectHooks, HookRun
+from pydrm.system.clock import Clock, Random
+
+if TYPE_CHECKING:
+    from pydrm.handlers.http.client import HttpClient
+
+# The lower limit for the server's `retry`, so that "retry: 0" doesn't cause a busy loop.
+RETRY_MIN_S = 0.1
+# The delay after a short stream that had events and ended cleanly, unless the server has set `retry`.
+RETRY_DEFAULT_S = 1.0
+
+
+class HttpStreamKind:
+    """
+    Reads server-sent events or newline-delimited JSON. The fields are documented in docs/http-stream.md.
+
+    A resource is open once the response has a successful status and a suitable content type.
+
+    Attributes:
+        counts: The events that did not reach a callback.
+        hooks: The registered `on_connect` hooks.
+    """
+
+    # The handler only uses guarded connections.
+    only_guarded_sockets = True
+
+    table = FIELDS
+    fields = FIELDS.strict
+
+    def __init__(
+        self,
+        callbacks: Callbacks,
+        *,
+        clock: Clock,
+        random: Random,
+        counts: Counts | None = None,
+        hooks: ConnectHooks | None = None,
+    ) -> None:
+        self.counts = counts or Counts()
+        self.hooks = ConnectHooks() if hooks is None else hooks
+        self._callbacks = callbacks
+        self._clock = clock
+        self._random = random
+        self._client_class: type[HttpClient] | None = None
+
+    def validate(self, resource: Resource) -> None:
+        more = {"checkpoint": checkpoint_text(resource, None)}
+        read = FieldReader.of(resource, may_hold_secrets=MAY_HOLD_SECRETS, more=more)
+        hook = StreamPlan.of(read).on_connect
+        read.field("on_message", callback_name(self._callbacks))
+        if hook and hook not in self.hooks:
+            raise InvalidResource(self.hooks.missing(hook), resource=resource.id, field="on_connect")
+
+    def remark_on(self, resource: Resource) -> str:
+        return FIELDS.warning(resource)
+
+    def group(self, resource: Resource) -> str:
+        return group_of(resource)
+
+    def held_back_as(self, resource: Resource) -> str:
+        return held_back_as(resource)
+
+    async def run(self, hold: Hold) -> None:
+        if self._client_class is None:
+            # Import in a thread, because loading aiohttp is slow.
+            self._client_class = (await asyncio.to_thread(import_module, "pydrm.handlers.http.client")).HttpClient
+        secrets = await Secrets.held(hold, MAY_HOLD_SECRETS)
+        more = {"checkpoint": checkpoint_text(hold.resource, hold.last_checkpoint)}
+        plan = read_held(hold, secrets, StreamPlan.of, more=more)
+        callback = self._callbacks.named_by(hold, plan.on_message)
+        hook = self.hooks.enclosing(hold, plan.on_connect)
+        await hold.may_request()
+        try:
+            if hook is not None:
+                connect = Connect(plan.request.url, dict(plan.request.headers), [], hold, None, hold.rejected)
+                with connect_secrets(secrets, connect).redacted():
+                    await hook.enter(connect, plan.open_timeout_s)
+                    plan = plan.changed_by(connect)
+                hook.check_cooldown()
+            client = self._client_class(owner=hold, route=plan.route)
+            try:
+                failure = await self._stream(client, plan, hold, callback, hook)
+            finally:
+                await client.close()
+            failure.args = (hold.redact(str(failure)),)
+            raise reported(failure, hold)
+        finally:
+            if hook is not None:
+                await hook.leave(plan.open_timeout_s)
+
+    async def _stream(
+        self, client: HttpClient, plan: StreamPlan, hold: Hold, callback: Callback | None, hook: HookRun | None
+    ) -> HandlerError:
+        """Read one response to its end. Return the error to raise, which may contain secrets."""
+        try:
+            response = await client.stream(hold, plan.with_stream_headers(), timeout_s=plan.open_timeout_s)
+        except RequestFailed as error:
+            if (answer := error.by_proxy) is None:
+                return Temporary(str(error))
+            return temporary(
+                str(error), answer.status, lambda name: answer.headers.get(name, ""), self._clock, self._random
+            )
+        try:
+            failure = self._unusable(response, plan)
+            is_unauthorized = response.status == HTTPStatus.UNAUTHORIZED and type(failure) is Temporary
+            if is_unauthorized and hook is not None and not hold.rejected:
+                # The hook gets one chance. If fresh credentials are rejected too, that is a failure.
+                hold.rejected = True
+                return Reconnect(f"the credentials have expired ({failure})")
+            if failure is not None:
+                return failure
+            session = StreamSession(response, plan, hold, callback, self.counts)
+            if hook is not None:
+                hook.cuts(session.cut)
+            hold.succeeded()
+            hold.connected(session)
+            hold.ready()
+            hold.rejected, opened_at = False, self._clock.now()
+            try:
+                await session.receive(spread_age_s(plan.max_age_s, self._random))
+            except StreamEnded:
+                return _ending(session, hold, self._clock.now() - opened_at)
+        finally:
+            hold.connected(None)
+            response.close()
+
+    def _unusable(self, response: ResponseHead, plan: StreamPlan) -> HandlerError | None:
+        """Return the error for a response that is not a stream in the expected format, or None."""
+        if response.status == 204:
+            return Permanent("HTTP status 204: the server asks clients not to reconnect")
+        if not 200 <= response.status < 300:
+            return rejection(response.status, lambda name: response.headers.get(name, ""), self._clock, self._random)
+        media_type = response.headers.get("Content-Type", "").partition(";")[0].strip().lower()
+        # NDJSON has no registered media type, and servers use many. HTML is a login or error page.
+        if media_type == SSE_TYPE if plan.format == "sse" else media_type not in (SSE_TYPE, "text/html"):
+            return None
+        expected = SSE_TYPE if plan.format == "sse" else "lines of JSON"
+        other = "sse" if media_type == SSE_TYPE else "ndjson" if "json" in media_type else ""
+        hint = f'; if that is the stream, set format = "{other}"' if other else ""
+        return Temporary(f"the content type is {media_type or 'missing'}, expected {expected}{hint}")
+
+
+def _ending(session: StreamSession, hold: Hold, open_s: float) -> HandlerError:
+    """Return the error that makes the agent reconnect at the right time after *session* has ended."""
+    if session.parser.retry_ms is not None:
+        hold.retry_s = min(max(session.parser.retry_ms / 1000, RETRY_MIN_S), RETRY_AFTER_S_MAX)
+    if session.given_up is not None:
+        return Reconnect(session.given_up)
+    if session.broken:
+        if hold.valid:
+            hold.lost()
+        # A server that accepts connections and never delivers is failing, whatever delay it asks for.
+        return Temporary(f"connection lost: {session.broken}", delay=hold.retry_s if session.has_events else None)
+    ended = Reconnect("the server ended the stream")
+    ended._delay_s = hold.retry_s or (RETRY_DEFAULT_S if session.has_events and open_s < STABLE_S else None)
+    return ended

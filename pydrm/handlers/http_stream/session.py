@@ -1,0 +1,143 @@
+"""
+`StreamSession`: parses the body of one response and delivers its events, under one hold.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from typing import TYPE_CHECKING, NoReturn
+
+from pydrm.agent.handles.hold import Hold
+from pydrm.errors import Reconnect
+from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, call
+from pydrm.handlers.delivery.counters import Counts
+from pydrm.handlers.delivery.decoding import json_message
+from pydrm.handlers.delivery.receiver import IdleTimer, Receiver
+from pydrm.handlers.http.response import RequestFailed
+from pydrm.handlers.http_stream.event import StreamEvent
+from pydrm.handlers.http_stream.parsing import NdjsonParser, Parsed, SseParser
+from pydrm.handlers.http_stream.plan import StreamPlan
+from pydrm.system.log import get_logger
+
+if TYPE_CHECKING:
+    from pydrm.handlers.http.client import StreamedResponse
+
+logger = get_logger(__name__)
+
+# RFC 9110, section 5.5.
+_NOT_IN_HEADER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+
+
+class StreamEnded(Exception):
+    """There are no more events. The end was clean unless the session is `broken` or `given_up`."""
+
+
+class StreamSession(Receiver[Parsed]):
+    """
+    The message loop of one response. `receive` ends with StreamEnded.
+
+    Attributes:
+        parser: Has the reconnection time that the server has set.
+        has_events: Whether any event has arrived.
+    """
+
+    LOGGER = logger
+    CLOSED = StreamEnded
+
+    def __init__(
+        self, response: StreamedResponse, plan: StreamPlan, hold: Hold, callback: Callback | None, counts: Counts
+    ) -> None:
+        super().__init__(hold, plan, counts)
+        self.parser = SseParser(plan.max_size, plan.last_id) if plan.format == "sse" else NdjsonParser(plan.max_size)
+        self.has_events = False
+        self._response = response
+        self._plan = plan
+        self._callback = callback
+        self._noted_id = plan.last_id
+        self._parsed: deque[Parsed] = deque()
+        self._has_ended = False
+
+    @property
+    def is_open(self) -> bool:
+        return self._response.is_open
+
+    def reconnect(self, why: str) -> None:
+        """Close the connection. `receive` ends after delivering the events already received. Idempotent."""
+        if self.given_up is None:
+            self.given_up = why
+            self._abort()
+
+    def _abort(self) -> None:
+        self._response.close()
+
+    def _closed(self) -> Exception:
+        return StreamEnded()
+
+    async def _receive(self, idle: IdleTimer | None) -> NoReturn:
+        # Unlike the inherited loop, this one resets the timer once per chunk instead of once per event.
+        while True:
+            events = await self._read()
+            if idle is not None:
+                idle.busy()
+            for parsed in events:
+                await self._deliver(parsed)
+            if idle is not None:
+                idle.heard()
+
+    async def _next(self) -> Parsed:
+        while not self._parsed:
+            self._parsed.extend(await self._read())
+            if self._idle is not None:
+                self._idle.heard()
+        return self._parsed.popleft()
+
+    async def _read(self) -> list[Parsed]:
+        """Wait for the next chunk and return the events that it completes. Raises StreamEnded."""
+        if self.parser.too_large:
+            self.cut(f"an event is larger than max_size ({self._plan.max_size} bytes)")
+            raise StreamEnded
+        if self._has_ended:
+            raise StreamEnded
+        try:
+            chunk = await self._response.read()
+        except RequestFailed as error:
+            self.cut(str(error))
+            raise StreamEnded from None
+        if chunk:
+            return self.parser.feed(chunk)
+        self._has_ended = True
+        return self.parser.end()
+
+    async def _deliver(self, data: Parsed) -> None:
+        content, event_type, event_id = data
+        plan = self._plan
+        self.has_events = True
+        if content is not None:
+            try:
+                decoded = json_message(content) if plan.decode == "json" else content.decode("utf-8", "replace")
+            except (ValueError, RecursionError) as error:
+                self._undecodable(error)
+            else:
+                event = StreamEvent(decoded, self._hold, event_type, event_id, connection=self)
+                try:
+                    await call(
+                        self._callback, event, self._counts, logger, describe=self._describe, let_through=(Reconnect,)
+                    )
+                except CallbackFailed:
+                    pass
+                except Reconnect as wish:
+                    self.reconnect(str(wish))
+                    raise StreamEnded from None
+                if plan.position is not None:
+                    self._note(plan.position.of(decoded))
+        if event_id != self._noted_id and plan.position is None:
+            self._noted_id = event_id
+            if event_id.isprintable() or not _NOT_IN_HEADER.search(event_id):
+                self._note(event_id)
+            else:
+                self._warn("the position of a message cannot be saved: %s", "its id contains a control character")
+
+    def _describe(self, event: StreamEvent) -> str:
+        position = self._plan.position.of(event.data) if self._plan.position is not None else event.id or None
+        return "the event" if position is None else f"the event at {position!r:.60}"

@@ -1,0 +1,88 @@
+"""The rules for redirects, and polls that follow them."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from aiohttp import web
+
+from pydrm import HttpPoll
+from pydrm.handlers.http.redirects import Request, redirected
+from pydrm.handlers.http.response import HttpResponse, RequestFailed
+from pydrm.testing.held import Held
+from tests.handlers.http_poll.test_kind import Inbox
+from tests.handlers.http_server import says, site
+from tests.waiting import until
+
+HEADERS = {"Authorization": "Bearer k", "X-Key": "k", "Cookie": "k", "Host": "a.example", "accept": "*/*"}
+GET = Request("GET", "https://a.example/feed?key=k", HEADERS)
+POST = Request("POST", GET.url, {"X-Key": "k", "Content-Type": "text/plain"}, b"k")
+
+
+def to(location: str, status: int = 307) -> HttpResponse:
+    return HttpResponse(status, {"Location": location}, b"")
+
+
+@pytest.mark.parametrize("location", ["/new", "new#top", "https://a.example/new", "http://a.example/new"])
+def test_the_same_origin_gets_all_headers(location: str) -> None:
+    assert redirected(GET, to(location)) == Request("GET", "https://a.example/new", HEADERS)
+
+
+@pytest.mark.parametrize("location", ["//b.example/", "https://a.example:8443/", "https://www.a.example/"])
+def test_another_origin_and_all_later_hops_get_no_credentials(location: str) -> None:
+    away = redirected(GET, to(location))
+
+    assert away.headers == redirected(away, to(GET.url)).headers == {"accept": "*/*"}
+
+
+def test_only_307_and_308_repeat_a_post() -> None:
+    assert [redirected(POST, to(GET.url, status)) for status in (307, 308)] == [POST] * 2
+    assert [redirected(POST, to(GET.url, status)) for status in (301, 302, 303)] == [
+        Request("GET", GET.url, {"X-Key": "k"})
+    ] * 3
+
+
+@pytest.mark.parametrize(
+    ("request_", "location", "why"),
+    [
+        (GET, "http://b.example/?key=hush", "not encrypted"),
+        (GET, "ftp://a.example/", "not a valid"),
+        (GET, "https://[", "not a valid"),
+        (GET, "https://me:hush@a.example/", "username or password"),
+        (POST, "https://b.example/", "request body"),
+        (GET, "https://b.example/", "client certificate"),
+    ],
+)
+def test_an_unsafe_redirect_is_not_followed(request_: Request, location: str, why: str) -> None:
+    with pytest.raises(RequestFailed, match=why) as raised:
+        redirected(request_, to(location), has_certificate=True)
+
+    assert "hush" not in str(raised.value)
+
+
+def test_a_poll_names_the_target_and_follows_it_only_on_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("FEED_KEY", "sesame-0123")
+
+    async def scenario() -> None:
+        async with site() as old, site() as new:
+
+            async def feed(request: web.Request) -> web.Response:
+                return web.Response(status=304 if "If-None-Match" in request.headers else 200, headers={"ETag": '"1"'})
+
+            old.answer, new.answer = says(b"", 301, Location=f"{new.url}sesame-0123?sig=1"), feed
+            inbox = Inbox()
+            fields = {"url": old.url, "interval": 0.05, "headers": {"X-Key": "{env:FEED_KEY}"}}
+            held = Held(inbox.kind, HttpPoll("r", **fields))
+            await until(lambda: held.handle.detail)
+            await held.release()
+            assert f"change url to {new.url}{{env:FEED_KEY}}, or set follow_redirects" in held.handle.detail
+            assert new.asked == []
+
+            held = Held(inbox.kind, HttpPoll("r", follow_redirects=True, on_response="responses", **fields))
+            await until(lambda: len(inbox.responses) >= 2)
+            await held.release()
+            assert [response.status for response in inbox.responses[:2]] == [200, 304]
+            assert {asked.headers.get("X-Key") for asked in new.asked} == {None}
+
+    asyncio.run(scenario())
