@@ -33,10 +33,12 @@ if TYPE_CHECKING:
     from pydrm.core.state.records.resource import Resource
     from pydrm.handlers.http.request_hook import OutgoingRequest
     from pydrm.handlers.http_poll.response import Response
+    from pydrm.handlers.http_stream.event import StreamEvent
     from pydrm.handlers.redis.pubsub import ChannelMessage
     from pydrm.handlers.redis.stream import Entry
     from pydrm.handlers.websocket.connect_hook import Connect
     from pydrm.kinds.http_poll import HttpPoll
+    from pydrm.kinds.http_stream import HttpStream
     from pydrm.kinds.redis import RedisPubsub, RedisStream
     from pydrm.kinds.sources import FileSource, HttpSource
     from pydrm.kinds.webhook import Webhook
@@ -97,6 +99,7 @@ __all__ = [
     "HoldbackRow",
     "HttpPoll",
     "HttpSource",
+    "HttpStream",
     "InvalidResource",
     "LeaseRow",
     "LeftRow",
@@ -120,6 +123,7 @@ __all__ = [
     "ResourceRow",
     "Response",
     "SharedSettings",
+    "StreamEvent",
     "Superseded",
     "Temporary",
     "Unavailable",
@@ -148,6 +152,7 @@ _HOMES = {
     "HoldbackRow": "pydrm.results",
     "HttpPoll": "pydrm.kinds.http_poll",
     "HttpSource": "pydrm.kinds.sources",
+    "HttpStream": "pydrm.kinds.http_stream",
     "LeaseRow": "pydrm.results",
     "LeftRow": "pydrm.results",
     "Message": "pydrm.agent.handles.message",
@@ -167,6 +172,7 @@ _HOMES = {
     "ResourceRow": "pydrm.results",
     "Response": "pydrm.handlers.http_poll.response",
     "SharedSettings": "pydrm.results",
+    "StreamEvent": "pydrm.handlers.http_stream.event",
     "Webhook": "pydrm.kinds.webhook",
     "Websocket": "pydrm.kinds.websocket",
     "event_id": "pydrm.agent.events.publishing",

@@ -113,8 +113,8 @@ def running(
 
 
 @contextlib.contextmanager
-def nginx(directory: Path) -> Iterator[Server]:
-    """Serves the files in *directory* / "www"; its log, one line a request, is *directory* / "access.log"."""
+def nginx(directory: Path, locations: str = "") -> Iterator[Server]:
+    """Serves *locations* and the files in *directory* / "www". It logs each request to *directory* / "access.log"."""
     binary = program("nginx", "nginx-light")
     (directory / "www").mkdir(exist_ok=True)
     with Ports() as ports:
@@ -136,6 +136,7 @@ http {{
     server {{
         listen 127.0.0.1:{port};
         root {directory}/www;
+        {locations}
     }}
 }}
 """

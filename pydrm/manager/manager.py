@@ -36,10 +36,10 @@ from pydrm.core.decide.placement.stop_plan import goes_on
 from pydrm.core.state.records.resource import Json, Resource, flatten
 from pydrm.engine import Host, SystemHost
 from pydrm.errors import ClusterRefused, ConfigurationError, DrmError, Unavailable
-from pydrm.handlers.built_in import BuiltIn
+from pydrm.handlers.built_in import BuiltIn, reported_kinds, shadowed
 from pydrm.handlers.custom import kind_of
 from pydrm.handlers.delivery.callbacks import Callback, Callbacks, OnError
-from pydrm.handlers.installed import installed_kind, installed_names
+from pydrm.handlers.installed import installed_kind
 from pydrm.manager.api.applied import Applied
 from pydrm.manager.api.budgets import Budgets
 from pydrm.manager.api.checkpoints import checkpoint_of, replacement
@@ -217,7 +217,12 @@ class ResourceManager:
         self._clock = host.clock
         self._callbacks = Callbacks(host.clock, host.random)
         self._hold_hooks = HoldHooks()
-        self._kinds = Kinds(find=partial(installed_kind, clock=host.clock, random=host.random))
+        self._kinds = Kinds(
+            find=partial(installed_kind, clock=host.clock, random=host.random),
+            shadowed=lambda kind: shadowed(
+                kind, self._config.node, self._node.engine.state if self._node is not None else None
+            ),
+        )
         self._built_in = BuiltIn(
             self._callbacks,
             clock=host.clock,
@@ -1139,7 +1144,7 @@ class ResourceManager:
 
     def _abilities(self) -> Abilities:
         return Abilities(
-            kinds=lambda: {*self._kinds, *installed_names()},
+            kinds=lambda: reported_kinds(self._kinds),
             callbacks=lambda: self._callbacks,
             hooks=self._built_in.hook_names,
             labels=self._config.labels,

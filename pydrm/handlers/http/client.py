@@ -1,9 +1,9 @@
 """
-`HttpClient`: sends the HTTP requests of pollers, webhooks and sources, each under a hold.
+`HttpClient`: sends the HTTP requests of pollers, streams, webhooks and sources, each under a hold.
 
     Rule 1.  The hold is checked right before a request is written. Connecting may take seconds, and if the process is
              frozen meanwhile, another node may have taken the resource over.
-    Rule 2.  Redirects are not followed: they would send the headers, including secrets, to another server.
+    Rule 2.  Redirects are only followed on request, by the rules in `redirects`, which keep secrets from other servers.
     Rule 3.  Cookies are not stored, so that they cannot leak from one resource to another.
     Rule 4.  The caller's size limit applies to the decompressed body.
     Rule 5.  A pooled connection may be dead, or have an unsolicited response waiting. Neither fails the request: it is
@@ -19,6 +19,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import select
+import sys
 from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar
 from functools import lru_cache, partial
@@ -33,6 +34,7 @@ from yarl import URL
 from pydrm.agent.handles.hold import Hold
 from pydrm.errors import Fenced
 from pydrm.handlers.fields.route import DIRECT, Route
+from pydrm.handlers.http.redirects import Request, follow_redirects, is_redirect
 from pydrm.handlers.http.response import BodyTooLong, Decompressor, HttpResponse, RequestFailed, read_head
 from pydrm.handlers.net.abort import stop_sending
 from pydrm.handlers.net.connect import (
@@ -53,9 +55,12 @@ from pydrm.text.redaction import redact
 require_methods(aiohttp.ClientRequest, "send")
 require_methods(aiohttp.BaseConnector, "_create_connection")
 require_methods(ResponseHandler, "close")
+require_methods(aiohttp.StreamReader, "_read_nowait")
 
 KEEPALIVE_S = 15.0
 READ_BYTES = 64 * 1024
+# How much of a stream is decompressed at a time. Deflate expands data by a factor of about 1,000 at most.
+COMPRESSED_BYTES = 1024
 
 # Independent of the request timeout, which may be an hour for a long poll.
 CONNECT_TIMEOUT_S = 30.0
@@ -184,18 +189,29 @@ class HttpClient:
         timeout_s: float,
         bytes_max: int,
         status_only: bool = False,
+        redirects: bool = False,
     ) -> HttpResponse:
         """
         Send one request under *hold* and return the response.
 
         Args:
             status_only: Discard the body, which may then be too long, malformed or endless.
+            redirects: Follow redirects. The limits then apply to each hop.
 
         Raises:
             RequestFailed: No complete response arrived within *timeout_s*, or it is malformed.
             BodyTooLong: The body exceeds *bytes_max*.
             Fenced: The hold ended before the request was written.
         """
+        if redirects:
+            return await follow_redirects(
+                hold,
+                Request(method, url, headers, body.encode() if isinstance(body, str) else body),
+                lambda hop: self.send(
+                    hold, hop.method, hop.url, hop.headers, hop.body, timeout_s=timeout_s, bytes_max=bytes_max
+                ),
+                has_certificate=bool(self.route.tls_cert),
+            )
         sending = _RequestState(hold, timeout_s, unpacked=self._unpacks and _wants_other_codings(headers))
         if status_only:
             sending.received = bytearray()
@@ -225,9 +241,35 @@ class HttpClient:
                 response_head = read_head(bytes(head)) if end else None
                 if response_head is not None:
                     return response_head
-            refused = error.__cause__.answer if isinstance(error.__cause__, ProxyRefused) else None
-            text = _without_request(_text_of(error), url, headers) if sending.begun else _text_of(error)
-            raise RequestFailed(text, sent=sending.begun, by_proxy=refused) from error
+            raise _failure(error, url, headers, sent=sending.begun) from error
+
+    async def stream(self, hold: Hold, request: Request, *, timeout_s: float) -> StreamedResponse:
+        """
+        Send *request* under *hold*, follow redirects, and return once the headers have arrived. Close the response.
+
+        Raises:
+            RequestFailed: The headers did not arrive within *timeout_s*, or are malformed.
+            Fenced: The hold ended before the request was written.
+        """
+        send = partial(self._stream, hold, timeout_s=timeout_s)
+        return await follow_redirects(hold, request, send, has_certificate=bool(self.route.tls_cert))
+
+    async def _stream(self, hold: Hold, request: Request, *, timeout_s: float) -> StreamedResponse:
+        sending = _RequestState(hold, timeout_s, unpacked=_wants_other_codings(request.headers))
+        _sending.set(sending)
+        try:
+            to = _parsed(request.url)
+            sending.proxy = proxy_for(self.route.proxy, to.scheme, to.raw_host or "", to.port or 0)
+            async with asyncio.timeout(timeout_s):
+                response = await self._request(sending, request.method, to, request.headers, request.body)
+        except TimeoutError:
+            raise RequestFailed(f"no response within {timeout_s:g} s", sent=sending.begun) from None
+        except (aiohttp.ClientError, OSError, ValueError) as error:
+            raise _failure(error, request.url, request.headers, sent=sending.begun) from error
+        streamed = StreamedResponse(response, decompress=not sending.unpacked)
+        if is_redirect(streamed):
+            streamed.close()
+        return streamed
 
     async def close(self) -> None:
         await self._session.close()
@@ -298,6 +340,64 @@ class HttpClient:
         for problem in filter(None, map(self._check, map(numeric_host, addresses))):
             raise OSError(f"{host}: {problem}")
         return addresses
+
+
+class StreamedResponse:
+    """
+    A response whose body is read as it arrives.
+
+    Attributes:
+        headers: A case-insensitive mapping.
+    """
+
+    def __init__(self, response: aiohttp.ClientResponse, *, decompress: bool) -> None:
+        self.status = response.status
+        self.headers: Mapping[str, str] = response.headers
+        self._response = response
+        self._content = response.content
+        coding = response.headers.get("Content-Encoding", "") if decompress else ""
+        self._decompressor = Decompressor(coding)
+        self._step = COMPRESSED_BYTES if coding else READ_BYTES
+        self._received = b""
+        self._offset = 0
+
+    @property
+    def is_open(self) -> bool:
+        return not self._response.closed and self._content.exception() is None
+
+    async def read(self) -> bytes:
+        """
+        Return the next part of the decompressed body, or b"" at its end.
+
+        Raises:
+            RequestFailed: The connection was lost or closed, or the body is malformed. Earlier data is returned first.
+        """
+        content = self._content
+        try:
+            while True:
+                if self._offset < len(self._received):
+                    # Other tasks get a turn between the parts of a large read.
+                    await asyncio.sleep(0)
+                else:
+                    # After an error, the public methods of aiohttp discard what is still buffered.
+                    buffered = content._read_nowait(-1) if content.exception() is not None else b""
+                    self._received, self._offset = buffered or await content.readany(), 0
+                    if not self._received:
+                        self._decompressor.end()
+                        return b""
+                part = self._received[self._offset : self._offset + self._step]
+                self._offset += self._step
+                if data := self._decompressor.feed(part, sys.maxsize - 1):
+                    return data
+        except aiohttp.ClientPayloadError as error:
+            # The details may quote the body.
+            raise RequestFailed("the response is incomplete or malformed", sent=True) from error
+        except (aiohttp.ClientError, aiohttp.http.HttpProcessingError, OSError, ValueError) as error:
+            raise RequestFailed(_text_of(error), sent=True) from error
+
+    def close(self) -> None:
+        """Close the connection, which interrupts `read`. Idempotent."""
+        self._response.close()
 
 
 class _Protocol(ResponseHandler):
@@ -424,6 +524,12 @@ def _wants_other_codings(headers: Mapping[str, str]) -> bool:
     """Return whether *headers* accept an encoding that `Decompressor` does not support but aiohttp may."""
     asked = "".join(value.lower() for name, value in headers.items() if name.lower() == "accept-encoding")
     return "br" in asked or "zstd" in asked
+
+
+def _failure(error: Exception, url: str, headers: Mapping[str, str], *, sent: bool) -> RequestFailed:
+    refused = error.__cause__.answer if isinstance(error.__cause__, ProxyRefused) else None
+    text = _without_request(_text_of(error), url, headers) if sent else _text_of(error)
+    return RequestFailed(text, sent=sent, by_proxy=refused)
 
 
 def _without_request(text: str, url: str, headers: Mapping[str, str]) -> str:

@@ -18,7 +18,7 @@ from websockets.exceptions import InvalidURI
 from websockets.uri import WebSocketURI
 
 from pydrm.core.state.records.resource import Json, Resource
-from pydrm.errors import InvalidResource
+from pydrm.handlers.fields.checkpoint import checkpoint_text, in_url_with_checkpoint, position_of
 from pydrm.handlers.fields.reader import (
     FieldReader,
     InvalidField,
@@ -36,10 +36,10 @@ from pydrm.handlers.fields.reader import (
 from pydrm.handlers.fields.route import CLIENT_CERTIFICATE, ProxySetting, proxy_setting, tls_ca_path
 from pydrm.handlers.fields.secrets import Secrets, with_placeholder_scheme
 from pydrm.handlers.fields.table import FieldTable, lenient, strict
-from pydrm.handlers.fields.template import blame, in_url, quoted, render, render_json
+from pydrm.handlers.fields.template import blame, render, render_json
 from pydrm.handlers.net.libraries import parse_uri
 from pydrm.handlers.net.urls import as_sent
-from pydrm.handlers.websocket.options import WebsocketOptions, off_or, position_of, subprotocols, text_pongs
+from pydrm.handlers.websocket.options import WebsocketOptions, off_or, subprotocols, text_pongs
 
 # RFC 3986, section 3: the scheme and the authority.
 _BEFORE_PATH = re.compile(r"[^/?#]*://[^/?#]*")
@@ -98,7 +98,7 @@ class Endpoint(msgspec.Struct, frozen=True, gc=False, kw_only=True):
             token=token,
             may_hold_secrets=MAY_HOLD_SECRETS,
             secrets=secrets,
-            more={} if "checkpoint" in resource.fields else {"checkpoint": _checkpoint_text(resource, checkpoint)},
+            more={} if "checkpoint" in resource.fields else {"checkpoint": checkpoint_text(resource, checkpoint)},
         )
         url, uri = FIELDS.read(read, ["url"])["url"]
         return cls(
@@ -144,24 +144,6 @@ def _read_options(read: FieldReader, *, secure: bool) -> WebsocketOptions:
     return options
 
 
-def _checkpoint_text(resource: Resource, checkpoint: Json | bytes) -> str:
-    """
-    Format a checkpoint for templates: strings unchanged, bytes as UTF-8, anything else as JSON.
-
-    Without a checkpoint, return the `checkpoint_start` field, which defaults to "".
-    """
-    if checkpoint is None:
-        start = resource.get("checkpoint_start", "")
-        if not isinstance(start, (str, int, float)) or isinstance(start, bool):
-            raise InvalidResource(
-                f"must be a string or a number, not {start!r}", resource=resource.id, field="checkpoint_start"
-            )
-        return str(start)
-    if isinstance(checkpoint, bytes):
-        return checkpoint.decode(errors="replace")
-    return checkpoint if isinstance(checkpoint, str) else message_text(checkpoint)
-
-
 def message_text(value: object) -> str:
     """Serialize *value* as JSON. Raises TypeError or ValueError if it is not serializable."""
     return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
@@ -172,7 +154,7 @@ def _url(value: Json, values: Values) -> tuple[str, WebSocketURI]:
         raise InvalidField("is missing")
     if not isinstance(value, str):
         raise InvalidField(f"must be a string, not {value!r}")
-    url = with_placeholder_scheme(render(value, values, _in_url), value, "wss")
+    url = with_placeholder_scheme(render(value, values, in_url_with_checkpoint), value, "wss")
     if not url.isprintable() or " " in url:
         raise InvalidField(f"must not contain spaces or control characters: {value!r}{blame(value, values)}")
     try:
@@ -194,10 +176,6 @@ def url_parts(url: str) -> tuple[str, WebSocketURI]:
     # `parse_uri` would double-encode each "%" in a URL with non-ASCII characters.
     url = url if url.isascii() else as_sent(url)
     return url, _parsed(url)
-
-
-def _in_url(name: str, value: str, before: str) -> str:
-    return quoted(value) if name == "checkpoint" else in_url(name, value, before)
 
 
 def _parsed(url: str) -> WebSocketURI:
@@ -234,7 +212,7 @@ FIELDS = FieldTable(
     subscribe=strict(_messages),
     unsubscribe=strict(_messages),
     proxy=strict(proxy_setting),
-    # Validated by `_checkpoint_text`.
+    # Validated by `checkpoint_text`.
     checkpoint_start=strict(anything),
     subprotocols=strict(subprotocols),
     on_message=strict(callback_name()),

@@ -10,33 +10,31 @@ from __future__ import annotations
 import asyncio
 import ssl
 from random import SystemRandom
-from shlex import quote
-from urllib.parse import urlsplit
 
 from websockets.exceptions import WebSocketException
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.resource import Resource
-from pydrm.errors import HandlerError, InvalidResource, Permanent, Reconnect, Temporary
+from pydrm.errors import HandlerError, InvalidResource, Reconnect, Temporary
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.delivery.counters import Counts
-from pydrm.handlers.fields.rate_limit_key import held_back_as
+from pydrm.handlers.delivery.receiver import spread_age_s
+from pydrm.handlers.fields.hook_values import connect_secrets
+from pydrm.handlers.fields.rate_limit_key import group_of, held_back_as
 from pydrm.handlers.fields.reader import FieldReader, callback_name
 from pydrm.handlers.fields.route import CLIENT_CERTIFICATE, tls_files
 from pydrm.handlers.fields.secrets import Secrets
+from pydrm.handlers.http.rejection import reported
 from pydrm.handlers.net.tls import TlsContexts
 from pydrm.handlers.websocket.connect_hook import ConnectHooks
 from pydrm.handlers.websocket.endpoint import FIELDS, MAY_HOLD_SECRETS, Endpoint
-from pydrm.handlers.websocket.hook_overrides import apply_overrides, connect_of, secrets_of
-from pydrm.handlers.websocket.retry_policy import RateLimited, is_expiry, is_unauthorized, refusal
+from pydrm.handlers.websocket.hook_overrides import apply_overrides, connect_of
+from pydrm.handlers.websocket.retry_policy import is_expiry, is_unauthorized, refusal
 from pydrm.handlers.websocket.session import Session, leave
 from pydrm.handlers.websocket.transports.choice import Transport, connect_by
 from pydrm.handlers.websocket.transports.connection import WebsocketConnection
 from pydrm.handlers.websocket.transports.pings import with_text_pings
 from pydrm.system.clock import Clock, Random, SystemClock
-
-AGE_SPREAD = 0.1
-HELD_BACK_S = 0.1
 
 
 class WebsocketKind:
@@ -96,12 +94,7 @@ class WebsocketKind:
         return FIELDS.warning(resource)
 
     def group(self, resource: Resource) -> str:
-        """Return the host of the URL, or "" if the host is a template and may differ between resources."""
-        try:
-            host = urlsplit(str(resource.get("url"))).hostname
-        except ValueError:
-            return ""
-        return host if host is not None and "{" not in host else ""
+        return group_of(resource)
 
     def held_back_as(self, resource: Resource) -> str:
         return held_back_as(resource)
@@ -117,13 +110,11 @@ class WebsocketKind:
         try:
             if hook is not None:
                 connect = connect_of(endpoint, hold)
-                secrets = secrets_of(secrets, connect, endpoint)
+                secrets = connect_secrets(secrets, connect)
                 with secrets.redacted():
                     await hook.enter(connect, endpoint.options.open_timeout_s)
                     endpoint = apply_overrides(endpoint, connect)
-                if hold.held_back:
-                    # The cooldown began while the hook ran. The agent waits for it to end before retrying.
-                    raise Temporary("a rate limit cooldown began while on_connect was running", delay=HELD_BACK_S)
+                hook.check_cooldown()
             async with asyncio.timeout(endpoint.options.open_timeout_s):
                 tls = await self._tls_context(hold, endpoint) if endpoint.uri.secure else None
                 connection = await self._connect(hold, endpoint, tls)
@@ -136,7 +127,7 @@ class WebsocketKind:
             hold.connected(session)
             hold.ready()
             hold.rejected, opened_at = False, asyncio.get_running_loop().time()
-            await session.receive(self._age_s(endpoint))
+            await session.receive(spread_age_s(endpoint.options.max_age_s, self._random))
         except (OSError, ValueError, WebSocketException) as error:
             failure = self._failure(error, hold, session, endpoint, secrets)
             if type(failure) is Temporary and not (session is not None and session.broken):
@@ -156,11 +147,6 @@ class WebsocketKind:
     async def _tls_context(self, hold: Hold, endpoint: Endpoint) -> ssl.SSLContext:
         return await self._tls.of(tls_ca=endpoint.options.tls_ca, **tls_files(hold.resource, CLIENT_CERTIFICATE))
 
-    def _age_s(self, endpoint: Endpoint) -> float | None:
-        """Return the age in seconds at which to replace a connection, with up to 10% jitter to spread reconnects."""
-        max_age_s = endpoint.options.max_age_s
-        return max_age_s * (1 - AGE_SPREAD * self._random.random()) if max_age_s is not None else None
-
     def _failure(
         self, error: Exception, hold: Hold, session: Session | None, endpoint: Endpoint, secrets: Secrets
     ) -> HandlerError:
@@ -177,15 +163,7 @@ class WebsocketKind:
         """Convert *error* into the error to raise, and start a cooldown if the server requested one."""
         failure = refusal(error, open_timeout_s=endpoint.options.open_timeout_s, clock=self._clock, random=self._random)
         failure.args = (secrets.redact(str(failure)),)
-        if isinstance(failure, Permanent) and hold.last_checkpoint is not None:
-            remedy = f"pydrm checkpoint {quote(hold.resource.id)} --clear"
-            failure.args = (f"{failure}; if its checkpoint is too old: {remedy}",)
-        if isinstance(failure, RateLimited):
-            if failure.delay is None:
-                failure.delay = hold.refused(str(failure), spares_others=failure.spares_others)
-            else:
-                hold.hold_back(failure.delay, str(failure))
-        return failure
+        return reported(failure, hold)
 
     def _endpoint(self, hold: Hold, secrets: Secrets) -> Endpoint:
         checkpoint = hold.last_checkpoint
