@@ -35,6 +35,7 @@ DOCUMENT = "<r>" + "".join(f'<i id="{i}"><t>title {i}</t><p>{i}.5</p></i>' for i
 
 MEMORY_AIM_MB = 20
 CPU_AIM_PERCENT = 5
+QUIET_CORE_PERCENT = 80
 
 
 class Cost(NamedTuple):
@@ -44,12 +45,14 @@ class Cost(NamedTuple):
         growth_mb: The highest memory in the second half of the requests, minus that in the first half.
         cpu_ms: The CPU time of the whole process, per request.
         cpu_percent: How much more that is than for the app alone in the same round.
+        core_percent: How much of a core the process got during the requests.
     """
 
     memory_mb: float
     growth_mb: float
     cpu_ms: float
     cpu_percent: float
+    core_percent: float
 
 
 def main() -> int:
@@ -74,8 +77,10 @@ def main() -> int:
             for rounds, cost in zip(costs.values(), measure(apps, f"/{options.route}", options.requests), strict=True):
                 rounds.append(cost)
 
-    print("| | memory | above the app alone | growth | CPU time per request | above the app alone (range) |")
-    print("|---|---|---|---|---|---|")
+    print(
+        "| | memory | above the app alone | growth | CPU time per request | above the app alone (range) | of a core |"
+    )
+    print("|---|---|---|---|---|---|---|")
     floor = Cost(*map(median, zip(*costs[None], strict=True)))
     for resources, rounds in costs.items():
         cost = Cost(*map(median, zip(*rounds, strict=True)))
@@ -84,9 +89,11 @@ def main() -> int:
         print(
             f"| {name} | {cost.memory_mb:.0f} MB | {cost.memory_mb - floor.memory_mb:+.1f} MB "
             f"| {cost.growth_mb:+.1f} MB | {cost.cpu_ms:.2f} ms "
-            f"| {cost.cpu_percent:+.1f} % ({min(percents):+.1f} to {max(percents):+.1f}) |"
+            f"| {cost.cpu_percent:+.1f} % ({min(percents):+.1f} to {max(percents):+.1f}) | {cost.core_percent:.0f} % |"
         )
     print(f"\nAims: an idle node adds at most {MEMORY_AIM_MB} MB and {CPU_AIM_PERCENT} %. Memory grows in no row.")
+    if floor.core_percent < QUIET_CORE_PERCENT:
+        print("The machine was busy. A node's cost is per second, so fewer requests shared it, and it looks higher.")
     return 0
 
 
@@ -100,20 +107,22 @@ def measure(apps: list[Get], route: str, requests: int) -> list[Cost]:
     turns = [[batch(get, route, max(requests // SAMPLES, 1)) for get in apps] for _ in range(SAMPLES)]
     costs, floor_ms = [], sum(turn[0][1] for turn in turns)
     for batches in zip(*turns, strict=True):
-        memory_mb, cpu_ms = zip(*batches, strict=True)
+        memory_mb, cpu_ms, wall_ms = zip(*batches, strict=True)
         growth_mb = max(memory_mb[SAMPLES // 2 :]) - max(memory_mb[: SAMPLES // 2])
         # Sums, because a median would leave out the batches with a full collection.
-        costs.append(Cost(median(memory_mb), growth_mb, sum(cpu_ms) / SAMPLES, 100 * (sum(cpu_ms) / floor_ms - 1)))
+        percents = 100 * (sum(cpu_ms) / floor_ms - 1), 100 * sum(cpu_ms) / sum(wall_ms)
+        costs.append(Cost(median(memory_mb), growth_mb, sum(cpu_ms) / SAMPLES, *percents))
     return costs
 
 
-def batch(get: Get, route: str, requests: int) -> tuple[float, float]:
-    """Send *requests*, and return the app's memory in MB and its CPU time per request in ms."""
+def batch(get: Get, route: str, requests: int) -> tuple[float, float, float]:
+    """Send *requests*, and return the app's memory in MB and its CPU and wall time per request in ms."""
     before = get("/usage")
     for _ in range(requests):
         get(route)
     after = get("/usage")
-    return after["memory_mb"], 1000 * (after["cpu_s"] - before["cpu_s"]) / requests
+    cpu_ms, wall_ms = (1000 * (after[clock] - before[clock]) / requests for clock in ("cpu_s", "wall_s"))
+    return after["memory_mb"], cpu_ms, wall_ms
 
 
 @contextlib.contextmanager
@@ -200,7 +209,7 @@ def run_app(descriptor: int, settings: dict[str, Any] | None) -> None:
 
     @app.get("/usage")
     async def usage() -> dict[str, float]:
-        return {"cpu_s": time.process_time(), "memory_mb": resident_mb()}
+        return {"cpu_s": time.process_time(), "wall_s": time.monotonic(), "memory_mb": resident_mb()}
 
     config = uvicorn.Config(app, log_level="warning", timeout_keep_alive=3600)
     uvicorn.Server(config).run([socket.socket(fileno=descriptor)])

@@ -1,19 +1,27 @@
 """
-Measures pydrm beside leases of etcd and locks of Redis, which do the same job before the same third party.
+Measures pydrm beside etcd leases, Redis locks and PostgreSQL advisory locks, which do the same job.
 
-    python benchmarks/peers.py [--resources 1000] [--rounds 3] [--only pydrm etcd Redis floor] [--burn N] [--ttl 2]
+    python benchmarks/peers.py [--resources 1000] [--rounds 3] [--only NAME ...] [--events EVENT ...] [--ttl 3]
 
-Three holders share the resources, each a websocket. They start at once, rest, one is killed, comes back, and is stopped
-with SIGTERM; the third party's record tells what that cost. The holders of etcd and Redis are in benchmarks/peers/. All
-have leases of 2 s, open 64 connections at once and send no pings. The floor is the same connections with nobody to
-agree with; instead of a move, one of its holders closes and opens each of its connections. "etcd" has one
-server, and "etcd-cluster" three, one for each holder.
+Three holders share the resources, each a websocket. They start at once, rest, and go through the events. The third
+party's connection log shows what each event cost. All holders have the same lease, open 64 connections at once and send
+no pings. Their code is in benchmarks/peers/.
 
-It needs pydrm. For etcd it needs the program `etcd` and the package aetcd, for Redis `redis-server`, redis and hiredis.
-A peer that lacks something is left out.
+    pydrm, pydrm-fast    without and with `fast_takeover`
+    etcd, etcd-cluster   one server, or one for each holder; needs the program etcd and the package aetcd
+    Redis                needs redis-server, redis and hiredis
+    PostgreSQL           needs postgres and psycopg
+    floor                no coordination; its only event is that one holder closes and reopens each of its connections
 
-To see whether a killed node takes others with it: `--only pydrm --resources 10000 --events "kill -9" --burn 2 --rounds
-20`. If more than a third of the resources have moved, another node has lost its lease as well.
+    kill -9              of one holder; with pydrm, of a follower
+    join                 the missing holder starts again
+    kill -9 leader       pydrm only
+    stop                 SIGTERM
+    partition            one holder reaches only the third party; needs root, and runs in a network namespace
+    partition, resets    the same, but the other side has its connections reset, as by a proxy or firewall
+
+To count double holds in many kills: `--only pydrm-fast --resources 300 --kills 200`. To see whether a killed node takes
+others with it: `--only pydrm --resources 10000 --events "kill -9" --burn 2 --rest 0 --rounds 10`.
 
 Everything shares the cores of this machine. So compare the rows of one run, and look at the column "others": how many
 cores were taken by processes that do not belong here.
@@ -24,63 +32,104 @@ from __future__ import annotations
 import argparse
 import os
 import platform
+import resource
 import shutil
 import signal
-import statistics
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
+from statistics import median
 
+from peers.network import Network
 from peers.processes import compile_ahead
-from peers.servers import ETCD_CLUSTER
-from peers.trial import Figures, Idle, Trial, burning
+from peers.report import KILL, KILL_LEADER, RECONNECT, Report
+from peers.servers import ETCD_CLUSTER, POSTGRES, find_postgres
+from peers.trial import FAST, Figures, Trial, burning
 
-TTL_S = 2.0
-KINDS = ("pydrm", "etcd", ETCD_CLUSTER, "Redis", "floor")
-PACKAGES = {"etcd": ("aetcd",), ETCD_CLUSTER: ("aetcd",), "Redis": ("redis", "hiredis")}
-EVENTS = {"kill -9": Trial.kill, "join": Trial.join, "stop": Trial.stop}
-RECONNECT = "join, stop"  # the floor's row
-
-COLUMNS = (
-    *("event", "who", "all held after", "gap, median", "99 %", "longest", "held twice", "moved"),
-    *("processor time", "server's", "others"),
-)
+KINDS = ("pydrm", FAST, "etcd", ETCD_CLUSTER, "Redis", POSTGRES, "floor")
+PACKAGES = {"etcd": ("aetcd",), ETCD_CLUSTER: ("aetcd",), "Redis": ("redis", "hiredis"), POSTGRES: ("psycopg",)}
+EVENTS: dict[str, Callable[[Trial], Figures]] = {
+    KILL: Trial.kill,
+    "join": Trial.join,
+    KILL_LEADER: partial(Trial.kill, leader=True),
+    "stop": Trial.stop,
+    "partition": Trial.partition,
+    "partition, resets": partial(Trial.partition, resets=True),
+}
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description="pydrm beside leases of etcd and locks of Redis.")
-    parser.add_argument("--resources", type=int, default=1000, metavar="N")
-    parser.add_argument("--rounds", type=int, default=3, metavar="N")
-    parser.add_argument("--only", nargs="+", choices=KINDS, default=list(KINDS), metavar="NAME")
-    parser.add_argument("--events", nargs="*", choices=EVENTS, default=list(EVENTS), metavar="EVENT")
-    parser.add_argument("--burn", type=int, default=0, metavar="N", help="run N processes beside that only compute")
-    parser.add_argument("--ttl", type=float, default=TTL_S, metavar="SECONDS", help="the lease_ttl of pydrm alone")
-    parser.add_argument("--etcd", default="etcd", metavar="PROGRAM")
-    parser.add_argument("--redis", default="redis-server", metavar="PROGRAM")
-    options = parser.parse_args()
-    if "join" in options.events and "kill -9" not in options.events[: options.events.index("join")]:
-        parser.error('join comes after "kill -9", because the killed node joins again')
+    options = parse()
     # The stack is unwound, and so the children end.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda number, frame: sys.exit(128 + number))
-    servers = {"etcd": options.etcd, ETCD_CLUSTER: options.etcd, "Redis": options.redis}
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    servers = {"etcd": options.etcd, ETCD_CLUSTER: options.etcd, "Redis": options.redis, POSTGRES: options.postgres}
     kinds = [kind for kind in options.only if is_there(kind, servers.get(kind))]
-    print(f"{options.resources} websockets on 3 nodes, {options.rounds} rounds: medians")
-    print(f"leases of {options.ttl:g} s for pydrm, {TTL_S:g} s for the others")
-    print(f"{os.cpu_count()} cores, {platform.machine()}, {platform.system()}, Python {platform.python_version()}")
+    events = [] if options.kills else options.events
+    network = None
+    if partitions := [event for event in events if event.startswith("partition")]:
+        try:
+            network = Network()
+        except OSError as error:
+            print(f"partition is left out: {error}")
+            events = [event for event in events if event not in partitions]
+    print(f"{options.resources} websockets on 3 nodes, leases of {options.ttl:g} s")
+    print(f"{os.cpu_count()} cores, {platform.machine()}, {platform.system()}, Python {platform.python_version()}\n")
     if not kinds:
         return 1
     compile_ahead()
-    figures: dict[tuple[str, str], list[Figures]] = {}
-    idle: dict[str, list[Idle]] = {}
+
+    @contextmanager
+    def new_trial(kind: str) -> Iterator[Trial]:
+        with (
+            tempfile.TemporaryDirectory(prefix="pydrm-peers-") as name,
+            Trial(kind, options.resources, Path(name), servers.get(kind), options.ttl, network) as trial,
+        ):
+            yield trial
+
     with burning(options.burn):
-        for _ in range(options.rounds):
+        if options.kills:
+            twice = 0
             for kind in kinds:
-                measure(kind, options, servers, figures, idle)
-    show(kinds, figures, idle)
+                with new_trial(kind) as trial:
+                    twice += 0 if kind == "floor" else count_double_holds(trial, options.kills, options.ttl)
+            return 1 if twice else 0
+        report = Report(options.resources)
+        try:
+            for _ in range(options.rounds):
+                for kind in kinds:
+                    with new_trial(kind) as trial:
+                        measure(trial, events, options.rest, report)
+        finally:  # an interrupted run still shows what it has
+            report.show(["start", *EVENTS, RECONNECT])
     return 0
+
+
+def parse() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--resources", type=int, default=1000, metavar="N")
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="the tables show their medians")
+    parser.add_argument("--only", nargs="+", choices=KINDS, default=list(KINDS), metavar="NAME")
+    parser.add_argument("--events", nargs="*", choices=EVENTS, default=list(EVENTS), metavar="EVENT", help="may repeat")
+    parser.add_argument("--kills", type=int, default=0, metavar="N", help="instead of the events: N kills in a row")
+    parser.add_argument("--burn", type=int, default=0, metavar="N", help="run N processes beside that only compute")
+    parser.add_argument("--ttl", type=float, default=3.0, metavar="SECONDS", help="the lease of every peer")
+    parser.add_argument("--rest", type=float, default=10.0, metavar="SECONDS", help="how long to measure at rest")
+    parser.add_argument("--etcd", default="etcd", metavar="PROGRAM")
+    parser.add_argument("--redis", default="redis-server", metavar="PROGRAM")
+    parser.add_argument("--postgres", default=find_postgres(), metavar="PROGRAM")
+    options = parser.parse_args()
+    for before, event in zip(["start", *options.events], options.events, strict=False):
+        if event == "join" and before in ("start", "join", KILL_LEADER):
+            parser.error(f'"join" cannot follow "{before}": it needs an event that removes a holder of every peer')
+    if {"etcd", ETCD_CLUSTER} & set(options.only) and not options.ttl.is_integer():
+        parser.error("etcd's leases last whole seconds: change --ttl, or leave etcd out with --only")
+    return options
 
 
 def is_there(kind: str, program: str | None) -> bool:
@@ -93,63 +142,39 @@ def is_there(kind: str, program: str | None) -> bool:
     return not lacks
 
 
-def measure(
-    kind: str,
-    options: argparse.Namespace,
-    servers: dict[str, str],
-    figures: dict[tuple[str, str], list[Figures]],
-    idle: dict[str, list[Idle]],
-) -> None:
-    """Run one peer through all events. It goes no further once not all resources are held."""
-    with (
-        tempfile.TemporaryDirectory(prefix="pydrm-peers-") as name,
-        Trial(kind, options.resources, Path(name), servers, options.ttl if kind == "pydrm" else TTL_S) as trial,
-    ):
-        found = trial.start()
-        figures.setdefault(("start", kind), []).append(found)
-        if found.took_s is not None:
-            idle.setdefault(kind, []).append(trial.idle())
-        events = {RECONNECT: Trial.reconnect} if kind == "floor" else {name: EVENTS[name] for name in options.events}
-        for event, act in events.items():
-            if found.took_s is None:
-                print(f"{kind}: not all resources are held\n{trial.log_tails()}", file=sys.stderr)
-                return
-            found = act(trial)
-            figures.setdefault((event, kind), []).append(found)
+def measure(trial: Trial, events: list[str], rest_s: float, report: Report) -> None:
+    """Run one peer through *events*, and print a line for each. Stop once not all resources are held."""
+    if trial.kind == "floor":
+        events = [RECONNECT] * max(events.count(KILL), 1)
+    for event in ("start", *events):
+        if event == KILL_LEADER and not trial.has_leader:
+            continue
+        found = {"start": Trial.start, RECONNECT: Trial.reconnect, **EVENTS}[event](trial)
+        report.figures[event, trial.kind].append(found)
+        if found.took_s is None:
+            print(f"{trial.kind}, {event}: not all resources are held\n{trial.log_tails()}", flush=True)
+            return
+        lost = f"; lost a lease: {', '.join(trial.lost_leases()) or 'nobody'}" if trial.has_leader else ""
+        victim = f" of {trial.missing}" if trial.missing else ""
+        print(f"{trial.kind}, {event}{victim}: {found.took_s:.2f} s{lost}", flush=True)
+        if event == "start" and rest_s:
+            report.idle[trial.kind].append(trial.idle(rest_s))
 
 
-def show(kinds: Sequence[str], figures: dict[tuple[str, str], list[Figures]], idle: dict[str, list[Idle]]) -> None:
-    print("\nSeconds. The processor time is that of the three holders.\n")
-    print("| " + " | ".join(COLUMNS) + " |\n" + "|---" * len(COLUMNS) + "|")
-    for event in ("start", *EVENTS, RECONNECT):
-        for kind in kinds:
-            if found := figures.get((event, kind)):
-                print(f"| {event} | {kind} | " + " | ".join(row(found)) + " |")
-    print("\n| at rest | processor time, % of a core | server's | MB for each holder |\n|---|---|---|---|")
-    for kind, rests in idle.items():
-        values = [statistics.median(numbers) for numbers in zip(*map(figures_of, rests), strict=True)]
-        print(f"| {kind} | {values[0]:.1f} | {values[1]:.1f} | {values[2]:.0f} |")
-
-
-def row(rounds: Sequence[Figures]) -> list[str]:
-    took = [found.took_s for found in rounds]
-    gaps = [sorted(found.gaps_s) or [0.0] for found in rounds]
-    counts = [len(found.gaps_s) for found in rounds]
-    return [
-        f"{statistics.median(seconds for seconds in took if seconds is not None):.2f}" if None not in took else "never",
-        *(f"{statistics.median(of[int(part * (len(of) - 1))] for of in gaps):.3f}" for part in (0.5, 0.99, 1.0)),
-        str(sum(found.twice for found in rounds)),
-        moved
-        if (moved := f"{statistics.median(counts):.0f}") == f"{max(counts)}"
-        else f"{moved}, at most {max(counts)}",
-        f"{statistics.median(found.holders_s for found in rounds):.1f}",
-        f"{statistics.median(found.server_s for found in rounds):.1f}",
-        f"{statistics.median(found.others for found in rounds):.1f}",
-    ]
-
-
-def figures_of(rest: Idle) -> tuple[float, float, float]:
-    return rest.holders, rest.server, rest.resident_mb
+def count_double_holds(trial: Trial, kills: int, ttl_s: float) -> int:
+    """Kill and restart a holder *kills* times, the leader in every other turn. Print and return the double holds."""
+    took: list[float] = []
+    trial.start()
+    try:
+        for number in range(kills):
+            took.append(trial.kill_and_restart(leader=number % 2 == 1))
+    finally:
+        twice = trial.diary().overlaps()
+        print(f"{trial.kind}: {len(took)} kills, held twice: {len(twice)} (aim: 0)", *twice[:10], sep="\n")
+        if took:
+            early = sum(seconds < ttl_s / 2 for seconds in took)
+            print(f"all held after {median(took):.2f} s, at most {max(took):.2f} s; {early} within half the lease")
+    return len(twice)
 
 
 if __name__ == "__main__":

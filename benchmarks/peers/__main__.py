@@ -14,10 +14,11 @@ from typing import Any
 async def hold(kind: str, about: dict[str, Any]) -> None:
     node, url, resources, port = about["node"], about["url"], about["resources"], about["port"]
     ttl_s = about["ttl_s"]
-    if kind == "pydrm":
+    if kind.startswith("pydrm"):
         from peers import ours
 
-        await ours.run(node, url, resources, about["addresses"], Path(about["directory"]), ttl_s)
+        directory = Path(about["directory"])
+        await ours.run(node, url, resources, about["addresses"], directory, ttl_s, fast=kind != "pydrm")
         return
 
     from peers.holder import Holder
@@ -33,6 +34,10 @@ async def hold(kind: str, about: dict[str, Any]) -> None:
         from peers.redis_locks import RedisLocks
 
         registry = RedisLocks(node, about["addresses"], port, ttl_s)
+    elif kind == "PostgreSQL":
+        from peers.postgres_locks import PostgresLocks
+
+        registry = PostgresLocks(node, about["addresses"], port, ttl_s)
     await Holder(node, url, resources, registry).run()
 
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import logging
+import signal
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
@@ -11,8 +14,19 @@ __all__ = ["run"]
 
 
 async def run(
-    node: str, url: str, resources: Sequence[str], addresses: Mapping[str, str], directory: Path, ttl_s: float
+    node: str,
+    url: str,
+    resources: Sequence[str],
+    addresses: Mapping[str, str],
+    directory: Path,
+    ttl_s: float,
+    *,
+    fast: bool,
 ) -> None:
+    """The first node adds *resources*, once. On SIGUSR1 a node writes the leader's name to the file "leader"."""
+    logging.getLogger("pydrm.agent.leading").setLevel(logging.INFO)
+    logging.getLogger("pydrm").addHandler(_LostLeases(node, directory / "lost-leases"))
+    adds = node == min(addresses) and not (directory / node).exists()
     drm = ResourceManager(
         cluster="peers",
         node=node,
@@ -21,9 +35,30 @@ async def run(
         data_dir=str(directory / node),
         lease_ttl=ttl_s,
         even_after=0,  # the peers share anew at once, too
+        fast_takeover=fast,
     )
+
+    def name_leader() -> None:
+        (directory / "leader.new").write_text(drm.status()["leader"] or "")
+        (directory / "leader.new").replace(directory / "leader")
+
+    asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, name_leader)
     async with drm:
-        if node == min(addresses):
+        if adds:
             definitions = [Resource(name, kind="websocket", url=url, ping_interval="off") for name in resources]
             await drm.add(definitions, timeout=60)
         await drm.run()
+
+
+class _LostLeases(logging.Handler):
+    """Appends a node's name to *path* when it fences itself, or when the leader ends its lease."""
+
+    def __init__(self, node: str, path: Path) -> None:
+        super().__init__()
+        self._node = node
+        self._path = path
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if getattr(record, "event_name", "") in ("node.fenced", "node.lease_ended"):
+            with self._path.open("a") as file:
+                print(getattr(record, "node", self._node), file=file)

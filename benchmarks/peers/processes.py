@@ -6,8 +6,12 @@ import compileall
 import os
 import signal
 import subprocess
-from collections.abc import Sequence
+import time
+import traceback
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import pydrm
 
@@ -17,9 +21,15 @@ _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
 class Process:
-    def __init__(self, command: Sequence[str], log: Path, directory: Path | None = None) -> None:
+    def __init__(self, command: Sequence[str] | Callable[[], object], log: Path, **options: Any) -> None:
+        """*command* is a command line, with the *options* of `subprocess.Popen`, or a function to call in a fork."""
+        self._popen = None
         with log.open("ab") as file:
-            self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file, cwd=directory)
+            if callable(command):
+                self._pid = _fork(command, file.fileno())
+            else:
+                self._popen = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file, **options)
+                self._pid = self._popen.pid
         self._ended_with_s: float | None = None
         self.log = log
 
@@ -30,20 +40,26 @@ class Process:
 
     @property
     def processor_s(self) -> float:
-        """The processor time of all its threads so far."""
+        """The processor time of all its threads and children so far."""
         self._look(os.WNOHANG)
         if self._ended_with_s is not None:
             return self._ended_with_s
-        fields = Path(f"/proc/{self._process.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / _TICKS_PER_S
+        pid = self._pid
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        used_s = _cpu_s(pid) + (int(fields[13]) + int(fields[14])) / _TICKS_PER_S
+        with suppress(OSError):  # a child has just exited
+            for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
+                used_s += _cpu_s(int(child))
+        return used_s
 
     @property
     def resident_mb(self) -> float:
-        pages = int(Path(f"/proc/{self._process.pid}/statm").read_text().split()[1])
+        pages = int(Path(f"/proc/{self._pid}/statm").read_text().split()[1])
         return pages * os.sysconf("SC_PAGE_SIZE") / 1e6
 
     def send(self, number: signal.Signals) -> None:
-        self._process.send_signal(number)
+        if self.running:
+            os.kill(self._pid, number)
 
     def end(self, number: signal.Signals = signal.SIGKILL) -> None:
         """Send *number* if it still runs, and return when it has ended."""
@@ -53,10 +69,28 @@ class Process:
 
     def _look(self, options: int) -> None:
         if self._ended_with_s is None:
-            pid, status, usage = os.wait4(self._process.pid, options)
+            pid, status, usage = os.wait4(self._pid, options)
             if pid:
                 self._ended_with_s = usage.ru_utime + usage.ru_stime
-                self._process.returncode = os.waitstatus_to_exitcode(status)
+                if self._popen is not None:
+                    self._popen.returncode = os.waitstatus_to_exitcode(status)
+
+
+def _fork(main: Callable[[], object], log: int) -> int:
+    if pid := os.fork():
+        return pid
+    try:
+        os.dup2(log, 2)
+        main()
+    except Exception:  # noqa: BLE001 (the child must not unwind the parent's stack)
+        traceback.print_exc()
+    finally:
+        os._exit(1)
+
+
+def _cpu_s(pid: int) -> float:
+    """Read the clock that clock_getcpuclockid(3) names. The ticks in /proc are too coarse for a process at rest."""
+    return time.clock_gettime(~pid << 3 | 2)
 
 
 def machine_s() -> float:

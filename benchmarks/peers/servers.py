@@ -2,15 +2,29 @@
 
 from __future__ import annotations
 
+import os
+import shutil
+import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
 from pydrm.testing.ports import Ports
 
-__all__ = ["ETCD_CLUSTER", "commands"]
+__all__ = ["ETCD_CLUSTER", "POSTGRES", "commands", "find_postgres", "user"]
 
 # Three members, which go on when a machine fails, as three nodes of pydrm do. A single one does not.
 ETCD_CLUSTER = "etcd-cluster"
+POSTGRES = "PostgreSQL"
+
+
+def find_postgres() -> str:
+    """Debian keeps the server outside the PATH."""
+    return shutil.which("postgres") or str(max(Path("/usr/lib/postgresql").glob("*/bin/postgres"), default="postgres"))
+
+
+def user(kind: str) -> str | None:
+    """Return the user for the servers of *kind*, if it is not the current one. PostgreSQL does not run as root."""
+    return "nobody" if kind == POSTGRES and os.geteuid() == 0 else None
 
 
 def commands(kind: str, program: str, directory: Path, ports: Ports) -> dict[int, Sequence[str]]:
@@ -19,6 +33,22 @@ def commands(kind: str, program: str, directory: Path, ports: Ports) -> dict[int
         port = ports.reserve()
         options = ("--dir", str(directory), "--appendonly", "yes", "--save", "")
         return {port: (program, "--bind", "127.0.0.1", "--port", str(port), *options)}
+    if kind == POSTGRES:
+        port, data = ports.reserve(), _create_database(program, directory)
+        return {
+            port: (
+                program,
+                "-D",
+                data,
+                "-h",
+                "127.0.0.1",
+                "-p",
+                str(port),
+                "-k",
+                "",
+                "--max_locks_per_transaction=1024",
+            )
+        }
     members = {ports.reserve(): _url(ports.reserve()) for _ in range(3 if kind == ETCD_CLUSTER else 1)}
     cluster = ",".join(f"etcd-{port}={peer}" for port, peer in members.items())
     return {
@@ -29,6 +59,18 @@ def commands(kind: str, program: str, directory: Path, ports: Ports) -> dict[int
         )
         for port, peer in members.items()
     }
+
+
+def _create_database(program: str, directory: Path) -> str:
+    data = directory / "postgres"
+    data.mkdir()
+    if owner := user(POSTGRES):
+        directory.chmod(0o711)
+        shutil.chown(data, owner)
+    initdb = Path(shutil.which(program) or program).resolve().with_name("initdb")
+    command = [str(initdb), "-D", str(data), "-U", "postgres", "-A", "trust", "--no-sync"]
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL, user=owner, cwd=directory)
+    return str(data)
 
 
 def _url(port: int) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import signal
 import socket
@@ -9,26 +10,30 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from importlib import import_module
 from itertools import cycle
 from pathlib import Path
 from typing import Self
 
 import attrs
 
+from peers.__main__ import hold
+from peers.network import Network
 from peers.processes import Process, machine_s
-from peers.servers import commands
+from peers.servers import POSTGRES, commands, user
 from pydrm.testing.diary import Diary
 from pydrm.testing.ports import Ports
 from pydrm.testing.witness import Witness
 
-__all__ = ["Figures", "Idle", "Trial", "burning"]
+__all__ = ["FAST", "Figures", "Idle", "Trial", "burning"]
 
+FAST = "pydrm-fast"
 NODES = ("a", "b", "c")
 LOOK_S = 0.1
 QUIET_S = 1.5  # without any event before things count as settled
-IDLE_S = 10.0
 SERVER_TIMEOUT_S = 20.0
 ELECTION_S = 2.5  # of etcd
+TIMEOUT_S = 60.0
 
 
 @attrs.frozen
@@ -40,6 +45,7 @@ class Figures:
         took_s: From the event until the last resource was held again; None: not all are.
         gaps_s: How long each resource that moved had no holder.
         twice: How many resources were held twice.
+        twice_s: For how long at most.
         holders_s, server_s: The processor time of the three holders, and of their server.
         others: How many cores the other processes of the machine used, without the third party.
     """
@@ -47,6 +53,7 @@ class Figures:
     took_s: float | None
     gaps_s: Sequence[float]
     twice: int
+    twice_s: float
     holders_s: float
     server_s: float
     others: float
@@ -64,11 +71,16 @@ class Idle:
 class Trial:
     """A context manager: when it is left, its processes end."""
 
-    def __init__(self, kind: str, resources: int, directory: Path, servers: dict[str, str], ttl_s: float) -> None:
-        self._kind = kind
+    def __init__(
+        self, kind: str, resources: int, directory: Path, program: str | None, ttl_s: float, network: Network | None
+    ) -> None:
+        self.kind = kind
+        self.has_leader = kind.startswith("pydrm")
+        self._network = network
+        self._losses_seen = 0
         self._ttl_s = ttl_s
         self._directory = directory
-        self._program = servers.get(kind)
+        self._program = program
         self._names = [f"r{number}" for number in range(resources)]
         self._closing = ExitStack()
         self._holders: dict[str, Process] = {}
@@ -94,27 +106,62 @@ class Trial:
     def start(self) -> Figures:
         return self._measure(lambda: [self._start(name) for name in NODES], NODES)
 
-    def idle(self) -> Idle:
-        time.sleep(QUIET_S)
+    def idle(self, seconds: float) -> Idle:
         before, server_before = self._used_s()
-        time.sleep(IDLE_S)
+        time.sleep(seconds)
         after, server_after = self._used_s()
         memory = [holder.resident_mb for holder in self._holders.values()]
-        percent = 100 / IDLE_S
+        percent = 100 / seconds
         return Idle((after - before) * percent, (server_after - server_before) * percent, sum(memory) / len(memory))
 
     def reconnect(self) -> Figures:
         """Have one holder close and open each of its connections: what a gap is without a move."""
         return self._measure(lambda: self._holders[NODES[-1]].send(signal.SIGUSR1), NODES)
 
-    def kill(self) -> Figures:
-        return self._measure(lambda: self._end(NODES[-1], signal.SIGKILL), NODES[:-1])
+    def kill(self, *, leader: bool = False) -> Figures:
+        victim = self._choose(leader=leader)
+        return self._measure(lambda: self._end(victim, signal.SIGKILL), _without(victim))
 
     def join(self) -> Figures:
-        return self._measure(lambda: self._start(NODES[-1]), NODES)
+        return self._measure(lambda: self._start(self.missing), NODES)
 
     def stop(self) -> Figures:
-        return self._measure(lambda: self._end(NODES[-1], signal.SIGTERM), NODES[:-1])
+        victim = self._choose()
+        return self._measure(lambda: self._end(victim, signal.SIGTERM), _without(victim))
+
+    def partition(self, *, resets: bool = False) -> Figures:
+        """Cut one holder off from all but the third party. It is killed after the measurement."""
+        assert self._network is not None
+        victim = self._choose()
+        cut = self._network.partition(NODES.index(victim), self._witness.port, resets=resets)
+        with ExitStack() as healing:
+            found = self._measure(lambda: healing.enter_context(cut), _without(victim))
+            self._end(victim, signal.SIGKILL)
+        return found
+
+    def kill_and_restart(self, *, leader: bool) -> float:
+        """Return how long the takeover took. Nothing is left to settle, so the next kill may hit a rebalancing."""
+        victim, total = self._choose(leader=leader), len(self._names)
+        began_s = time.monotonic()
+        self._end(victim, signal.SIGKILL)
+        self._wait(lambda diary: victim not in diary.loads() and len(diary.held()) == total)
+        took_s = max(stay.from_s for stay in self.diary().opened(began_s)) - began_s
+        self._start(victim, forks=self.has_leader)
+        self._wait(lambda diary: diary.loads().get(victim, 0) >= 0.3 * total)
+        return took_s
+
+    @property
+    def missing(self) -> str:
+        """The holder that does not run, or an empty string."""
+        return next((name for name in NODES if name not in self._holders), "")
+
+    def lost_leases(self) -> list[str]:
+        """Return the nodes of pydrm that have lost a lease since the last call."""
+        path = self._directory / "lost-leases"
+        path.touch()
+        names = path.read_text().split()
+        new, self._losses_seen = names[self._losses_seen :], len(names)
+        return sorted(set(new))
 
     def diary(self) -> Diary:
         return self._witness.diary()
@@ -125,6 +172,28 @@ class Trial:
 
     # --- measuring ---------------------------------------------------------------------------------------------------
 
+    def _choose(self, *, leader: bool = False) -> str:
+        """Bring a missing holder back, and return the leader or another holder."""
+        if self.missing and self.join().took_s is None:
+            raise SystemExit(f"{self.kind}: a restarted holder did not get its share\n{self.log_tails()}")
+        if not self.has_leader:
+            return NODES[-1]
+        answer = self._directory / "leader"
+        answer.write_text("")
+
+        def named(_: Diary) -> bool:
+            self._holders[NODES[0]].send(signal.SIGUSR1)
+            time.sleep(LOOK_S / 2)
+            return bool(answer.stat().st_size)
+
+        self._wait(named)
+        name = answer.read_text()
+        return name if leader else _without(name)[-1]
+
+    def _wait(self, condition: Callable[[Diary], bool]) -> None:
+        if not self._witness.wait_until(condition, timeout_s=TIMEOUT_S):
+            raise SystemExit(f"{self.kind}: timed out with the loads {self.diary().loads()}\n{self.log_tails()}")
+
     def _measure(self, act: Callable[[], object], nodes: Sequence[str]) -> Figures:
         holders_s, server_s = self._used_s()
         others_s, began_s = self._others_s(), time.monotonic()
@@ -133,10 +202,12 @@ class Trial:
         after_s, server_after_s = self._used_s()
         others = (self._others_s() - others_s) / (time.monotonic() - began_s)
         diary = self._witness.diary()
+        overlaps = diary.overlaps(began_s)
         return Figures(
             took_s,
             [gap.seconds for gap in diary.gaps(self._seen(diary, began_s), began_s)],
-            len({overlap.first.resource for overlap in diary.overlaps(began_s)}),
+            len({overlap.first.resource for overlap in overlaps}),
+            max((overlap.seconds for overlap in overlaps), default=0.0),
             after_s - holders_s,
             server_after_s - server_s,
             others,
@@ -148,7 +219,7 @@ class Trial:
 
     def _settle(self, began_s: float, nodes: Sequence[str]) -> float | None:
         """Return how long it took until *nodes*, and no others, held each resource once, for good; None: never."""
-        deadline_s = began_s + 60 + len(self._names) / 100
+        deadline_s = began_s + TIMEOUT_S + len(self._names) / 100
         quiet_since_s, written = began_s, -1
         while time.monotonic() < deadline_s:
             time.sleep(LOOK_S)
@@ -175,7 +246,8 @@ class Trial:
 
     # --- processes ---------------------------------------------------------------------------------------------------
 
-    def _start(self, name: str) -> None:
+    def _start(self, name: str, *, forks: bool = False) -> None:
+        """A fork of this process saves a node of pydrm its imports, which are most of its start."""
         about = {
             "node": name,
             "url": self._witness.url,
@@ -185,10 +257,17 @@ class Trial:
             "directory": str(self._directory),
             "ttl_s": self._ttl_s,
         }
+        log = self._directory / f"{name}.log"
+        if forks:
+            for module in ("peers.ours", "pydrm.handlers.websocket.kind", "websockets.client"):
+                import_module(module)
+            self._holders[name] = Process(lambda: asyncio.run(hold(self.kind, about)), log)
+            return
         told = self._directory / f"{name}.json"
         told.write_text(json.dumps(about))
-        command = [sys.executable, "-m", "peers", self._kind, str(told)]
-        self._holders[name] = Process(command, self._directory / f"{name}.log", Path(__file__).parents[1])
+        command = [sys.executable, "-m", "peers", self.kind, str(told)]
+        group = self._network.group(NODES.index(name)) if self._network else None
+        self._holders[name] = Process(command, log, cwd=Path(__file__).parents[1], group=group)
 
     def _end(self, name: str, number: signal.Signals) -> None:
         holder = self._holders.pop(name)
@@ -196,18 +275,27 @@ class Trial:
         holder.end(number)
 
     def _end_all(self) -> None:
-        for process in [*self._holders.values(), *self._servers.values()]:
+        for process in self._holders.values():
             process.end()
+        for process in self._servers.values():
+            # After SIGKILL, PostgreSQL would leave its shared memory behind.
+            process.end(signal.SIGQUIT if self.kind == POSTGRES else signal.SIGKILL)
 
     def _start_servers(self, program: str, ports: Ports) -> None:
-        for port, command in commands(self._kind, program, self._directory, ports).items():
-            self._servers[port] = Process(command, self._directory / f"server-{port}.log")
+        for port, command in commands(self.kind, program, self._directory, ports).items():
+            self._servers[port] = Process(
+                command, self._directory / f"server-{port}.log", user=user(self.kind), cwd="/"
+            )
         deadline_s = time.monotonic() + SERVER_TIMEOUT_S
         while not all(map(_listens, self._servers)):
             if time.monotonic() > deadline_s:
                 raise SystemExit(f"{program} does not listen:\n{self.log_tails()}")
             time.sleep(0.05)
-        time.sleep(ELECTION_S)
+        time.sleep(ELECTION_S if self.kind.startswith("etcd") else 0.5)
+
+
+def _without(victim: str) -> list[str]:
+    return [name for name in NODES if name != victim]
 
 
 def _listens(port: int) -> bool:

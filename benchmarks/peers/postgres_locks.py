@@ -1,0 +1,139 @@
+"""
+`PostgresLocks`: a session-level advisory lock for each node and for each resource that is held.
+
+PostgreSQL releases the locks when the session ends. Each node blocks on the locks of the other nodes, so it learns of
+an exit at once. Joins and released resources are announced with NOTIFY.
+
+The server gives up on a silent client after the lease, by TCP keepalives. The client sends heartbeats and closes its
+resources earlier than that. If a connection fails, the process exits, which closes them too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Collection
+from typing import Any
+
+from psycopg import AsyncConnection
+
+from peers.registry import MARGIN, RENEWALS_PER_TTL, groups, spawn
+
+__all__ = ["PostgresLocks"]
+
+# The payload of a NOTIFY is limited to 8,000 bytes.
+LOCKS = 500
+# An ending session releases its locks in no particular order, so the first attempt may be too early.
+RETRIES_S = (0.01, 0.05, 0.5)
+
+NODE, RESOURCE = "1, hashtext(%s)", "hashtextextended(id, 0)"
+
+
+class PostgresLocks:
+    def __init__(self, node: str, nodes: Collection[str], port: int, ttl_s: float) -> None:
+        """*nodes*: the names of all possible nodes."""
+        self.nodes: frozenset[str] = frozenset()
+        self.valid_until = 0.0
+        self.changed = asyncio.Event()
+        self._node = node
+        self._port = port
+        self._ttl_s = ttl_s
+        self._joined = {name: asyncio.Event() for name in nodes if name != node}
+        self._tried: set[str] = set()  # not tried again until they are released or the nodes change
+        self._connections: list[AsyncConnection[Any]] = []
+        self._tasks: list[asyncio.Task[None]] = []
+
+    async def join(self) -> None:
+        self._session, news, *waiters = await asyncio.gather(*(self._connect() for _ in range(2 + len(self._joined))))
+        await news.execute("LISTEN peers")
+        await self._session.execute(f"SELECT pg_advisory_lock({NODE})", [self._node])
+        await self._session.execute("NOTIFY peers")
+        await self._heartbeat()
+        self.nodes = frozenset([self._node, *[name for name in self._joined if await _is_up(self._session, name)]])
+        self._tasks = [spawn(self._keep_alive()), spawn(self._listen(news))]
+        self._tasks += [spawn(self._watch(name, waiter)) for name, waiter in zip(self._joined, waiters, strict=True)]
+
+    async def rejoin(self) -> None:
+        await self.close()
+        self._tried.clear()
+        await self.join()
+
+    async def claim(self, resources: Collection[str]) -> list[str]:
+        claimed: list[str] = []
+        nodes = self.nodes
+        for group in groups([resource for resource in resources if resource not in self._tried], LOCKS):
+            # Otherwise the first node to start takes all resources, and has to give two thirds back.
+            if self.nodes != nodes:
+                break
+            self._tried.update(group)
+            query = f"SELECT id FROM unnest(%s::text[]) AS id WHERE pg_try_advisory_lock({RESOURCE})"
+            claimed += [name for (name,) in await (await self._session.execute(query, [group])).fetchall()]
+        return claimed
+
+    async def give_back(self, resources: Collection[str]) -> None:
+        for group in groups(list(resources), LOCKS):
+            query = f"SELECT count(pg_advisory_unlock({RESOURCE})), pg_notify('peers', %s) FROM unnest(%s::text[]) id"
+            await self._session.execute(query, [" ".join(group), group])
+
+    async def part(self) -> None:
+        await self._session.execute(f"SELECT pg_advisory_unlock({NODE})", [self._node])
+
+    async def close(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.wait(self._tasks)
+        while self._connections:
+            await self._connections.pop().close()
+
+    async def _connect(self) -> AsyncConnection[Any]:
+        ttl_ms = int(1000 * self._ttl_s)
+        on_server = f"tcp_keepalives_idle=1 tcp_keepalives_interval=1 tcp_user_timeout={ttl_ms} synchronous_commit=off"
+        connection = await AsyncConnection.connect(
+            f"host=127.0.0.1 port={self._port} user=postgres sslmode=disable gssencmode=disable "
+            f"keepalives_idle=1 keepalives_interval=1 tcp_user_timeout={ttl_ms}",
+            options=" ".join(f"-c {setting}" for setting in on_server.split()),
+            autocommit=True,
+        )
+        self._connections.append(connection)
+        return connection
+
+    async def _keep_alive(self) -> None:
+        while True:
+            await asyncio.sleep(self._ttl_s / RENEWALS_PER_TTL)
+            await self._heartbeat()
+
+    async def _heartbeat(self) -> None:
+        began_s = time.monotonic()
+        await self._session.execute("SELECT 1")
+        self.valid_until = began_s + self._ttl_s * (1 - MARGIN)
+
+    async def _listen(self, news: AsyncConnection[Any]) -> None:
+        async for notice in news.notifies():
+            if notice.payload:
+                self._tried.difference_update(notice.payload.split())
+                self.changed.set()
+            else:
+                for joined in self._joined.values():
+                    joined.set()
+
+    async def _watch(self, name: str, waiter: AsyncConnection[Any]) -> None:
+        while True:
+            self._joined[name].clear()
+            if await _is_up(waiter, name):
+                self.nodes |= {name}
+                self._try_again()
+                await waiter.execute(f"SELECT pg_advisory_xact_lock_shared({NODE})", [name])
+                for delay_s in RETRIES_S:
+                    asyncio.get_running_loop().call_later(delay_s, self._try_again)
+            self.nodes -= {name}
+            self._try_again()
+            await self._joined[name].wait()
+
+    def _try_again(self) -> None:
+        self._tried.clear()
+        self.changed.set()
+
+
+async def _is_up(connection: AsyncConnection[Any], node: str) -> bool:
+    result = await connection.execute(f"SELECT pg_try_advisory_xact_lock_shared({NODE})", [node])
+    return await result.fetchone() == (False,)
