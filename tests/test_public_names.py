@@ -40,8 +40,8 @@ def _collect(owner: type, returned: dict[type, str]) -> None:
     for name, call in inspect.getmembers(owner, inspect.isfunction):
         if name.startswith("_"):
             continue
-        # Of prometheus-client, which is imported only where it is used.
-        names = vars(import_module(call.__module__)) | {"Collector": object}
+        # These are imported only for type checkers, because their modules are loaded on first use.
+        names = vars(import_module(call.__module__)) | {"Collector": object, "Plugin": object}
         hints = typing.get_type_hints(call, names)
         for type in _parts(hints.get("return")):
             if type not in returned:
