@@ -23,6 +23,8 @@ _RESERVED = {
     "text_ping_every text_pongs open_timeout compression tls_ca proxy",
     "http_poll": "url interval method headers body on_change on_response next_request decode jitter timeout max_bytes "
     "max_wait max_fresh max_pages tls_ca proxy",
+    "http_stream": "url format method headers body on_message on_connect decode checkpoint_field checkpoint_start "
+    "open_timeout idle_timeout when_full queue max_size tls_ca tls_cert tls_key proxy",
     "redis_stream": "url streams username password start on_message decode count",
     "redis_pubsub": "url username password channels patterns sharded on_message decode queue",
     "webhook": "url topics secret secrets delivery ordered timeout disable_after allow headers tls_ca proxy",

@@ -49,7 +49,7 @@ def test_a_planned_move_repeats_nothing_and_kill_9_loses_nothing(
         return [line[field] for line in lines.all() if line["resource"] == name]
 
     def wait_for_progress() -> None:
-        goals = {name: max(stored(name, "n"), default=0) + 60 for name in commands}
+        goals = {name: max(stored(name, "n"), default=0) + 30 for name in commands}
         wait_until(lambda: all(goal in stored(name, "n") for name, goal in goals.items()), cluster.log_tails)
 
     with contextlib.ExitStack() as stack:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from pydrm.agent.handles.handle import STABLE_S
 from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.resource import Resource
-from pydrm.errors import HandlerError, InvalidResource, Permanent, Reconnect, Temporary
+from pydrm.errors import HandlerError, Permanent, Reconnect, Temporary
 from pydrm.handlers.delivery.callbacks import Callback, Callbacks
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.receiver import spread_age_s
@@ -78,11 +78,10 @@ class HttpStreamKind:
         read = FieldReader.of(resource, may_hold_secrets=MAY_HOLD_SECRETS, more=more)
         hook = StreamPlan.of(read).on_connect
         read.field("on_message", callback_name(self._callbacks))
-        if hook and hook not in self.hooks:
-            raise InvalidResource(self.hooks.missing(hook), resource=resource.id, field="on_connect")
+        self.hooks.check(resource, hook)
 
     def remark_on(self, resource: Resource) -> str:
-        return FIELDS.warning(resource)
+        return FIELDS.warning(resource, *self.hooks.warnings(str(resource.get("on_connect") or "")))
 
     def group(self, resource: Resource) -> str:
         return group_of(resource)

@@ -29,7 +29,7 @@ import msgspec
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.reports.truncation import message_of
 from pydrm.core.state.records.resource import Resource
-from pydrm.errors import ConfigurationError, Elsewhere, HandlerError, Temporary
+from pydrm.errors import ConfigurationError, Elsewhere, HandlerError, InvalidResource, Temporary
 from pydrm.handlers.delivery.log_fields import log_fields
 from pydrm.system.log import event, get_logger
 
@@ -141,6 +141,16 @@ class ConnectHooks:
     def missing(self, name: str) -> str:
         """Return the message for a resource that names the unregistered hook *name*."""
         return f"no {self._field} {name!r} is registered on this node (registered: {', '.join(self) or 'none'})"
+
+    def check(self, resource: Resource, name: str) -> None:
+        """Raise InvalidResource if *resource* names the hook *name*, which is missing although others exist."""
+        # An application without any hooks may predate them and use this name for a free field, so accept it.
+        if name and name not in self and self._hooks:
+            raise InvalidResource(self.missing(name), resource=resource.id, field=self._field)
+
+    def warnings(self, name: str) -> list[str]:
+        """Return a warning if the hook *name*, which may be empty, is missing."""
+        return [f"{self.missing(name)}, so another node has to hold the resource"] if name and name not in self else []
 
     def __contains__(self, name: object) -> bool:
         return name in self._hooks

@@ -151,6 +151,23 @@ async def test_events_received_before_the_connection_broke_are_delivered(when_fu
 
 
 @in_loop
+async def test_a_malformed_chunk_ends_the_connection_without_an_idle_timeout() -> None:
+    async with site() as at:
+
+        async def answer(request: web.Request) -> web.StreamResponse:
+            response = await streams(b"data: a\n\n", then="ends")(request)
+            await until(lambda: app.data)
+            request.transport.write(b"no chunk size\r\n")
+            await asyncio.Event().wait()
+            return response
+
+        at.answer, app = in_turn(answer, streams()), App(at)
+        app.hold(idle_timeout="off")
+        assert (await app.failure())[1] == "connection lost: the response is incomplete or malformed"
+        await app.held.release()
+
+
+@in_loop
 async def test_lines_are_requested_with_post_and_resume_from_the_checkpoint_field() -> None:
     lines = streams(b'{"at": {"n": "a&1"}}\n\nnot json\n{}\n', then="breaks", content_type="application/x-ndjson")
     async with serving(lines, streams(content_type="application/json")) as app:
@@ -341,7 +358,12 @@ async def test_a_connection_is_replaced_after_the_max_age_that_a_hook_sets() -> 
     ],
 )
 def test_an_invalid_field_is_rejected(fields: dict[str, Any], field: str) -> None:
+    async def login(connect: Connect) -> None: ...
+
+    kind = App(Site(1)).kind
+    kind.hooks.register("login", login)
+
     with pytest.raises(InvalidResource) as raised:
-        App(Site(1)).kind.validate(HttpStream("r", **{"url": "https://feed.example", **fields}))
+        kind.validate(HttpStream("r", **{"url": "https://feed.example", **fields}))
 
     assert raised.value.field == field
