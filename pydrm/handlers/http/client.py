@@ -416,6 +416,11 @@ class _Protocol(ResponseHandler):
             if len(self.received) >= HEADER_BYTES_MAX or b"\r\n\r\n" in self.received:
                 self.received = None
         super().data_received(data)
+        # aiohttp's C parser doesn't report a malformed chunk to the reader of the body, which would keep waiting.
+        if isinstance(error := self.exception(), aiohttp.http.HttpProcessingError):
+            body = self._payload
+            if body is not None and not body.is_eof() and body.exception() is None:
+                body.set_exception(aiohttp.ClientPayloadError("the body is malformed"), error)
 
     def close(self) -> None:
         # A request that timed out or was cancelled must not arrive later, after those of the next holder.

@@ -83,15 +83,11 @@ class WebsocketKind:
     def validate(self, resource: Resource) -> None:
         hook = Endpoint.of(resource, node="node", token=1).options.on_connect
         FieldReader(resource).field("on_message", callback_name(self._callbacks))
-        # An application without any hooks may predate them and use this name for a free field, so accept it.
-        if hook and hook not in self.hooks and [*self.hooks]:
-            raise InvalidResource(self.hooks.missing(hook), resource=resource.id, field="on_connect")
+        self.hooks.check(resource, hook)
 
     def remark_on(self, resource: Resource) -> str:
         hook = FIELDS.read(FieldReader(resource), ["on_connect"])["on_connect"]
-        if hook and hook not in self.hooks:
-            return FIELDS.warning(resource, f"{self.hooks.missing(hook)}, so another node has to hold the resource")
-        return FIELDS.warning(resource)
+        return FIELDS.warning(resource, *self.hooks.warnings(hook))
 
     def group(self, resource: Resource) -> str:
         return group_of(resource)
