@@ -14,6 +14,8 @@ class Webhook(DescribedResource):
 
     Args:
         url: An `http://` or `https://` URL, without a username or password.
+        url_secrets: Whether secret references in `url` are filled in. Never set it for a URL from a customer. Default:
+            False.
         topics: A pattern, or a list of up to 32.
         secret: A key as `whsec_` and base64 (24 to 64 bytes), or a reference to one. This, `secrets` or
             `on_request` is needed.
@@ -41,6 +43,7 @@ class Webhook(DescribedResource):
         *,
         url: str,
         topics: Texts,
+        url_secrets: bool | None = None,
         secret: str | None = None,
         secrets: Sequence[str] | None = None,
         delivery: Literal["at_least_once", "at_most_once"] | None = None,

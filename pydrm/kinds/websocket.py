@@ -19,6 +19,8 @@ class Websocket(DescribedResource):
             The server may choose none.
         subscribe: Sent once connected: a string, an object (sent as JSON), or a list of them; templates.
         unsubscribe: Like `subscribe`, but sent before a graceful close.
+        close_code: The code of a graceful close, as in a move. Some servers end a resumable session on 1000; use a code
+            such as 4000 for them. Default: 1000.
         on_message: The name of the callback for messages. Without it they are read and dropped.
         on_connect: The name of the function that prepares each connection.
         decode: "json": the callback gets decoded values. Messages that are not JSON are counted and dropped. Default:
@@ -61,6 +63,7 @@ class Websocket(DescribedResource):
         subprotocols: Sequence[str] | None = None,
         subscribe: Payload | None = None,
         unsubscribe: Payload | None = None,
+        close_code: int | None = None,
         on_message: str | None = None,
         on_connect: str | None = None,
         decode: Literal["off", "json"] | None = None,

@@ -5,6 +5,7 @@ Templates in definitions: `{name}` is replaced by a value of the assignment or o
     {kind} {weight}           the resource
     {any_field}               a field of the resource that is a string, a number or a boolean
     {env:NAME} {file:PATH}    a secret, in fields in which the kind allows it; see `secrets`
+    {number:NAME}             as a whole string in a JSON template: the value as a number, or null if it is empty
     {{ and }}                 a brace
 
 The attribute, index and format syntax of `str.format` is rejected, because definitions may be untrusted.
@@ -12,6 +13,8 @@ The attribute, index and format syntax of `str.format` is rejected, because defi
 
 from __future__ import annotations
 
+import json
+import math
 import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import lru_cache
@@ -27,6 +30,11 @@ _formatter = Formatter()
 # In a URL, `{field:sym}` inserts the field percent-encoded. `{sym}` inserts it verbatim, because the value may be a URL
 # fragment such as "a=1&b=2".
 FIELD_PREFIX = "field:"
+
+_NUMBER_PREFIX = "number:"
+_AS_NUMBER = re.compile(rf"\{{{_NUMBER_PREFIX}([^{{}}:]+)\}}")
+# RFC 8259, section 6.
+_NUMBER = re.compile(r"-?(0|[1-9][0-9]{0,99})(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 
 # A short definition can insert a long field thousands of times.
 INSERTED_CHARACTERS_MAX = 4 * 1024 * 1024
@@ -179,12 +187,21 @@ def render(template: str, values: Mapping[str, str], encode: Callable[[str, str,
 def render_json(template: Json, values: Mapping[str, str]) -> Json:
     """Render every string in *template*, except object keys. Raises TemplateError."""
     if isinstance(template, str):
-        return render(template, values)
+        found = _AS_NUMBER.fullmatch(template)
+        return render(template, values) if found is None else _number(found[1], values)
     if isinstance(template, list):
         return [render_json(item, values) for item in template]
     if isinstance(template, dict):
         return {name: render_json(item, values) for name, item in template.items()}
     return template
+
+
+def _number(name: str, values: Mapping[str, str]) -> Json:
+    text = render(f"{{{name}}}", values)
+    if text and not (_NUMBER.fullmatch(text) and math.isfinite(float(text))):
+        raise TemplateError(f"{{{_NUMBER_PREFIX}{name}}} requires a number, not {text!r:.60}")
+    number: Json = json.loads(text or "null")
+    return number
 
 
 def names_in(template: str) -> list[str]:
@@ -218,7 +235,12 @@ def template_parts(template: str) -> tuple[tuple[str, str | None], ...]:
 
 
 def _name(name: str | None, form: str | None, conversion: str | None) -> str | None:
-    if name in (*SECRET_SOURCES, FIELD_PREFIX[:-1]) and form and not conversion and "{" not in form:
+    if (
+        name in (*SECRET_SOURCES, FIELD_PREFIX[:-1], _NUMBER_PREFIX[:-1])
+        and form
+        and not conversion
+        and "{" not in form
+    ):
         return f"{name}:{form}"
     if form or conversion:
         raise TemplateError(f"{{{name}}} must be a plain name, without format or conversion; write {{{{ for a brace")
@@ -226,6 +248,8 @@ def _name(name: str | None, form: str | None, conversion: str | None) -> str | N
 
 
 def _unknown(name: str, values: Mapping[str, str]) -> TemplateError:
+    if name.startswith(_NUMBER_PREFIX):
+        return TemplateError(f"{{{name}}} must be a whole string inside a JSON object or list")
     known = ", ".join(sorted(known for known in values if ":" not in known))
     return TemplateError(f"{{{name}}} is not defined (available: {known}); write {{{{ for a brace")
 

@@ -8,13 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import io
+import ipaddress
 import os
 import re
 import ssl
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from typing import TypeVar, cast
+from urllib.parse import urlsplit
 
 import attrs
 from websockets.exceptions import InvalidProxy
@@ -33,11 +36,14 @@ from pydrm.system.dns import resolve
 
 # For each URL scheme, the prefixes of the proxy environment variables, such as "https_proxy", by precedence.
 _VARIABLES = {
-    "wss": ("wss", "socks", "https"),
-    "ws": ("ws", "socks", "https", "http"),
-    "https": ("https", "socks"),
-    "http": ("http", "socks"),
+    "wss": ("wss", "socks", "https", "all"),
+    "ws": ("ws", "socks", "https", "http", "all"),
+    "https": ("https", "socks", "all"),
+    "http": ("http", "socks", "all"),
 }
+
+# RFC 1928, section 3.
+_SOCKS_PORT = 1080
 
 _STATUS = re.compile(rb"HTTP/1\.[01] ([1-5][0-9][0-9])\b")
 
@@ -88,13 +94,16 @@ def proxy_for(setting: ProxySetting, scheme: str, host: str, port: int) -> Proxy
         return None
     try:
         # `parse_proxy` uses IDNA 2003, which maps some non-ASCII names to a different domain.
-        return parse_proxy(url if url.isascii() else as_sent(url))
+        proxy = parse_proxy(url if url.isascii() else as_sent(url))
+        if proxy.scheme.startswith("socks") and urlsplit(url).port is None:
+            return dataclasses.replace(proxy, port=_SOCKS_PORT)
     except InvalidProxy as error:
         # Without a scheme, the parser takes the user name for one, and quotes it.
         why = "its scheme isn't supported" if error.msg.startswith("scheme") else error.msg
         raise OSError(f"invalid proxy URL: {why}") from None
     except ValueError:
         raise OSError("invalid proxy URL") from None
+    return proxy
 
 
 def proxy_authorization(proxy: Proxy) -> dict[str, str]:
@@ -223,8 +232,20 @@ def _proxy_of_environment(scheme: str, host: str, port: int) -> str | None:
         return None
     proxies = urllib.request.getproxies()
     name = next((name for name in _VARIABLES[scheme] if name in proxies), "")
+    if not name or _in_networks(host, proxies.get("no", "")):
+        return None
+    url = proxies[name] if "://" in proxies[name] else f"http://{proxies[name]}"
     # System proxy settings use the scheme "http" even for SOCKS proxies.
-    return proxies[name].replace("http://", "socks5h://", 1) if name == "socks" else proxies.get(name)
+    return url.replace("http://", "socks5h://", 1) if name == "socks" else url
+
+
+def _in_networks(host: str, no_proxy: str) -> bool:
+    """Return whether *host* is an IP address in a network that *no_proxy* lists. As in curl, names are not resolved."""
+    for entry in no_proxy.split(","):
+        with contextlib.suppress(ValueError):
+            if ipaddress.ip_address(host) in ipaddress.ip_network(entry.strip(), strict=False):
+                return True
+    return False
 
 
 _to_proxies = TlsContexts()

@@ -66,7 +66,7 @@ async def _ask(sentinel: RedisAddress, service: str, hold: Hold, shared: bool) -
         async with asyncio.timeout(timeout_s):
             # Connect first, because `discover_master` hides the cause of a failure.
             await connection.connect()  # type: ignore[no-untyped-call]
-            discovery = Sentinel([])  # type: ignore[no-untyped-call]
+            discovery = Sentinel([])
             discovery.sentinels = [Redis(connection_pool=_Pool(connection))]
             host, port = await discovery.discover_master(service)
             return str(host), int(port)

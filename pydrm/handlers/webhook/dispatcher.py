@@ -34,6 +34,7 @@ from pydrm.core.decide.ledger import UNKNOWN
 from pydrm.core.state.records.events import DeliveryState, Event
 from pydrm.errors import Fenced, HandlerError, Permanent, Temporary
 from pydrm.handlers.fields.route import DIRECT, Route
+from pydrm.handlers.fields.secrets import Secrets
 from pydrm.handlers.http.request_hook import OutgoingRequest, RequestHook
 from pydrm.handlers.http.retry_after import OVERLOADED, requested_delay_s
 from pydrm.handlers.webhook.poster import NotSent, OutcomeUnknown, Post, Poster, Reply
@@ -65,11 +66,13 @@ class Envelope:
         keys: The signing keys.
         headers: Headers to send in addition to those of Standard Webhooks.
         route: The proxy and TLS settings.
+        url_secrets: The secrets in the URL, which errors must not show.
     """
 
     keys: tuple[bytes, ...]
     headers: Mapping[str, str]
     route: Route = DIRECT
+    url_secrets: Secrets = attrs.field(factory=Secrets)
 
 
 @attrs.frozen
@@ -309,6 +312,7 @@ class Dispatcher:
     async def _post(self, event: Event, tries: int) -> _Outcome:
         """Send attempt number *tries* of *event*. Raises Fenced if the hold ended before it was sent."""
         subscription, envelope, once = self._subscription, self._envelope, self._subscription.once
+        redact = envelope.url_secrets.redact
         try:
             if self._hook is None:
                 reply = await self._send(event, subscription.url, envelope.headers, envelope.keys)
@@ -321,18 +325,18 @@ class Dispatcher:
                     may_repeat=not once,
                 )
         except Permanent as error:
-            return _Outcome(Verdict.AGAIN, f"not sent: {error}", failed=True, gone=True)
+            return _Outcome(Verdict.AGAIN, f"not sent: {redact(str(error))}", failed=True, gone=True)
         except HandlerError as error:
-            return self._again(tries, f"not sent: {error}")
+            return self._again(tries, f"not sent: {redact(str(error))}")
         except NotSent as error:
             if not self._hold.valid:
                 raise Fenced(str(error)) from error
-            outcome = self._again(tries, f"not sent: {error}")
+            outcome = self._again(tries, f"not sent: {redact(str(error))}")
             return self._with_cooldown(outcome, error.by_proxy) if error.by_proxy is not None else outcome
         except OutcomeUnknown as error:
             if once:
-                return _Outcome(Verdict.DEAD, f"{UNKNOWN}: {error}", failed=True)
-            return self._again(tries, f"no answer: {error}")
+                return _Outcome(Verdict.DEAD, f"{UNKNOWN}: {redact(str(error))}", failed=True)
+            return self._again(tries, f"no answer: {redact(str(error))}")
         if reply.status in _SUCCESS:
             return _Outcome(Verdict.DELIVERED)
         reason = f"answered with HTTP status {reply.status}"

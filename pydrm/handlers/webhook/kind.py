@@ -15,12 +15,20 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import Elsewhere, Permanent
 from pydrm.handlers.fields.rate_limit_key import held_back_as
-from pydrm.handlers.fields.reader import FieldReader
+from pydrm.handlers.fields.reader import FieldReader, read_held
 from pydrm.handlers.fields.route import Route, route_fields
+from pydrm.handlers.fields.secrets import Secrets
 from pydrm.handlers.http.request_hook import RequestHook, check_hook, hook_warnings
 from pydrm.handlers.webhook.dispatcher import Dispatcher, Envelope
 from pydrm.handlers.webhook.poster import Poster
-from pydrm.handlers.webhook.subscription import FIELDS, WebhookSubscription, key_of, read_secret
+from pydrm.handlers.webhook.subscription import (
+    FIELDS,
+    WebhookSubscription,
+    has_url_secrets,
+    key_of,
+    read_secret,
+    url_references,
+)
 from pydrm.handlers.websocket.connect_hook import ConnectHooks
 from pydrm.system.clock import Clock, Random
 
@@ -59,7 +67,10 @@ class WebhookKind:
         check_hook(resource, self.hooks)
 
     def remark_on(self, resource: Resource) -> str:
-        return FIELDS.warning(resource, *hook_warnings(resource, self.hooks))
+        warnings = hook_warnings(resource, self.hooks)
+        if url_references(resource) and not has_url_secrets(resource):
+            warnings.append("the secret reference in the url is sent literally; set url_secrets if you trust the url")
+        return FIELDS.warning(resource, *warnings)
 
     def topics(self, resource: Resource) -> tuple[str, ...]:
         """Return the topic patterns that *resource* subscribes to."""
@@ -69,7 +80,8 @@ class WebhookKind:
         return held_back_as(resource)
 
     async def run(self, hold: Hold) -> None:
-        subscription = WebhookSubscription.of(FieldReader(hold.resource))
+        secrets = await _url_secrets(hold)
+        subscription = read_held(hold, secrets, lambda read: WebhookSubscription.of(read, secrets))
         hook = RequestHook.of(hold, self.hooks)
         if hook is None and not subscription.secrets:
             raise Elsewhere(self.hooks.missing(str(hold.resource["on_request"])))
@@ -78,7 +90,7 @@ class WebhookKind:
         self._runs += 1
         access = hold.deliveries()
         try:
-            envelope = await _envelope(hold, subscription)
+            envelope = await _envelope(hold, subscription, secrets)
             poster = await self._shared_poster()
             await Dispatcher(
                 hold,
@@ -109,7 +121,13 @@ class WebhookKind:
         return self._poster
 
 
-async def _envelope(hold: Hold, subscription: WebhookSubscription) -> Envelope:
+async def _url_secrets(hold: Hold) -> Secrets:
+    """Resolve the secrets in the URL, if the resource has opted in. Raises Temporary if one is missing."""
+    references = url_references(hold.resource) if has_url_secrets(hold.resource) else []
+    return Secrets({reference[1:-1]: await read_secret(reference) for reference in references})
+
+
+async def _envelope(hold: Hold, subscription: WebhookSubscription, url_secrets: Secrets) -> Envelope:
     """Resolve the secrets of *subscription*. Raises Temporary if one is missing, or Permanent if one is invalid."""
     keys = []
     for secret in subscription.secrets:
@@ -122,4 +140,4 @@ async def _envelope(hold: Hold, subscription: WebhookSubscription) -> Envelope:
         if not value.isprintable() or not value.isascii():
             raise Permanent(f"the value of the header {name} is not printable ASCII")
     route = await Route.held(hold, route_fields(hold.resource))
-    return Envelope(tuple(keys), headers, route)
+    return Envelope(tuple(keys), headers, route, url_secrets)

@@ -8,6 +8,7 @@ Each request is signed with every key, so a receiver can rotate keys at any time
 from __future__ import annotations
 
 import hmac
+import re
 from base64 import b64decode, b64encode
 from binascii import Error
 from collections.abc import Iterable, Mapping
@@ -15,8 +16,9 @@ from urllib.parse import urlsplit
 
 import attrs
 
+from pydrm.agent.handles.secret_policy import REFERENCE
 from pydrm.core.state.indexes.topics import pattern_problem
-from pydrm.core.state.records.resource import Json
+from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Temporary
 from pydrm.handlers.fields.reader import (
     FieldReader,
@@ -29,8 +31,9 @@ from pydrm.handlers.fields.reader import (
     seconds,
 )
 from pydrm.handlers.fields.route import LENIENT_ROUTE
-from pydrm.handlers.fields.secrets import SecretMissing, fetch_reference, is_reference
-from pydrm.handlers.fields.table import FieldTable, strict
+from pydrm.handlers.fields.secrets import SecretMissing, Secrets, fetch_reference, is_reference, with_placeholder_scheme
+from pydrm.handlers.fields.table import Field, FieldTable, strict
+from pydrm.handlers.fields.template import in_url
 from pydrm.handlers.http.request_hook import ON_REQUEST
 from pydrm.handlers.webhook.address_guard import Network, address_problem, network_of
 
@@ -64,7 +67,7 @@ class WebhookSubscription:
         headers: Additional headers, whose values may be secret references.
     """
 
-    url: str
+    url: str = attrs.field(repr=False)
     topics: tuple[str, ...]
     secrets: tuple[str, ...] = attrs.field(repr=False)
     once: bool
@@ -75,9 +78,13 @@ class WebhookSubscription:
     headers: Mapping[str, str] = attrs.field(repr=False)
 
     @classmethod
-    def of(cls, read: FieldReader) -> WebhookSubscription:
-        """Read all fields. Raises InvalidResource if one is invalid."""
-        values = FIELDS.read(read)
+    def of(cls, read: FieldReader, secrets: Secrets | None = None) -> WebhookSubscription:
+        """Read all fields, with placeholders in the URL unless *secrets* is given. Raises InvalidResource."""
+        values = FIELDS.read(read, [name for name in FIELDS.rows if name != "url"])
+        if values.pop("url_secrets"):
+            values["url"] = read.field("url", lambda url, _: _url_with_secrets(url, secrets))
+        else:
+            values["url"] = read.field("url", _url)
         several, one, delivery = values.pop("secrets"), values.pop("secret"), values.pop("delivery")
         if several and one:
             raise read.wrong("secrets", "cannot be combined with secret; use only one of them")
@@ -89,6 +96,16 @@ class WebhookSubscription:
         if is_address and (problem := address_problem(host, values["allowed"])):
             raise read.wrong("url", f"is not an allowed destination: {problem}; see allow")
         return cls(secrets=several or one, once=delivery == "at_most_once", **values)
+
+
+def url_references(resource: Resource) -> list[str]:
+    """Return the secret references in the URL of *resource*, with their braces."""
+    return [found[0] for found in REFERENCE.finditer(str(resource.get("url")))]
+
+
+def has_url_secrets(resource: Resource) -> bool:
+    """Return whether the references in the URL are filled in. This is opt-in, because a customer may have set it."""
+    return FIELDS.rows["url_secrets"].applies(resource, "url_secrets") and resource["url_secrets"] is True
 
 
 async def read_secret(value: str) -> str:
@@ -106,12 +123,25 @@ async def read_secret(value: str) -> str:
         raise Temporary(str(missing)) from None
 
 
-def _url(value: Json, values: Values) -> str:
+def _url_with_secrets(value: Json, secrets: Secrets | None) -> str:
+    """Accept a URL and fill in its secret references. Unlike in a template, other braces stay."""
+    if not isinstance(value, str):
+        return _url(value, {})
+    known = secrets or Secrets.unread(found[0] for found in REFERENCE.finditer(value))
+
+    def fill(found: re.Match[str]) -> str:
+        name = found[0][1:-1]
+        return in_url(name, known.values.get(name, ""), value[: found.start()][-1:])
+
+    return _url(with_placeholder_scheme(REFERENCE.sub(fill, value), value, "https"), {}, shown=value)
+
+
+def _url(value: Json, values: Values, *, shown: str = "") -> str:
     if not isinstance(value, str):
         raise InvalidField("is missing" if value is None else "must be a string")
     if not value.isascii():
         raise InvalidField("must be ASCII")
-    parts = checked_url(value, ("http", "https"), shown=value)
+    parts = checked_url(value, ("http", "https"), shown=shown or value)
     if parts.username is not None or parts.password is not None:
         raise InvalidField("must not contain a username or password; use headers")
     return value
@@ -183,6 +213,7 @@ FIELDS = FieldTable(
     secrets=strict(_secrets),
     secret=strict(_secret),
     url=strict(_url),
+    url_secrets=Field(flag),
     topics=strict(_topics),
     delivery=strict(choice("at_least_once", "at_most_once")),
     ordered=strict(flag),

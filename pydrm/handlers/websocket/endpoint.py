@@ -35,11 +35,11 @@ from pydrm.handlers.fields.reader import (
 )
 from pydrm.handlers.fields.route import CLIENT_CERTIFICATE, ProxySetting, proxy_setting, tls_ca_path
 from pydrm.handlers.fields.secrets import Secrets, with_placeholder_scheme
-from pydrm.handlers.fields.table import FieldTable, lenient, strict
+from pydrm.handlers.fields.table import Field, FieldTable, lenient, strict
 from pydrm.handlers.fields.template import blame, render, render_json
 from pydrm.handlers.net.libraries import parse_uri
 from pydrm.handlers.net.urls import as_sent
-from pydrm.handlers.websocket.options import WebsocketOptions, off_or, subprotocols, text_pongs
+from pydrm.handlers.websocket.options import WebsocketOptions, close_code, off_or, subprotocols, text_pongs
 
 # RFC 3986, section 3: the scheme and the authority.
 _BEFORE_PATH = re.compile(r"[^/?#]*://[^/?#]*")
@@ -232,6 +232,7 @@ FIELDS = FieldTable(
     text_ping=lenient(text("")),
     text_ping_every=lenient(duration(20.0, 300.0), "text_ping_every_s"),
     text_pongs=lenient(text_pongs),
+    close_code=Field(close_code),
     **CLIENT_CERTIFICATE,
 )
 

@@ -269,3 +269,21 @@ def test_options_that_are_equal_for_python_and_not_alike_are_told_apart() -> Non
 )
 def test_a_url_is_taken_apart_as_websockets_does_it(url: str) -> None:
     assert endpoint(url=url).uri == parse_uri(url)
+
+
+@pytest.mark.parametrize(("checkpoint", "sent"), [(None, "null"), (7, "7"), (1.5, "1.5"), (str(2**70), str(2**70))])
+def test_the_checkpoint_can_be_a_json_number(checkpoint: float | str | None, sent: str) -> None:
+    resource = Resource("r", kind="websocket", url="ws://feed.example", subscribe={"since": "{number:checkpoint}"})
+
+    assert Endpoint.of(resource, node="a", token=1, checkpoint=checkpoint).subscribe == (f'{{"since":{sent}}}',)
+
+
+@pytest.mark.parametrize(
+    ("subscribe", "error"),
+    [({"since": "{number:checkpoint}"}, "requires a number"), ("since {number:checkpoint}", "inside a JSON object")],
+)
+def test_a_number_that_cannot_be_filled_in_is_rejected(subscribe: object, error: str) -> None:
+    resource = Resource("r", kind="websocket", url="ws://feed.example", subscribe=subscribe, checkpoint_start="now")
+
+    with pytest.raises(InvalidResource, match=error):
+        Endpoint.of(resource, node="a", token=1)

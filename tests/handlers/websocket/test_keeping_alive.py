@@ -192,3 +192,75 @@ def test_a_duration_may_be_a_text() -> None:
         return Endpoint.of(definition, node="a", token=1).options.max_age_s
 
     assert [max_age_s(value) for value in ("23h", "old", None)] == [23 * 3600, None, None]
+
+
+def test_a_text_ping_behind_a_backlog_is_answered_after_subscribing() -> None:
+    heard: list[str | bytes] = []
+
+    async def behave(connection: ServerConnection) -> None:
+        for expected in (2, 3):
+            for text in ("message", "message", "Ping"):
+                await connection.send(text)
+            while len(heard) < expected:
+                heard.append(await connection.recv())
+        await connection.wait_closed()
+
+    async def scene() -> None:
+        callbacks, done = Callbacks(), asyncio.Event()
+
+        async def stay(message: Message) -> None:
+            await done.wait()
+
+        callbacks.register("stay", stay)
+        async with serve(behave, "127.0.0.1", 0) as server:
+            url = f"ws://127.0.0.1:{next(iter(server.sockets)).getsockname()[1]}"
+            fields: dict[str, Any] = {"on_message": "stay", "subscribe": "hello", "text_pongs": {"Ping": "Pong"}}
+            held = Held(WebsocketKind(callbacks), Resource("r1", kind="websocket", url=url, **fields))
+            await until(lambda: len(heard) == 3)
+            done.set()
+            await held.release()
+
+    asyncio.run(scene())
+
+    assert heard == ["hello", "Pong", "Pong"]
+
+
+@pytest.mark.parametrize(("given", "sent"), [(None, 1000), (4000, 4000), (1012, 1012), (1006, 1000), ("gold", 1000)])
+def test_a_graceful_close_sends_close_code(given: Any, sent: int) -> None:
+    codes = []
+
+    async def behave(connection: ServerConnection) -> None:
+        await connection.wait_closed()
+        codes.append(connection.close_code)
+
+    asyncio.run(held_at(behave, Held.until_open, **{} if given is None else {"close_code": given}))
+
+    assert codes == [sent]
+
+
+@pytest.mark.parametrize("when_full", ["drop_oldest", "disconnect"])
+def test_a_burst_does_not_overflow_the_queue_of_a_fast_callback(when_full: str) -> None:
+    numbers: list[int] = []
+
+    async def behave(connection: ServerConnection) -> None:
+        for number in range(500):
+            await connection.send(str(number))
+        await connection.wait_closed()
+
+    async def fast(message: Message) -> None:
+        await asyncio.create_task(asyncio.sleep(0))
+        numbers.append(int(message.data))
+
+    async def scene() -> None:
+        callbacks = Callbacks()
+        callbacks.register("fast", fast)
+        async with serve(behave, "127.0.0.1", 0) as server:
+            url = f"ws://127.0.0.1:{next(iter(server.sockets)).getsockname()[1]}"
+            resource = Resource("r1", kind="websocket", url=url, on_message="fast", when_full=when_full)
+            held = Held(WebsocketKind(callbacks), resource)
+            await until(lambda: 499 in numbers)
+            await held.release()
+
+    asyncio.run(scene())
+
+    assert numbers == list(range(500))

@@ -38,6 +38,7 @@ from pydrm.handlers.websocket.transports.connection import (
     AHEAD_BYTES_MAX,
     FRAME_BYTES,
     LEAVE_TIMEOUT_S,
+    TextPongs,
     WebsocketConnection,
     split_subprotocols,
     write_limit,
@@ -142,6 +143,8 @@ def _listener(response: picows.WSUpgradeResponse, endpoint: Endpoint, subprotoco
         logger=_silent,
     )
     connection.ahead_bytes_max = max(AHEAD_BYTES_MAX, endpoint.options.queue * FRAME_BYTES)
+    if endpoint.options.text_pongs:
+        connection.text_pongs = TextPongs(endpoint.options.text_pongs, connection.send_pong)
     return connection
 
 
@@ -158,10 +161,12 @@ class _ClientConnection(ClientConnection):
         paused: The transport while reading is paused, otherwise None.
     """
 
+    ws_transport: picows.WSTransport
     ahead_bytes_max = AHEAD_BYTES_MAX
     is_waiting = True
     paused: asyncio.Transport | None = None
     pings: Pings | None = None
+    text_pongs: TextPongs | None = None
     _ahead_bytes = 0
 
     def on_ws_frame(self, transport: picows.WSTransport, frame: picows.WSFrame) -> None:
@@ -176,6 +181,15 @@ class _ClientConnection(ClientConnection):
             if self.pings is not None and frame.get_payload_as_bytes() == PING:
                 self.pings.note_pong()
             return
+        if (
+            (pongs := self.text_pongs) is not None
+            and size in pongs.sizes
+            and frame.msg_type == picows.WSMsgType.TEXT
+            and frame.fin
+            and not transport.underlying_transport.get_write_buffer_size()
+            and pongs.answer(frame.get_payload_as_bytes())
+        ):
+            return
         _process_frame(self, transport, frame)
         if self.is_waiting:
             self.is_waiting = False
@@ -186,6 +200,10 @@ class _ClientConnection(ClientConnection):
             self.paused = transport.underlying_transport
             self.paused.pause_reading()
 
+    def send_pong(self, text: bytes) -> None:
+        if self.state is State.OPEN:
+            self.ws_transport.send(picows.WSMsgType.TEXT, text)
+
     def resume_reading(self) -> None:
         if self.paused is not None:
             self.paused.resume_reading()
@@ -193,11 +211,12 @@ class _ClientConnection(ClientConnection):
 
 
 class _PicowsConnection:
-    __slots__ = ("_closing", "_connection", "_transport", "reads")
+    __slots__ = ("_close_code", "_closing", "_connection", "_transport", "reads")
 
     def __init__(self, transport: picows.WSTransport, connection: _ClientConnection, endpoint: Endpoint) -> None:
-        self._transport = transport
+        self._transport = connection.ws_transport = transport
         self._connection = connection
+        self._close_code = endpoint.options.close_code
         self.reads = False
         self._closing: asyncio.Task[None] | None = None
         connection.pings = pings_for(self, endpoint.options)
@@ -205,6 +224,10 @@ class _PicowsConnection:
     @property
     def is_open(self) -> bool:
         return self._connection.state is State.OPEN
+
+    @property
+    def text_pongs(self) -> TextPongs | None:
+        return self._connection.text_pongs
 
     async def recv(self) -> str | bytes:
         connection = self._connection
@@ -227,7 +250,7 @@ class _PicowsConnection:
             _raise_lost(closed)
 
     async def close(self) -> None:
-        await self._connection.close()
+        await self._connection.close(self._close_code)
 
     def abort(self) -> None:
         if self._connection.pings is not None:

@@ -24,6 +24,7 @@ from pydrm.handlers.websocket.endpoint import Endpoint
 from pydrm.handlers.websocket.transports.connection import (
     LEAVE_TIMEOUT_S,
     ReceiveBuffer,
+    TextPongs,
     WebsocketConnection,
     split_subprotocols,
     write_limit,
@@ -74,6 +75,8 @@ class _WebsocketsConnection(asyncio.Protocol):
 
     def __init__(self, protocol: ClientProtocol, endpoint: Endpoint) -> None:
         self.reads = False
+        pairs = endpoint.options.text_pongs
+        self.text_pongs = TextPongs(pairs, self._send_pong) if pairs else None
         self._protocol = protocol
         self._endpoint = endpoint
         self._loop = asyncio.get_running_loop()
@@ -136,7 +139,7 @@ class _WebsocketsConnection(asyncio.Protocol):
 
     async def close(self) -> None:
         if self.is_open:
-            self._protocol.send_close(CloseCode.NORMAL_CLOSURE)
+            self._protocol.send_close(self._endpoint.options.close_code)
             self._flush()
         while not self._is_lost:
             await self._next_event()
@@ -172,7 +175,8 @@ class _WebsocketsConnection(asyncio.Protocol):
         self._protocol.receive_data(data)
         for frame in cast("list[Frame]", self._protocol.events_received()):
             if frame.opcode in _DATA:
-                self._queue.put(frame)
+                if self.text_pongs is None or not self._answer_ping(self.text_pongs, frame):
+                    self._queue.put(frame)
             elif frame.opcode is Opcode.PONG and frame.data == PING and self._pings is not None:
                 self._pings.note_pong()
         self._flush()
@@ -217,6 +221,15 @@ class _WebsocketsConnection(asyncio.Protocol):
         self._pings = pings_for(self, self._endpoint.options)
         self._wake()
         return rest
+
+    def _answer_ping(self, pongs: TextPongs, frame: Frame) -> bool:
+        is_candidate = len(frame.data) in pongs.sizes and frame.opcode is _TEXT and frame.fin
+        return is_candidate and not self._has_unsent and pongs.answer(bytes(frame.data))
+
+    def _send_pong(self, text: bytes) -> None:
+        if self.is_open:
+            self._protocol.send_text(text)
+            self._flush()
 
     def _flush(self) -> None:
         """Write pending frames. Once the connection is closing, abort it after `LEAVE_TIMEOUT_S`."""

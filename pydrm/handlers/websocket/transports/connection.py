@@ -25,11 +25,17 @@ from pydrm.handlers.websocket.endpoint import Endpoint
 # connection just as well.
 LEAVE_TIMEOUT_S = 0.25
 
+_HELD_MAX = 16
+
 
 class WebsocketConnection(Protocol):
     @property
     def is_open(self) -> bool:
         """Whether data can be sent. False once either side has begun to close."""
+
+    @property
+    def text_pongs(self) -> TextPongs | None:
+        """Answers text pings as they arrive, if the resource has any."""
 
     async def recv(self) -> str | bytes:
         """Return the next message. If it is not called, reading pauses when the queue is full."""
@@ -46,6 +52,44 @@ class WebsocketConnection(Protocol):
 
 # Opens a connection for a hold. The hold guards the socket, and shuts it down if connecting is cancelled.
 Connect = Callable[[Hold, Endpoint, ssl.SSLContext | None], Awaitable[WebsocketConnection]]
+
+
+class TextPongs:
+    """
+    Answers the server's text pings as they arrive, so that the replies do not wait for a backlog of messages.
+
+    Replies are held until `release`, because a server may require the `subscribe` messages to come first.
+
+    Attributes:
+        sizes: The sizes of the pings in bytes, to rule out most messages without copying them.
+    """
+
+    __slots__ = ("_held", "_replies", "_send", "sizes")
+
+    def __init__(self, pairs: tuple[tuple[str, str], ...], send: Callable[[bytes], None]) -> None:
+        self._replies = {ping.encode(): pong.encode() for ping, pong in pairs}
+        self._send = send
+        self._held: list[bytes] | None = []
+        self.sizes = frozenset(map(len, self._replies))
+
+    def answer(self, text: bytes) -> bool:
+        """Reply if the message *text* is a ping, and return whether it was handled."""
+        pong = self._replies.get(text)
+        if not pong:
+            return pong is not None
+        if self._held is None:
+            self._send(pong)
+        elif len(self._held) < _HELD_MAX:
+            self._held.append(pong)
+        else:
+            return False
+        return True
+
+    def release(self) -> None:
+        """Send the held replies, and later ones at once. Idempotent."""
+        held, self._held = self._held, None
+        for pong in held or ():
+            self._send(pong)
 
 
 def write_limit(endpoint: Endpoint) -> int:

@@ -5,7 +5,8 @@ While a callback runs, the connection is barely read, so the pong is stuck behin
 count towards the timeout. `Pings` uses a timer, because a task per connection would cost more than the pings.
 
 Text pings are for servers that do not use ping frames. Keepalive messages are handled here: the callback does not
-receive them, and they do not reset `idle_timeout`.
+receive them, and they do not reset `idle_timeout`. The transport answers most pings on arrival; see `TextPongs`.
+`TextPings` answers the rest in order: fragmented pings, and those that arrive while the server is not reading.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from websockets.exceptions import ConnectionClosed
 from websockets.frames import CloseCode
 
 from pydrm.handlers.websocket.options import WebsocketOptions
-from pydrm.handlers.websocket.transports.connection import WebsocketConnection
+from pydrm.handlers.websocket.transports.connection import TextPongs, WebsocketConnection
 
 # The payload of each ping. A pong with another payload is unsolicited, and does not prove that the server is reading.
 PING = b"pydrm"
@@ -107,7 +108,13 @@ class TextPings:
     def is_open(self) -> bool:
         return self._connection.is_open
 
+    @property
+    def text_pongs(self) -> TextPongs | None:
+        return self._connection.text_pongs
+
     async def recv(self) -> str | bytes:
+        if (pongs := self._connection.text_pongs) is not None:
+            pongs.release()
         while True:
             data = await self._connection.recv()
             pong = self._pongs.get(data) if isinstance(data, str) else None
