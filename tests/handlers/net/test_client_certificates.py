@@ -27,6 +27,7 @@ KINDS: list[dict[str, Any]] = [
     {"kind": "websocket", "url": "wss"},
     {"kind": "http_poll", "url": "https", "interval": 0.1},
     {"kind": "http_stream", "url": "https"},
+    {"kind": "http_stream", "url": "https"},
     {"kind": "source.http", "url": "https"},
     {"kind": "webhook", "url": "https", "topics": "t", "secret": "whsec_" + "A" * 32, "allow": ["127.0.0.1/32"]},
 ]
