@@ -269,6 +269,21 @@ RESOURCES += [
     {"id": "poll fresh", "kind": "http_poll", "url": "https://api.example.com", "interval": 5, "max_fresh": "x"},
 ]
 
+# The same for the names of fields that 0.2.0 has added.
+RESOURCES += [
+    {**required, "id": f"{required['kind']} own", "tls_cert": "gold", "tls_key": 7, "on_request": 7}
+    for required in (
+        {"kind": "websocket", "url": "wss://stream.example.com", "close_code": "closed"},
+        {"kind": "http_poll", "url": "https://api.example.com", "interval": 5},
+        {"kind": "redis_pubsub", "url": "rediss://redis.example.com?db=x&y", "channels": "a", "tls_ca": 1},
+        {"kind": "redis_stream", "url": "redis://redis.example.com", "streams": "a", "tls_ca": "/etc/ssl/ca.pem"},
+        {"kind": "webhook", "url": "https://a.example.com/{env:A}", "topics": "a", "secret": SECRET, "url_secrets": 1},
+    )
+]
+RESOURCES += [
+    {"id": "mtls", "kind": "source.http", "url": "https://api.example.com", "tls_cert": "/a.pem", "tls_key": "/a.key"},
+]
+
 # Each field refuses one of these, unless it may be anything.
 _NONSENSE: list[Any] = ["{nothing}", {"no": ["sense"]}, -1, "", [], "\0", [{}], True, 1e300]
 

@@ -34,6 +34,7 @@ class WebsocketOptions:
         max_age_s: The age at which a connection is replaced; None means never.
         text_ping: A text message to send every `text_ping_every_s`, if any.
         text_pongs: Pairs of a keepalive message and its reply, which may be empty. Not a dict, to stay hashable.
+        close_code: The code of a graceful close.
     """
 
     subprotocols: tuple[str, ...]
@@ -54,6 +55,7 @@ class WebsocketOptions:
     text_ping: str
     text_ping_every_s: float
     text_pongs: tuple[tuple[str, str], ...]
+    close_code: int = 1000
 
 
 def subprotocols(value: Json, values: Values) -> tuple[str, ...]:
@@ -72,6 +74,15 @@ def off_or(word: str) -> Read[bool]:
     """Accept *word*, which becomes True, or "off", the default."""
     read = choice("off", word)
     return lambda value, values: read(value, values) == word
+
+
+def close_code(value: Json, values: Values) -> int:
+    """Accept a code that a client may send in a close frame (RFC 6455, section 7.4). The default is 1000."""
+    if value is None:
+        return 1000
+    if not isinstance(value, int) or not (1000 <= value <= 1003 or 1007 <= value <= 1013 or 3000 <= value <= 4999):
+        raise InvalidField(f"must be a close code: 1000 to 1003, 1007 to 1013, or 3000 to 4999, not {value!r}")
+    return value
 
 
 def text_pongs(value: Json, values: Values) -> tuple[tuple[str, str], ...]:
