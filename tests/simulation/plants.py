@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from pydrm.agent.checkpoints.checkpoints import Checkpoints
 from pydrm.agent.checkpoints.watermark import RisingWatermark
 from pydrm.agent.events.deliveries import DeliveryAccess
+from pydrm.agent.leader import exits
 from pydrm.agent.leader.leases import LeaseWatch
 from pydrm.agent.lease import fence
 from pydrm.agent.lease import watchdog as lease_end
@@ -41,6 +42,7 @@ from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.engine import applier, outbox
 from pydrm.engine.links import handshake
+from pydrm.engine.links.exit_watch import ExitWatch
 from pydrm.engine.membership import members
 from pydrm.engine.membership.raft_member import RaftMember
 from pydrm.engine.raft.acknowledgements import Acknowledgements
@@ -462,6 +464,40 @@ def watermark_is_acknowledged_too_early(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(RisingWatermark, "raise_to", hasty)
 
 
+def exit_notice_names_the_node(patch: pytest.MonkeyPatch) -> None:
+    """End the lease of whichever process runs the node when an exit notice arrives."""
+    due = exits.Exits.due
+
+    def once(self, now, state):
+        yield from due(self, now, state)
+        self._exits.clear()
+
+    patch.setattr(exits, "is_of_process", lambda node, process: True)
+    patch.setattr(exits.Exits, "due", once)
+
+
+def closed_link_counts_as_an_exit(patch: pytest.MonkeyPatch) -> None:
+    """Take the end of a link for an exit notice."""
+    unlinked = ExitWatch.unlinked
+
+    def hasty(self, peer):
+        unlinked(self, peer)
+        self._note_exit(peer, self._last_linked.get(peer, ""))
+
+    patch.setattr(ExitWatch, "unlinked", hasty)
+
+
+def broken_watch_counts_as_an_exit(patch: pytest.MonkeyPatch) -> None:
+    """Take a watch that is reset, or never gets its token, for an exit notice."""
+    watch = ExitWatch._watch
+
+    async def hasty(self, process, offer):
+        await watch(self, process, offer)
+        self._note_exit(*process)
+
+    patch.setattr(ExitWatch, "_watch", hasty)
+
+
 PLANTS: tuple[Plant, ...] = (
     lease_from_the_time_of_apply,
     lease_from_the_time_of_the_retry,
@@ -496,4 +532,7 @@ PLANTS: tuple[Plant, ...] = (
     checkpoint_is_acknowledged_too_early,
     watermark_dies_with_its_node,
     watermark_is_acknowledged_too_early,
+    exit_notice_names_the_node,
+    closed_link_counts_as_an_exit,
+    broken_watch_counts_as_an_exit,
 )

@@ -52,6 +52,9 @@ HUNTED_IN = {
     "checkpoint_is_acknowledged_too_early": "crashes",
     "watermark_dies_with_its_node": "crashes",
     "watermark_is_acknowledged_too_early": "crashes",
+    "exit_notice_names_the_node": "takeover",
+    "closed_link_counts_as_an_exit": "takeover",
+    "broken_watch_counts_as_an_exit": "takeover",
 }
 # The seed at which to begin, for those that few lives bring to light.
 HUNT_FROM = {

@@ -45,6 +45,7 @@ _FIN_ON_CLOSE = struct.pack("ii", 0, 0)
 # Keepalive probes refresh the state of firewalls, and end a connection whose other host is gone.
 _KEEPALIVE_S = 10
 _KEEPALIVE_PROBES = 3
+_CONNECT_TIMEOUT_S = 10.0
 _ACCEPT_AGAIN_S = 0.02
 
 _Callback = Callable[[], None]
@@ -143,7 +144,7 @@ async def _connect(address: str) -> socket.socket:
         with contextlib.suppress(OSError), contextlib.ExitStack() as closing:
             sock = closing.enter_context(socket.socket(family))
             _prepare(sock)
-            async with asyncio.timeout(TOKEN_TIMEOUT_S):
+            async with asyncio.timeout(_CONNECT_TIMEOUT_S):
                 await asyncio.get_running_loop().sock_connect(sock, target)
             closing.pop_all()
             return sock

@@ -44,6 +44,7 @@ class SimulatedCluster(Machines, Surroundings, Sourcing, Publishing):
         lease_ttl: float = 2.0,
         even_after: float = 0.0,
         set_up: Callable[[ResourceManager, SimHost], None] | None = None,
+        fast_takeover: bool = False,
     ) -> None:
         """
         Args:
@@ -52,8 +53,17 @@ class SimulatedCluster(Machines, Surroundings, Sourcing, Publishing):
             even_after: The delay before rebalancing after a node joins. By default there is none.
             set_up: Registers handlers on a node's manager each time the node's process starts. The default registers
                 the kind "held", which keeps a connection to the third party.
+            fast_takeover: Whether the nodes send exit notices; see `kernels`.
         """
-        super().__init__(seed, nodes=nodes, workers=workers, lease_ttl=lease_ttl, even_after=even_after, set_up=set_up)
+        super().__init__(
+            seed,
+            nodes=nodes,
+            workers=workers,
+            lease_ttl=lease_ttl,
+            even_after=even_after,
+            set_up=set_up,
+            fast_takeover=fast_takeover,
+        )
         self._voters_requested_at = 0.0
         for name in self.nodes:
             self.start(name)

@@ -61,24 +61,24 @@ class SimKernels:
     The signed connections between all hosts.
 
     Attributes:
-        delays: Returns the extra delay of each copy of a notice that arrives. By default one copy arrives at once.
+        is_reliable: Whether each notice arrives once and without extra delay.
         behind_nat: The hosts whose signed segments are dropped.
     """
 
     def __init__(self, scheduler: Scheduler, network: SimNetwork, random: Random) -> None:
-        self.delays: Callable[[], list[float]] = lambda: [0.0]
+        self.is_reliable = True
         self.behind_nat: set[str] = set()
         self.connections: dict[bytes, _Connection] = {}  # by key
         self.random = random
         self._scheduler = scheduler
         self._network = network
 
-    def be_unreliable(self) -> None:
-        """Lose, delay and duplicate notices from now on."""
-        random = self.random
-        self.delays = lambda: [
-            random.choice([0.0, _LATE_MAX_S]) * random.random() for _ in range(random.choice([0, 1, 1, 2, 3]))
-        ]
+    def delays(self) -> list[float]:
+        """Return the extra delay of each copy of a notice that arrives."""
+        if self.is_reliable:
+            return [0.0]
+        copies = self.random.choice([0, 1, 1, 2, 3])
+        return [self.random.choice([0.0, _LATE_MAX_S]) * self.random.random() for _ in range(copies)]
 
     def passes(self, one: str, other: str) -> bool:
         """Return whether signed segments get through in both directions."""

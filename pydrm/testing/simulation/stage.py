@@ -47,6 +47,7 @@ class Stage:
         lease_ttl: float,
         even_after: float = 0.0,
         set_up: Callable[[ResourceManager, SimHost], None] | None,
+        fast_takeover: bool = False,
     ) -> None:
         self.seed = seed
         self.trace: list[str] = []
@@ -73,6 +74,7 @@ class Stage:
         self.published: list[str] = []
         self._first_asked: dict[str, list[tuple[str, bool]]] = {}
         self._lease_ttl = lease_ttl
+        self._settings = {"fast_takeover": "always"} if fast_takeover else {}
         self._even_after = even_after
         self._set_up = set_up or self._set_up_held
         voters = [chr(ord("a") + number) for number in range(nodes)]
@@ -103,7 +105,7 @@ class Stage:
         address = self._addresses[name].partition(":")[0]
         self.network.give_address(name, address)
         host = SimHost(name, self.scheduler, self.network, Random(self.random.random()), self.third_party)
-        node = SimulatedNode(name, host)
+        node = SimulatedNode(name, host, settings=dict(self._settings))
         host.kernels = self.kernels
         host.died = lambda: self._died(node)
         host._engine_stepped = lambda: self._raft_judge.check(node)

@@ -41,6 +41,7 @@ class Surroundings(Stage):
         """Break every connection between two nodes."""
         self._note(f"reset {one} - {other}")
         self.network.reset(one, other)
+        self.kernels.reset(one, other)
 
     def heal(self) -> None:
         """Restore all links and their default latency."""

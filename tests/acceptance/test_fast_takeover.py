@@ -1,0 +1,241 @@
+"""
+`fast_takeover` with whole nodes. tests/engine/runtime/test_exit_notices.py has the ways to die and the networks.
+
+Where a notice is expected, the lease is so long that only the notice can explain the takeover, and the log confirms it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import socket
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from pydrm.client.client import Client
+from pydrm.core.state.records.resource import Resource
+from pydrm.engine.runtime.exit_notices import UNSIGNED, KernelNotices
+from pydrm.testing.node_process import PROGRAM, NodeProcess
+from pydrm.testing.processes import ProcessCluster
+from pydrm.testing.witness import Witness
+from tests.acceptance.forks import CODE_AFTER_IMPORTS
+from tests.acceptance.scene import LEASE_TTL_S, LONG_TTL_S, Scene, with_app
+from tests.acceptance.test_tls import SecuredCluster
+from tests.certificates import Certificates
+from tests.namespaces import Namespace
+from tests.waiting import PATIENCE_S, wait_until
+
+pytestmark = pytest.mark.skipif(bool(KernelNotices().unsupported), reason="this kernel does not sign TCP segments")
+
+# Not forked from a template, which would be in another network namespace.
+IN_NAMESPACE = ("env", *PROGRAM)
+
+RESTARTED_ON_UVLOOP = """
+import logging, sys, uvloop, pydrm
+
+logging.basicConfig(level=logging.INFO)
+
+async def main():
+    drm = pydrm.ResourceManager.load(sys.argv[-1])
+    async with drm:
+        pass
+    print("restarting", flush=True)
+    await drm.run()
+
+uvloop.run(main())
+"""
+
+
+@contextlib.contextmanager
+def running(
+    directory: Path, *, resources: int = 12, ttl_s: float = LONG_TTL_S, setting: object = True, **options: Any
+) -> Iterator[Scene]:
+    make = SecuredCluster if "certificates" in options else ProcessCluster
+    with Witness(directory) as witness:
+        listed = witness.resources(resources)
+        settings = {"fast_takeover": setting}
+        with make(
+            "abc", resources=listed, lease_ttl_s=ttl_s, directory=directory, settings=settings, **options
+        ) as cluster:
+            scene = Scene(cluster, witness, [str(one["id"]) for one in listed])
+            try:
+                cluster.start()
+                cluster.wait_ready(timeout_s=PATIENCE_S)
+                yield scene
+            except BaseException as error:
+                error.add_note(cluster.log_tails())
+                raise
+
+
+def wait_for(scene: Scene, state: str, names: Sequence[str] = "abc") -> None:
+    """Wait until each of *names* shows *state* for all of them."""
+
+    def seen() -> list[str | None]:
+        statuses = [scene.cluster[name].status() or {"nodes": []} for name in names]
+        return [row.get("fast_takeover") for status in statuses for row in status["nodes"] if row["node"] in names]
+
+    wait_until(lambda: seen() == [state] * len(names) ** 2, lambda: str(seen()))
+
+
+def logged(scene: Scene, text: str) -> int:
+    return sum(scene.cluster[name].log().count(text) for name in scene.cluster.names)
+
+
+def kill_and_check(scene: Scene, name: str, names: Sequence[str] = "abc") -> None:
+    wait_for(scene, "active", names)
+    scene.settle(names, 0.0)
+    before = logged(scene, f"{name}'s process exited")
+
+    scene.settle([other for other in names if other != name], scene.cluster[name].kill())
+
+    wait_until(lambda: logged(scene, f"{name}'s process exited") > before)
+    assert logged(scene, "expired") == 0
+    scene.verify()
+
+
+def test_the_resources_of_a_killed_worker_follower_or_leader_do_not_wait_for_its_lease(tmp_path: Path, rounds: range):
+    with running(tmp_path, resources=60) as scene:
+        cluster = scene.cluster
+        cluster.add_worker("w").start()
+        wait_for(scene, "active", "abcw")
+        listing = cluster["a"].cli("nodes").stdout.splitlines()
+        assert "FAST" in listing[0]
+        assert all("active" in line for line in listing[1:])
+        kill_and_check(scene, "w", "abcw")
+
+        for number in rounds:
+            name = cluster.leader() if number % 2 else scene.others(cluster.leader())[0]
+            kill_and_check(scene, name)
+            cluster.start(name)
+        wait_until(lambda: logged(scene, "whose process exited"))
+
+
+def test_it_works_under_tls_and_uvloop_after_a_restart_within_the_process(tmp_path: Path):
+    pytest.importorskip("uvloop")
+    certificates = Certificates(tmp_path)
+    for name in "abc":
+        certificates.make(name)
+    with running(tmp_path, certificates=tmp_path, program=(*CODE_AFTER_IMPORTS, RESTARTED_ON_UVLOOP)) as scene:
+        wait_until(lambda: logged(scene, "restarting") == 3)
+
+        kill_and_check(scene, "c")
+
+
+def test_a_stopped_process_keeps_its_lease(tmp_path: Path):
+    with running(tmp_path) as scene:
+        wait_for(scene, "active")
+        scene.settle("abc", 0.0)
+
+        frozen_s = scene.cluster["c"].freeze()
+        # By then its links have been closed, too.
+        wait_until(lambda: logged(scene, "nothing received") >= 2)
+
+        assert scene.diary.opened(frozen_s) == []
+        scene.settle("ab", scene.cluster["c"].kill())
+        wait_until(lambda: logged(scene, "c's process exited"))
+
+
+# --- custom kinds ----------------------------------------------------------------------------------------------------
+
+
+def test_a_node_with_a_custom_kind_sends_no_notice_and_says_why(tmp_path: Path):
+    with running(tmp_path, ttl_s=LEASE_TTL_S, program=with_app("tests.acceptance.takeover_app:set_up")) as scene:
+        wait_for(scene, "it has the custom kind 'ticker', and fast_takeover is not \"always\"")
+
+        scene.settle("ab", scene.cluster["c"].kill())
+
+        assert logged(scene, "process exited") == 0
+
+
+@pytest.mark.parametrize("number", [signal.SIGUSR1, signal.SIGUSR2], ids=["closes all descriptors", "forks and dies"])
+def test_a_holder_that_can_still_act_is_not_replaced(tmp_path: Path, number: int):
+    path = tmp_path / "actions"
+    path.touch()
+
+    def actions() -> list[tuple[float, int]]:
+        return sorted((float(line.split()[0]), int(line.split()[1])) for line in path.read_text().split("\n")[:-1])
+
+    program = with_app("tests.acceptance.takeover_app:set_up")
+    with running(tmp_path, resources=0, ttl_s=4.0, setting="always", program=program) as scene:
+        client = Client(scene.cluster["a"].admin, timeout=PATIENCE_S)
+        client.add(Resource("t", kind="ticker", path=str(path)))
+        wait_for(scene, "active")
+        wait_until(actions)
+        [row] = client.resources()
+
+        os.kill(scene.cluster[row["holder"]].pid, number)
+
+        wait_until(lambda: sum(token > row["token"] for _, token in actions()) > 20)
+        tokens = [token for _, token in actions()]
+        assert tokens == sorted(tokens)
+
+
+# --- the third party's connections -----------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("on_uvloop", [False, True])
+def test_a_crash_resets_a_third_partys_connection_and_a_normal_close_does_not(tmp_path: Path, on_uvloop: bool):
+    code = "import sys, asyncio, uvloop, pydrm; {}.run(pydrm.ResourceManager.load(sys.argv[-1]).run())"
+    program = (*CODE_AFTER_IMPORTS, code.format("uvloop" if on_uvloop else "asyncio"))
+
+    def end_of_connection(node: NodeProcess, end: int) -> bytes:
+        node.start()
+        with server.accept()[0] as connection:
+            connection.settimeout(PATIENCE_S)
+            assert connection.recv(4096).startswith(b"GET ")
+            os.kill(node.pid, end)
+            node.wait(timeout_s=PATIENCE_S)
+            return connection.recv(4096)
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(PATIENCE_S)
+        resources = [{"id": "r", "kind": "websocket", "url": f"ws://127.0.0.1:{server.getsockname()[1]}"}]
+        with ProcessCluster("a", resources=resources, settings={"fast_takeover": True}, program=program) as cluster:
+            assert end_of_connection(cluster["a"], signal.SIGTERM) == b""
+            with pytest.raises(ConnectionResetError):
+                end_of_connection(cluster["a"], signal.SIGKILL)
+
+
+# --- in a network namespace ------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def namespace() -> Iterator[Namespace]:
+    with Namespace() as namespace, namespace.entered():
+        yield namespace
+
+
+def test_behind_nat_the_lease_decides_and_the_status_says_why(tmp_path: Path, namespace: Namespace):
+    namespace.filter("postrouting", "ip saddr 127.0.0.1 snat ip to 127.0.0.9", kind="nat")
+    with running(tmp_path, ttl_s=LEASE_TTL_S, program=IN_NAMESPACE) as scene:
+        wait_for(scene, UNSIGNED)
+
+        scene.settle("ab", scene.cluster["c"].kill())
+
+        assert logged(scene, "process exited") == 0
+
+
+def test_a_notice_that_arrives_after_the_restart_moves_nothing(tmp_path: Path, namespace: Namespace):
+    with running(tmp_path, program=IN_NAMESPACE) as scene:
+        wait_for(scene, "active")
+        scene.settle("abc", 0.0)
+        namespace.filter("input", "tcp option 19 exists tcp flags & fin == fin drop")
+        scene.cluster["c"].kill()
+        scene.settle("abc", scene.cluster.start("c"))
+        wait_for(scene, "active")
+        since_s = scene.diary.stays()[-1].from_s + 1e-6
+
+        namespace.run("nft delete table inet test")
+
+        # Until nothing is left to retransmit: FIN_WAIT1 is state 04.
+        wait_until(lambda: not any(line.split()[3] == "04" for line in tcp_sockets()))
+        assert scene.witness.watch(0.5).opened(since_s) == []
+        assert logged(scene, "process exited") == 0
+
+
+def tcp_sockets() -> list[str]:
+    return Path("/proc/thread-self/net/tcp").read_text().splitlines()[1:]

@@ -1,0 +1,182 @@
+"""`fast_takeover` in simulated clusters. The profile "takeover" adds random faults."""
+
+from __future__ import annotations
+
+import logging
+
+import pytest
+
+from pydrm import Resource
+from pydrm.testing.simulation import SimulatedCluster
+from pydrm.testing.simulation.replicas import SimulatedReplicas
+from tests.simulation.build import CLUSTERS, TTL_S, leader
+
+RESOURCES = 12
+SOON_S = 0.05
+
+
+def holding(*, nodes: int = 3, workers: int = 0, seed: int = 1) -> SimulatedCluster:
+    return filled(SimulatedCluster(seed, nodes=nodes, workers=workers, lease_ttl=TTL_S, fast_takeover=True))
+
+
+def filled(cluster: SimulatedCluster, after_s: float = 2.0) -> SimulatedCluster:
+    CLUSTERS.append(cluster)
+    cluster.run(after_s)
+    for number in range(RESOURCES):
+        cluster.add(Resource(f"r{number}", kind="held"), via=next(iter(cluster.nodes)))
+    cluster.run(1.0)
+    assert held(cluster) == RESOURCES
+    return cluster
+
+
+def held(cluster: SimulatedCluster) -> int:
+    return len(cluster.third_party.held())
+
+
+def follower(cluster: SimulatedCluster) -> str:
+    return next(name for name in cluster.nodes if name != leader(cluster))
+
+
+def states(cluster: SimulatedCluster, seen_by: str) -> dict[str, str | None]:
+    return {row["node"]: row.get("fast_takeover") for row in cluster.nodes[seen_by].manager.status()["nodes"]}
+
+
+def make_leader(cluster: SimulatedCluster, name: str) -> None:
+    while leader(cluster) != name:
+        cluster.nodes[leader(cluster)]._replica._member.raft.transfer_leadership([name])
+        cluster.run(0.5)
+
+
+def restart(cluster: SimulatedCluster, name: str, **settings: object) -> None:
+    cluster.kill(name)
+    cluster.nodes[name].settings = settings
+    cluster.start(name)
+    cluster.run(3.0)
+
+
+@pytest.mark.parametrize("who", [leader, follower, lambda cluster: "w1"], ids=["leader", "follower", "worker"])
+def test_resources_move_as_soon_as_a_process_has_exited(who, caplog: pytest.LogCaptureFixture):
+    caplog.set_level(logging.INFO, "pydrm")
+    cluster = holding(workers=1)
+    name = who(cluster)
+
+    cluster.kill(name)
+    cluster.run(SOON_S)
+
+    assert held(cluster) == RESOURCES
+    cluster.run(1.0)
+    assert caplog.text.count(f"{name}'s process exited") == 1
+    assert caplog.text.count(f"over from {name}, whose process exited") == 3
+    assert "expired" not in caplog.text
+    assert cluster.verify() == []
+
+
+@pytest.mark.parametrize(("nodes", "latency_s"), [(3, 0.0), (3, 0.03), (5, 0.0), (5, 0.004)])
+@pytest.mark.parametrize("seed", range(3))
+def test_a_dead_leader_is_replaced_in_one_election_even_if_the_logs_differ(nodes: int, latency_s: float, seed: int):
+    cluster = holding(nodes=nodes, seed=seed)
+    old = leader(cluster)
+    term = cluster.nodes[old].manager.status()["term"]
+    others = [name for name in cluster.nodes if name != old]
+    for one in others:
+        for other in others:
+            cluster.slow(one, other, latency_s)
+    cluster.cut(old, others[seed % 2])  # this voter gets neither the last entry nor the notice
+    cluster.add(Resource("last", kind="held"), via=old)
+    cluster.run(0.02)
+
+    cluster.kill(old)
+    cluster.run(SOON_S + 12 * latency_s)
+
+    assert held(cluster) == RESOURCES + 1
+    assert {cluster.nodes[name].manager.status()["term"] for name in others} == {term + 1}
+    assert cluster.verify() == []
+
+
+@pytest.mark.parametrize("fault", ["power_cut", "pause", "lost notice"])
+def test_without_a_notice_the_lease_decides(fault: str):
+    cluster = holding()
+    name, seen = follower(cluster), cluster.nodes[leader(cluster)].state
+    if fault == "lost notice":
+        cluster.kernels.delays = list
+
+    getattr(cluster, fault, cluster.kill)(name)
+    cluster.run(TTL_S / 2)
+
+    assert seen.nodes[name].lives
+    cluster.run(TTL_S)
+    assert not seen.nodes[name].lives
+    assert cluster.verify() == []
+
+
+def test_late_and_repeated_notices_leave_the_successor_and_its_leadership_alone():
+    cluster = holding()
+    name = leader(cluster)
+    cluster.kernels.delays = lambda: [20.0, 20.5]
+    restart(cluster, name, fast_takeover="always")
+    make_leader(cluster, name)
+    before = (cluster.nodes[name].manager.status()["term"], cluster.third_party.moves)
+
+    cluster.run(20.0)
+
+    assert (cluster.nodes[name].manager.status()["term"], cluster.third_party.moves) == before
+    assert cluster.verify() == []
+
+
+def test_a_node_that_fails_still_sends_its_notice():
+    cluster = holding()
+    name = follower(cluster)
+
+    cluster.break_disk(name)
+    while cluster.nodes[name].host.alive:
+        cluster.run(0.01)
+    cluster.run(SOON_S)
+
+    assert held(cluster) == RESOURCES
+
+
+def test_the_watches_are_restored_after_a_reset():
+    cluster = holding()
+    for one, other in ("ab", "ac", "bc"):
+        cluster.reset(one, other)
+    cluster.run(2.0)
+
+    cluster.kill(follower(cluster))
+    cluster.run(SOON_S)
+
+    assert held(cluster) == RESOURCES
+
+
+def test_every_node_shows_who_takes_part_and_why_not():
+    cluster = holding(workers=3)
+    restart(cluster, "w1")
+    restart(cluster, "w2", fast_takeover=True)
+    cluster.kernels.behind_nat = {"w3"}
+    restart(cluster, "w3", fast_takeover="always")
+
+    for name in ("a", "w2"):
+        assert states(cluster, name) == dict.fromkeys("abc", "active") | {
+            "w1": "it is off, or the node runs an older release",
+            "w2": "it has the custom kind 'held', and fast_takeover is not \"always\"",
+            "w3": "signed TCP segments do not get through; a NAT, proxy or firewall may be in between",
+        }
+    assert set(states(cluster, "w1").values()) == {None}
+
+
+def test_a_leader_that_does_not_take_part_is_named():
+    cluster = holding()
+    restart(cluster, "a")
+    make_leader(cluster, "a")
+
+    assert states(cluster, "b")["c"] == "it is off on the leader, a"
+
+
+def test_identical_replicas_take_over_at_once():
+    cluster = filled(SimulatedReplicas(1, replicas=4, fast_takeover=True), after_s=15.0)
+
+    cluster.kill(leader(cluster).partition("-")[0])
+    cluster.run(0.1)
+
+    assert held(cluster) == RESOURCES
+    cluster.settle()
+    assert cluster.verify() == []
