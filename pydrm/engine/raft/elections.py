@@ -169,6 +169,7 @@ class Elections:
     def note_leader(self) -> None:
         """Record that a message from the leader arrived."""
         self._pre_votes.note_leader(self._clock.now())
+        self._leaderless_term = None
 
     def leader_exited(self, leader: str) -> None:
         """Grant pre-votes and request them without waiting for the election timeout. Idempotent within a term."""
@@ -177,6 +178,11 @@ class Elections:
             self._pre_votes.note_leader(-math.inf)
             rank = sum(name < self._name for name in self._peers.voters if name != leader)
             self._core.election_due_at = self._clock.now() + rank * _AFTER_EXIT_S
+
+    @property
+    def follows_exit(self) -> bool:
+        """Whether the leader of the previous term is known to have exited."""
+        return self._leaderless_term == self._core.term - 1
 
     # --- starting an election -----------------------------------------------------------------------------------------
 

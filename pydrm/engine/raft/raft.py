@@ -92,6 +92,7 @@ class Raft:
         self._answered: tuple[str, NextIndex] | None = None
         self._answer_again_at = 0.0
         self._order_to_stand: tuple[str, TimeoutNow] | None = None  # the leader's, until this node may stand
+        self._repaired: set[str] = set()  # the peers whose log was repaired early after a leader's exit
         self._impostors: Collection[str] = ()
         voters = sorted(voters)
         timeouts = StaggeredTimeouts(name, voters, random)
@@ -249,6 +250,7 @@ class Raft:
         """Start an election now if *peer*, whose process has certainly exited, was the leader."""
         if peer == self.leader and peer != self._name:
             self._elections.leader_exited(peer)
+            self._repaired.clear()
 
     # --- lagging peers ------------------------------------------------------------------------------------------------
 
@@ -418,6 +420,10 @@ class Raft:
         frame = msgspec.structs.replace(frame, next_index=max(frame.next_index, FIRST_INDEX + 1))
         if not self.is_leader or not frame.success or frame.reset:
             self._core.receive(peer, to_core(frame))
+            # Once per peer, because each message in flight may be rejected too. A takeover is waiting for this quorum.
+            if self.is_leader and self._elections.follows_exit and peer not in self._repaired:
+                self._repaired.add(peer)
+                self._core.send_entries()
             return
         self._acknowledgements.note(peer, frame.next_index - 1)
         countable = min(frame.next_index, self._acknowledgements.countable + 1)

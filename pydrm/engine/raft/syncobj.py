@@ -112,6 +112,10 @@ class Core:
         self._journal.add(REGULAR + entry, self._journal.last_index + 1, self.term)
         self._syncobj._SyncObj__sendAppendEntries()
 
+    def send_entries(self) -> None:
+        """On the leader, send each peer the entries that it lacks, without waiting for the next heartbeat."""
+        self._syncobj._SyncObj__sendAppendEntries()
+
     def forward(self, entry: bytes) -> None:
         """On a follower, send *entry* to the leader now, bypassing the queue. It is dropped if there is no leader."""
         self._syncobj._checkCommandsToApply()

@@ -70,12 +70,15 @@ def live(
     """
     nodes = voter_count(nodes, profile)
     cluster: SimulatedCluster
+    is_fast = "exit_notices" in PROFILES[profile]
     if "rollout" in PROFILES[profile]:
-        cluster = SimulatedReplicas(seed, replicas=nodes + workers, voters=min(nodes | 1, 7), set_up=set_up)
+        cluster = SimulatedReplicas(
+            seed, replicas=nodes + workers, voters=min(nodes | 1, 7), set_up=set_up, fast_takeover=is_fast
+        )
         cluster.is_calm = "crash" not in PROFILES[profile]
         cluster.run(_SLICE_S)
     else:
-        cluster = SimulatedCluster(seed, nodes=nodes, workers=workers, set_up=set_up)
+        cluster = SimulatedCluster(seed, nodes=nodes, workers=workers, set_up=set_up, fast_takeover=is_fast)
     with cluster:
         RandomFaults(cluster, PROFILES[profile], kind=kind).run(seconds)
         cluster.settle()
@@ -301,6 +304,28 @@ class RandomFaults:
 
     def _reset(self) -> None:
         self._cluster.reset(*self._two())
+
+    def _exit_notices(self) -> None:
+        """Make exit notices reliable or unreliable, and sometimes put a node behind NAT."""
+        self._cluster.kernels.is_reliable = self._random.random() < 0.3
+        self._cluster.kernels.behind_nat = {self._any_node()} if self._random.random() < 0.2 else set()
+
+    def _reject(self, name: str = "") -> None:
+        """Reset all of a node's links and isolate it, as a failing proxy does. To its peers that looks like a crash."""
+        name = name or self._any_node()
+        others = [other for other in self._cluster.nodes if other != name]
+        self._cluster.partition(others)
+        for other in others:
+            self._cluster.reset(name, other)
+        self._later(0.1, 3.0, self._cluster.heal)
+
+    def _restart(self) -> None:
+        """Kill a node and start it again at once, maybe before its exit notice has arrived."""
+        name = self._any_node()
+        self._cluster.kill(name)
+        self._later(0.0, 0.3, partial(self._cluster.start, name))
+        if self._random.random() < 0.5:
+            self._later(0.7, 1.5, partial(self._reject, name))
 
     def _block_app(self) -> None:
         # The maximum exceeds the time it takes to lose the lease: the stall timeout plus the lease TTL.

@@ -119,5 +119,18 @@ PROFILES: Mapping[str, Mapping[str, float]] = {
         "freeze": 0.05,
         "split": 0.1,
     },
+    "takeover": {
+        "exit_notices": 1.0,
+        "kill": 0.1,
+        "restart": 0.2,
+        "kill_writing": 0.05,
+        "power_cut": 0.03,
+        "stop": 0.03,
+        "pause": 0.05,
+        "reject": 0.1,
+        "hold_back": 0.1,
+        "reset": 0.1,
+        "disk_broken": 0.02,
+    },
     "calm": {},
 }

@@ -51,8 +51,9 @@ class SimulatedReplicas(SimulatedCluster):
         voters: int = 3,
         lease_ttl: float = 2.0,
         set_up: Callable[[ResourceManager, SimHost], None] | None = None,
+        fast_takeover: bool = False,
     ) -> None:
-        super().__init__(seed, nodes=0, lease_ttl=lease_ttl, set_up=set_up)
+        super().__init__(seed, nodes=0, lease_ttl=lease_ttl, set_up=set_up, fast_takeover=fast_takeover)
         self.replicas = replicas
         self.dns_ttl_s = 0.0
         self.operates = True
