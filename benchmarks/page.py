@@ -3,9 +3,9 @@ Measures how smoothly the admin page shows many resources, in Debian's Chromium:
 
     pip install playwright && python benchmarks/page.py --resources 10000
 
-It prints the processor time of the longest task of the page: while it fills its list, while somebody scrolls, and while
-1,000 resources change at the same time. A task above 50 ms is felt (W3C, Long Tasks API). The node is a real one, alone
-and in memory. Its resources are of a kind that does nothing.
+It prints the CPU time of the page's longest task: while it fills its list, while scrolling, while 1,000 resources
+change as well, and while the list is sorted by a live figure. A task above 50 ms is noticeable (W3C, Long Tasks API).
+The node is a real one, alone and in memory. Its resources receive a few messages and then idle.
 """
 
 from __future__ import annotations
@@ -57,6 +57,10 @@ async def measure(browser: Browser, drm: ResourceManager, url: str, count: int) 
             await asyncio.sleep(1)
             await drm.resume(*changed)
             await asyncio.sleep(1)
+    async with measured(browser, page, "scrolling while sorted by the last message, which fetches all figures"):
+        await page.get_by_role("button", name="Last message").click()
+        await page.evaluate(SCROLL)
+        await asyncio.sleep(5)
 
 
 async def main(count: int, browser: str) -> None:
@@ -65,6 +69,7 @@ async def main(count: int, browser: str) -> None:
     @drm.handler("idle", guarded=True)
     async def idle(hold: Hold) -> None:
         hold.ready()
+        hold.note_message(hold.token % 97)
         await asyncio.Event().wait()
 
     async with drm, AdminServer(drm, "127.0.0.1:0") as server, async_playwright() as driver:

@@ -4,7 +4,7 @@ A kind of your own: lines over plain TCP.
     python examples/lines.py
 
 An async function holds the resource: it connects, calls `hold.ready()`, reads until it is cancelled,
-and closes. If it raises, it is run again after a pause.
+and closes. If it raises, it is run again with exponential backoff.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ async def hold_lines(hold: Hold, received: asyncio.Queue[str]) -> None:
         async for line in reader:
             # A line that arrived after the hold was over belongs to the next holder.
             if hold.valid:
+                hold.note_message()
                 await received.put(line.decode().rstrip())
     finally:
         writer.close()

@@ -50,6 +50,7 @@ async def hold_mqtt(hold: Hold, received: asyncio.Queue[str]) -> None:
             async for message in client.messages:
                 if not hold.valid:
                     return
+                hold.note_message()
                 assert isinstance(message.payload, bytes)
                 text = message.payload.decode(errors="replace")
                 await received.put(f"{message.topic} {text} under token {hold.token}")

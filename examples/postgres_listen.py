@@ -39,6 +39,7 @@ async def hold_listen(hold: Hold, received: asyncio.Queue[str]) -> None:
                 async for notification in connection.notifies():
                     if not hold.valid:
                         return
+                    hold.note_message()
                     await received.put(f"{notification.channel}: {notification.payload}")
         finally:
             # `async with connection` would end a transaction first. Cancelled meanwhile, it leaves the connection open.

@@ -17,6 +17,7 @@ from pydrm.errors import ConfigurationError, InvalidResource
 from pydrm.sources.formats.json_values import RepeatedKey, reject_repeated_keys
 from pydrm.system.incremental_free import free_in_parts
 from pydrm.text.parsing import as_utf8
+from pydrm.text.plural import counted
 
 __all__ = [
     "BODY_BYTES_MAX",
@@ -189,7 +190,7 @@ async def resources_in(request: web.Request) -> list[Resource]:
             found.extend(map(_resource, pieces[start : start + PART_MAX]))
         await free_in_parts(pieces)
     except _UNREADABLE as error:
-        where = f", after {len(found)} resources" if found else ""
+        where = f", after {counted(len(found), 'resource')}" if found else ""
         raise ConfigurationError(f"the body is not valid JSON{where}: {_cause(error)}") from error
     return found
 

@@ -1,4 +1,4 @@
-"""Routes for the history of resources and the explanation of their states."""
+"""Routes for diagnosing resources: their history, their traffic, and the explanation of their states."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ from functools import partial
 from aiohttp import web
 
 from pydrm.admin.answers import MANAGER, answer, answer_of
-from pydrm.errors import ConfigurationError
+from pydrm.admin.bodies import timeout_of
+from pydrm.errors import ClusterRefused, ConfigurationError
 
 __all__ = ["ROUTES", "WAIT_MAX_S"]
 
@@ -17,6 +18,7 @@ ROUTES = web.RouteTableDef()
 WAIT_MAX_S = 30.0
 
 _POLL_INTERVAL_S = 0.1
+_HOLDER_TIMEOUT_S = 1.0
 
 
 @ROUTES.get("/v1/history")
@@ -40,6 +42,18 @@ async def _why(request: web.Request) -> web.Response:
     if "id" not in request.query:
         raise ConfigurationError("is missing", field="id")
     return answer(request.app[MANAGER].why(request.query["id"]))
+
+
+@ROUTES.get("/v1/activity")
+async def _activity(request: web.Request) -> web.Response:
+    manager = request.app[MANAGER]
+    if not hasattr(manager, "activity"):
+        # An app may supply a manager of its own, written for an earlier release.
+        raise ClusterRefused("this node does not report activity", reason="not-found")
+    ids = None if request.query.get("all") == "true" else request.query.getall("id", [])
+    timeout = timeout_of(request) if "timeout" in request.query else _HOLDER_TIMEOUT_S
+    activity = await manager.activity(ids, timeout=timeout)
+    return await answer_of(lambda: activity)
 
 
 def _number(request: web.Request, name: str) -> float | None:

@@ -22,6 +22,7 @@ IS_READ_ONLY: ContextVar[bool] = ContextVar("is_read_only", default=False)
 # A new route is closed to read-only tokens until it is listed here. /v1/resources/compare changes nothing, but it would
 # confirm a guessed secret.
 _PATHS = {
+    "/v1/activity",
     "/v1/applied/configured",
     "/v1/audit",
     "/v1/budgets",

@@ -26,6 +26,7 @@ from pydrm.core.state.records.resource import Resource, changed_fields
 from pydrm.errors import ClusterRefused, ConfigurationError
 from pydrm.system.incremental_free import free_in_parts
 from pydrm.text.confusables import lookalike_warning
+from pydrm.text.plural import counted
 
 __all__ = ["ROUTES"]
 
@@ -199,5 +200,5 @@ def _counted(request: web.Request, verb: str, ids: list[str], done: list[str]) -
         return answer({verb: len(done), "ids": done})
     if missing := sorted(set(ids).difference(done)):
         those = f"there is no resource {missing[0]!r}" + (f" and {len(missing) - 1} more" if missing[1:] else "")
-        raise ClusterRefused(f"{those}; {len(done)} were {verb}", reason="not-found")
+        raise ClusterRefused(f"{those}; {counted(len(done), 'was', 'were')} {verb}", reason="not-found")
     return answer({verb: len(done)})

@@ -43,6 +43,7 @@ from pydrm.core.commands.handles import Failure, HandleReport
 from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Condition, Phase
 from pydrm.core.state.records.resource import Resource
+from pydrm.monitoring.meters import Meter, Timeline
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import get_logger
 
@@ -117,6 +118,7 @@ class Agent:
         self._hooks = hooks or HoldHooks()
         self._staggering = staggering
 
+        self.timeline = Timeline()
         self._incarnation = 0
         self._may_open = False
         self._closed = False
@@ -468,6 +470,7 @@ class Agent:
             owner=handle,
             ledger=self._ledger,
             budget=gate if gate is not None and gate.held_back_as else None,
+            meter=Meter(self.timeline),
         )
         if self._secret_policy.is_limited:
             kind = Guarded(kind, self._secret_policy)

@@ -143,6 +143,7 @@ class SourceSync:
             # Catch up with the Raft log: the caller may just have removed a resource through another node.
             await self._propose(RemoveResources((), self._handle))
         fetched = await self._fetcher.fetch(self._trusted())
+        self._hold.note_message()
         if fetched is not None and fetched.entries is not None:
             self._result = await self._synchronise(fetched, fetched.entries)
         elif not self._result.withheld:

@@ -65,8 +65,8 @@ class PlainView:
         twice = sum(1 for _, connections in picture.holders if len(connections) > 1)
         if not unheld and not twice:
             return
-        line = "  ".join(f"{name} {load}" for name, _, load in picture.nodes) + f"  unheld {unheld}"
-        line += f"  TWICE {twice}" if twice else ""
+        line = "  ".join(f"{name} {load}" for name, _, load in picture.nodes) + f"  disconnected {unheld}"
+        line += f"  HELD TWICE {twice}" if twice else ""
         if line != self._line and picture.elapsed_s - self._shown_s >= LINE_EVERY_S:
             self._line, self._shown_s = line, picture.elapsed_s
             print(f"{picture.elapsed_s:6.2f} s    {line}", flush=True)
@@ -148,7 +148,7 @@ def _cell(name: str, connections: Sequence[tuple[str, int]], colours: dict[str, 
 
     cell = Text(f"{name:<5} ")
     if not connections:
-        cell.append("unheld", style="bold white on red")
+        cell.append("no holder", style="bold white on red")
     elif len(connections) > 1:
         cell.append("TWICE " + ", ".join(node for node, _ in connections), style="bold white on red")
     else:

@@ -46,7 +46,7 @@ def test_a_signal_stops_all_that_it_started(tmp_path: Path, number: signal.Signa
     demo = begin(tmp_path)
     assert demo.stdout is not None
     for line in demo.stdout:
-        if "held once" in line:
+        if "exactly one holder" in line:
             break
     assert len(left_behind(tmp_path)) > 4  # the third party, three nodes and their files
 

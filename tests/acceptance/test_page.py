@@ -1,26 +1,25 @@
-"""
-The admin page of a node, in Debian's Chromium.
-
-    PYDRM_PICTURE=docs/page.png pytest tests/acceptance/test_page.py
-
-takes the picture in the README.
-"""
+"""The admin page of a node, in Debian's Chromium."""
 
 from __future__ import annotations
 
 import importlib
 import os
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from pydrm import Client
 from pydrm.core.state.records.resource import Resource
+from pydrm.testing.node_process import PROGRAM, run_cli
+from pydrm.testing.ports import Ports
 from tests.acceptance.scene import PATIENCE_S, on_stage
 from tests.admin.fake_manager import FakeManager
 from tests.cli.served import served
 from tests.counterparts import needed, program
+from tests.waiting import wait_until
 
 PATIENCE_MS = 1000 * PATIENCE_S
 
@@ -49,7 +48,7 @@ def page(tab: Any) -> Iterator[Any]:
         errors.append(str(error))
 
     tab.on("pageerror", note)
-    tab.set_viewport_size({"width": 1100, "height": 760})
+    tab.set_viewport_size({"width": 1280, "height": 760})
     tab.emulate_media(color_scheme="light")
     yield tab
     # What the next test opens has another port, so it sees nothing of what this one has stored.
@@ -74,15 +73,115 @@ def test_the_resources_of_a_killed_node_are_seen_to_move(tmp_path: Path, page: A
         page.get_by_label("Holder").select_option("c")
         page.get_by_text("10 of 30").wait_for()
 
+        page.get_by_role("row", name="c up").wait_for()
+        page.get_by_text("healthy").wait_for()
         scene.cluster["c"].kill()
 
         page.get_by_text("0 of 30").wait_for()
-        page.get_by_role("row", name="c left ended").wait_for()
+        page.get_by_role("row", name="c down").wait_for()
+        page.get_by_text("c is down; no further voter may fail degraded").wait_for()
         page.get_by_label("Holder").select_option("any")
         page.get_by_text("30 open").wait_for()
+        page.get_by_role("row", name="open b websocket 0 none yet").first.wait_for()
+
+        scene.cluster["b"].kill()
+
+        page.get_by_text("no quorum", exact=True).wait_for()
+        page.get_by_role("row", name="b unreachable").wait_for()
+        page.get_by_role("button", name="\N{EN DASH} open", exact=True).wait_for()
+        page.get_by_role("gridcell", name="open", exact=True).first.wait_for(state="detached")
         scene.verify()
-        if picture := os.environ.get("PYDRM_PICTURE"):
-            page.screenshot(path=picture)
+
+
+def test_a_replica_says_that_it_waits_for_init(tmp_path: Path, page: Any) -> None:
+    with Ports() as ports:
+        bind, admin = (f"127.0.0.1:{ports.reserve()}" for _ in range(2))
+        config = tmp_path / "pydrm.toml"
+        config.write_text(f'[pydrm]\ncluster = "orders"\ndiscover = "{bind}"\nbind = "{bind}"\nadmin = "{admin}"\n')
+        with subprocess.Popen([*PROGRAM, "run", str(config)]) as replica:
+            try:
+                wait_until(lambda: run_cli("status", "--admin", admin).exit_code == 0)
+                page.goto(f"http://{admin}")
+                page.get_by_text("not formed", exact=True).wait_for()
+                page.get_by_role("alert").filter(has_text="pydrm init --replicas").wait_for()
+                assert not page.get_by_role("grid").is_visible()
+
+                Client(admin).replicas.init(1, timeout=PATIENCE_S)
+
+                page.get_by_text("healthy").wait_for()
+            finally:
+                replica.kill()
+
+
+def ids_in(page: Any, *ids: str) -> None:
+    """Wait until the list shows exactly *ids*, in this order."""
+    shown = "[...document.querySelectorAll('.window [data-column=id]')].map((cell) => cell.textContent).join()"
+    wait_until(lambda: page.evaluate(shown) == ",".join(ids))
+
+
+def test_failing_resources_come_first_and_columns_sort(node: tuple[FakeManager, str], page: Any) -> None:
+    manager, url = node
+    manager.kept = {id: Resource(id, kind="websocket") for id in ("ada", "btc", "eth", "xrp")}
+    manager.failed = {"xrp": "revoked"}
+    manager.rates = {"ada": None, "btc": 2.5, "eth": 1200}
+    page.goto(url)
+    ids_in(page, "xrp", "ada", "btc", "eth")
+    page.get_by_role("row", name="btc open a websocket 2.5 1 min ago 2 h 0").wait_for()
+    page.get_by_role("row", name="ada open").filter(has_text="unknown").wait_for()
+    page.get_by_text("1,203 per second").wait_for()
+
+    page.get_by_role("button", name="Msg/s").click()
+    ids_in(page, "eth", "btc", "xrp", "ada")
+    page.get_by_role("button", name="Msg/s").press("Enter")
+    ids_in(page, "xrp", "btc", "eth", "ada")
+
+
+def test_the_url_restores_the_filters_the_order_and_the_resource(node: tuple[FakeManager, str], page: Any) -> None:
+    manager, url = node
+    odd = "acct/#&=%+ <b>"
+    manager.kept = {id: Resource(id, kind="websocket") for id in ("acct-1", odd, "acct-paused", "other")}
+    manager.paused = {"acct-paused": ""}
+    page.goto(url)
+    page.get_by_label("Search").fill("acct")
+    page.get_by_role("combobox", name="State").select_option("open")
+    for _ in range(2):
+        page.get_by_role("button", name="ID", exact=True).click()
+    page.get_by_role("gridcell", name=odd).click()
+
+    page.reload()
+
+    page.get_by_role("heading", name=odd).wait_for()
+    page.get_by_text(str(2**60 + 1)).wait_for()
+    page.go_back()
+    page.get_by_role("dialog").wait_for(state="hidden")
+    ids_in(page, odd, "acct-1")
+    page.goto(f"{url}/#resource=removed")
+    page.get_by_text("No matching resources.").wait_for()
+
+
+def test_a_uuid_is_not_cut_off_at_1280_pixels(node: tuple[FakeManager, str], page: Any) -> None:
+    manager, url = node
+    id = "8d116ece-1738-47d9-bd9c-172411e20b8f"
+    manager.kept = {id: Resource(id, kind="redis_stream")}
+    page.goto(url)
+    for part in (page.get_by_role("gridcell", name=id), page.get_by_role("grid")):
+        assert part.evaluate("(part) => part.scrollWidth <= part.clientWidth")
+
+
+def test_a_failed_resource_is_resumed(node: tuple[FakeManager, str], page: Any) -> None:
+    manager, url = node
+    manager.kept = {"btc": Resource("btc", kind="websocket")}
+    manager.failed = {"btc": "revoked"}
+    page.goto(f"{url}/#resource=btc")
+    details = page.locator("#details")
+    details.get_by_text("Failing since").wait_for()
+
+    details.get_by_role("button", name="Resume").click()
+    page.locator("#confirmation").get_by_role("button", name="Resume").click()
+
+    details.get_by_text("open", exact=True).wait_for()
+    assert manager.failed == {}
+    assert not details.get_by_role("button", name="Resume").is_visible()
 
 
 def test_an_action_is_done_after_a_confirmation_and_by_keyboard_alone(node: tuple[FakeManager, str], page: Any) -> None:
@@ -122,7 +221,7 @@ def test_the_details_tell_why_a_resource_is_as_it_is_and_what_has_happened(
     ("button", "done"),
     [
         ("Reconnect", lambda manager: manager.reconnected == [("btc", "why")]),
-        ("Release by force", lambda manager: [row["reason"] for row in manager.forced] == ["why"]),
+        ("Force release", lambda manager: [row["reason"] for row in manager.forced] == ["why"]),
     ],
 )
 def test_a_holder_is_asked_for_another_connection_or_loses_it(
@@ -147,8 +246,8 @@ def test_a_node_is_drained_and_gets_resources_again(node: tuple[FakeManager, str
         page.get_by_role("button", name=f"{verb} a", exact=True).click()
         page.locator("#confirmation").get_by_role("button", name=verb).click()
         page.locator("#confirmation").wait_for(state="hidden")
-        cordon = {"Drain": "drained", "Uncordon": "alive", "Cordon": "cordoned"}[verb]
-        page.get_by_role("row", name="a alive").filter(has_text=cordon).wait_for()
+        cordon = {"Drain": "drained", "Uncordon": "up", "Cordon": "cordoned"}[verb]
+        page.get_by_role("row", name="a up").filter(has_text=cordon).wait_for()
         assert manager.cordons == ({} if verb == "Uncordon" else {"a": cordon})
     page.get_by_text("to end that: pydrm uncordon a").wait_for()
 
@@ -156,15 +255,16 @@ def test_a_node_is_drained_and_gets_resources_again(node: tuple[FakeManager, str
 def test_a_node_without_a_majority_shows_that_what_it_knows_is_old(node: tuple[FakeManager, str], page: Any) -> None:
     manager, url = node
     manager.has_majority = False
+    manager.kept = {"btc": Resource("btc", kind="websocket")}
     page.goto(url)
-    page.get_by_text("no quorum: showing the last state known to node a").wait_for()
-    page.get_by_role("row", name="a was alive unknown").wait_for()
+    page.get_by_text("showing the last state known to node a").wait_for()
+    page.get_by_role("row", name="btc unknown").wait_for()
 
 
 def test_a_node_that_ends_without_a_majority_is_seen_to_have_ended(page: Any) -> None:
     with served(FakeManager(has_majority=False)) as url:
         page.goto(url)
-        page.get_by_text("no quorum: showing the last state known to node a").wait_for()
+        page.get_by_text("showing the last state known to node a").wait_for()
     page.get_by_text("a has not responded since").wait_for()
 
 
@@ -181,11 +281,11 @@ def test_a_resource_is_found_by_its_detail_and_third_parties_show_who_is_held_ba
     page.goto(url)
     page.get_by_role("row", name="api.example.com").filter(has_text="for 30 s: refused with 429").wait_for()
 
-    page.get_by_label("Find").fill("MAINT")
+    page.get_by_label("Search").fill("MAINT")
 
     page.get_by_text("1 of 3").wait_for()
     assert page.get_by_role("grid").get_by_role("row").filter(has_text="eth").is_visible()
-    page.get_by_label("Find").fill("")
+    page.get_by_label("Search").fill("")
     page.get_by_role("combobox", name="State").select_option("not open")
     page.get_by_text("1 of 3").wait_for()
     assert [one for one in asked if not one.startswith((url, "data:"))] == []
@@ -239,7 +339,7 @@ def test_messages_that_callbacks_did_not_get_are_counted(node: tuple[FakeManager
     """A resource is open although its callback fails."""
     page.goto(node[1])
     page.get_by_text(
-        "Messages at a since it started: 3 failed in a callback, 1 arrived after the lease expired"
+        "Messages since the nodes started: 27 failed in a callback, 1 arrived after a lease expired"
     ).wait_for()
 
 
@@ -248,7 +348,7 @@ def test_a_count_leads_to_its_resources(node: tuple[FakeManager, str], page: Any
     manager.kept = {id: Resource(id, kind="websocket") for id in ("btc", "eth", "xrp")}
     manager.paused = {"eth": "maintenance"}
     page.goto(url)
-    page.get_by_label("Find").fill("btc")
+    page.get_by_label("Search").fill("btc")
     page.get_by_text("1 of 3").wait_for()
 
     page.get_by_role("button", name="paused or quarantined").click()
@@ -342,6 +442,8 @@ def test_a_read_only_token_is_offered_no_actions(tmp_path: Path, page: Any) -> N
         page.keyboard.press("Enter")
         page.get_by_role("row", name="btc").click()
         assert page.get_by_role("dialog").get_by_role("button").all_text_contents() == ["Close"]
+        page.get_by_text("hidden for read-only tokens").wait_for()
+        page.get_by_role("dialog").get_by_text("1 min ago").wait_for()
         page.keyboard.press("Escape")
         assert not page.get_by_role("button", name="Drain a").is_visible()
 

@@ -139,3 +139,13 @@ def test_the_page_has_each_command_once_and_in_the_order_of_the_help() -> None:
         needed = [action.metavar or action.dest.upper() for action in parser._actions if action.required]
         assert set(re.findall(r"--[a-z-]+", row)) <= parser._option_string_actions.keys(), row
         assert all(str(name) in row for name in needed), (row, needed)
+
+
+def test_the_help_lists_each_command_under_a_heading() -> None:
+    sections = [part.splitlines() for part in make_parser(["--help"]).format_help().split("\n\n")]
+    groups = {
+        lines[0]: [line.split()[0] for line in lines[1:] if line[2] != " "] for lines in sections if lines[0][-1] == ":"
+    }
+
+    assert [name for names in groups.values() for name in names] == list(COMMANDS)
+    assert groups["Manage resources:"][0] == "add"

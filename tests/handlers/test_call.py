@@ -26,6 +26,7 @@ from pydrm.handlers.redis.pubsub import RedisPubsubKind
 from pydrm.handlers.redis.stream import RedisStreamKind
 from pydrm.handlers.websocket import session
 from pydrm.handlers.websocket.kind import WebsocketKind
+from pydrm.monitoring.meters import Meter
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
 from pydrm.testing.third_party import ThirdParty
@@ -161,6 +162,7 @@ class _Hold:
         self.valid = valid
         self.calls = 0
         self.running_call = RunningCall()
+        self.meter = Meter()
         self.resource = Resource("r1", kind="held")
         self.token = 7
         self.node = "a"

@@ -45,8 +45,8 @@ def test_the_plain_view_prints_what_is_said_and_what_is_not_well(capsys: pytest.
     assert capsys.readouterr().out.splitlines() == [
         "the title",
         "  0.50 s  something is done",
-        "  2.00 s    a 0  b 1  unheld 1",
-        "  3.00 s    a 1  b 2  unheld 0  TWICE 1",
+        "  2.00 s    a 0  b 1  disconnected 1",
+        "  3.00 s    a 1  b 2  disconnected 0  HELD TWICE 1",
     ]
 
 
@@ -61,5 +61,5 @@ def test_the_live_view_shows_who_holds_what(capsys: pytest.CaptureFixture[str]) 
     view.close()
 
     shown = capsys.readouterr().out
-    for words in ("the title", "unheld", "#2", "node a", "killed", "something is [bold] done"):
+    for words in ("the title", "no holder", "#2", "node a", "killed", "something is [bold] done"):
         assert words in shown

@@ -3,7 +3,7 @@ import { element, part } from "./elements.js";
 
 export const pause = ({ id }) => confirm({
   title: `Pause ${id}?`,
-  text: "Its holder closes it, and no node holds it until it is resumed.",
+  text: "Its holder closes it, and it stays unassigned until it is resumed.",
   verb: "Pause",
   reason: "optional",
   run: (reason) => ask("v1/resources/pause", { body: { ids: [id], reason } }),
@@ -25,10 +25,10 @@ export const reconnect = ({ id, holder }) => confirm({
 });
 
 export const release = ({ id, holder }) => confirm({
-  title: `Take ${id} from ${holder} by force?`,
-  text: `Another node opens it immediately. If ${holder} still has it open, the third party sees both. ` +
+  title: `Force-release ${id} from ${holder}?`,
+  text: `Another node opens it immediately. If ${holder} still has it open, the third party sees two connections. ` +
     `Use this only if the holder does not close it.`,
-  verb: "Release by force",
+  verb: "Force release",
   reason: "required",
   run: (reason) => ask("v1/resources/release", { body: { id, reason } }),
 });

@@ -1,37 +1,56 @@
 import { pause, reconnect, release, resume } from "./actions.js";
 import { ask } from "./ask.js";
-import { chip, element, part, timeOf } from "./elements.js";
+import { chip, element, part, setText } from "./elements.js";
+import { count, duration, lastMessage, NONE, rate, timeOf } from "./format.js";
+import { toUrl } from "./url.js";
 
 const HISTORY_MAX = 30;
 const PARKED = ["paused", "quarantined"];
+const FAILING = ["retrying", "failed", "stuck", "quarantined"];
 const NOTHING = { why: null, history: [] };
 
-/** The resource whose details are open, and its explanation and history from the node. */
+/** The resource whose details are open, and what the node has reported about it. */
 let shown = null;
 let loaded = NOTHING;
+let figures = {};
+let checkpoint = NONE;
 
+/** Open the dialog for a row of /v1/resources, or update it if the row has changed. */
 export function showDetails(row) {
+  if (JSON.stringify(row) === JSON.stringify(shown)) return;
   const dialog = part("details");
-  dialog.onclose = () => (shown = null);
-  // A click outside the dialog closes it.
-  dialog.onclick = (event) => event.target === dialog && dialog.close();
+  if (shown?.id !== row.id) [loaded, figures, checkpoint] = [NOTHING, {}, NONE];
   shown = row;
-  loaded = NOTHING;
   fill();
-  dialog.showModal();
+  if (!dialog.open) {
+    dialog.oncancel = closeDetails;
+    // A click outside the dialog closes it.
+    dialog.onclick = (event) => event.target === dialog && isOutside(event) && closeDetails();
+    dialog.showModal();
+    // Otherwise the first action has the focus, and Enter would start it.
+    part("details-title").focus();
+  }
   load();
 }
 
-/** Show a change of a resource, if its details are open. */
-export function noteChange(row) {
-  if (shown?.id !== row.id) return;
-  shown = row;
-  fill();
-  load();
+export function closeDetails() {
+  if (!shown) return;
+  shown = null;
+  part("details").close();
+  toUrl({ resource: "" });
 }
 
-export function noteRemoval(id) {
-  if (shown?.id === id) part("details").close();
+/** Show a row of /v1/activity in the open dialog. Nothing else is redrawn, so that text stays selected. */
+export function showFigures(row) {
+  if (!shown) return;
+  figures = row;
+  fillFigures();
+  loadCheckpoint();
+}
+
+function isOutside({ clientX: x, clientY: y }) {
+  const { left, right, top, bottom } = part("details").getBoundingClientRect();
+  return x < left || x > right || y < top || y > bottom;
 }
 
 /** Fetch the resource's history and the explanation of its state. */
@@ -50,41 +69,77 @@ async function load() {
   }
 }
 
+async function loadCheckpoint() {
+  const { id } = shown;
+  let text = "hidden for read-only tokens";
+  if (!document.body.classList.contains("read-only")) {
+    try {
+      const body = await (await ask(`v1/resources/checkpoint?id=${encodeURIComponent(id)}`)).text();
+      // Not parsed, because JavaScript would round a 64-bit position.
+      const [, field, json] = body.match(/,"(value|base64)":(.*)\}$/s);
+      text = json === "null" ? "none" : field === "base64" ? `${json} (base64)` : json;
+    } catch {
+      text = "unknown";
+    }
+  }
+  if (shown?.id !== id) return;
+  checkpoint = text;
+  setText(part("checkpoint"), checkpoint);
+}
+
 function fill() {
   const focused = document.activeElement?.dataset.action;
   const { why, history } = loaded;
   const facts = {
-    State: chip(shown.state),
-    Holder: shown.holder ?? "no node",
-    Token: shown.token ?? "none",
-    Kind: shown.kind,
-    "Why not open": why?.because,
+    Cause: why?.because,
     Detail: why?.because?.includes(shown.detail) ? "" : shown.detail,
-    Remedy: why?.remedy,
+    "Failing since": why?.since && FAILING.includes(shown.state) ? timeOf(why.since) : "",
     "Next attempt": shown.next_try ? timeOf(shown.next_try) : "",
-    "Owned by": shown.source,
-    "Why here": why?.here,
+    Remedy: why?.remedy,
+    Holder: shown.holder ?? "none",
+    Placement: why?.here,
+    Kind: shown.kind,
+    Source: shown.source,
+    "Fencing token": shown.token,
+    Checkpoint: element("code", { id: "checkpoint" }, checkpoint),
   };
   const given = Object.entries(facts).filter(([, value]) => value);
   part("details").replaceChildren(
-    element("h2", { id: "details-title", dir: "auto" }, shown.id),
+    element("div", { class: "title" },
+      element("h2", { id: "details-title", dir: "auto", tabindex: -1, "data-action": "Title" }, shown.id), chip(shown.state)),
+    element("ul", { id: "figures" }),
     element("dl", {}, ...given.flatMap(([name, value]) => [element("dt", {}, name), element("dd", { dir: "auto" }, value)])),
     element("div", { class: "buttons" }, ...actions(shown)),
     element("h3", {}, "History"),
     element("ol", { class: "history" }, ...history.map(({ at, text }) =>
-      element("li", {}, element("time", {}, at ? timeOf(at) : "–"), text))),
+      element("li", {}, element("time", {}, at ? timeOf(at) : NONE), element("span", {}, text)))),
   );
+  fillFigures();
   part("details").querySelector(`[data-action="${focused}"]`)?.focus();
+}
+
+function fillFigures() {
+  const age = figures.last_message_age;
+  const tiles = [
+    [rate(figures.rate), "messages per second"],
+    [shown.holder && figures.id ? lastMessage(figures) : NONE, age == null ? "last message" : `last message, ${timeOf(figures.at - age)}`],
+    [duration(figures.connection_age), "connected"],
+    [count(figures.messages), "messages on this holder"],
+    [count(figures.callback_errors), "callback errors", figures.callback_errors],
+    ...(figures.backlog == null ? [] : [[count(figures.backlog), "deliveries in the backlog"]]),
+  ];
+  part("figures").replaceChildren(...tiles.map(([value, words, isBad]) =>
+    element("li", {}, element("strong", { class: isBad ? "error" : null }, value), ` ${words}`)));
 }
 
 function actions(row) {
   const button = (name, run, attributes = {}) =>
     element("button", { "data-action": name, onclick: () => run(row), ...attributes }, name);
   return [
-    PARKED.includes(row.state) ? button("Resume", resume) : button("Pause", pause),
     ...(row.state === "failed" ? [button("Resume", resume)] : []),
+    PARKED.includes(row.state) ? button("Resume", resume) : button("Pause", pause),
     button("Reconnect", reconnect, { disabled: row.state !== "open" }),
-    button("Release by force", release, { disabled: !row.holder, class: "danger" }),
-    element("button", { "data-action": "Close", onclick: () => part("details").close() }, "Close"),
+    button("Force release", release, { disabled: !row.holder, class: "danger" }),
+    button("Close", closeDetails),
   ];
 }

@@ -20,14 +20,3 @@ export const chip = (state) => element("span", { class: "chip", "data-is": state
 export function setText(target, text) {
   if (target.textContent !== text) target.textContent = text;
 }
-
-/** Return a time of day, such as 12:03:04. */
-export const timeOfDay = (date) => date.toLocaleTimeString(undefined, { hour12: false });
-
-/** Return the time of day, preceded by the date unless it is today. */
-export function timeOf(seconds) {
-  const date = new Date(seconds * 1000);
-  // The Swedish locale formats dates like `pydrm history`: 2026-12-23.
-  return date.toDateString() === new Date().toDateString()
-    ? timeOfDay(date) : `${date.toLocaleDateString("sv")} ${timeOfDay(date)}`;
-}

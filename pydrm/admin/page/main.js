@@ -1,65 +1,114 @@
+import { pollActivity } from "./activity.js";
 import { changeToken } from "./ask.js";
-import { element, part, setText, timeOfDay } from "./elements.js";
+import { showTraffic } from "./chart.js";
+import { element, part, setText } from "./elements.js";
+import { count, timeOfDay } from "./format.js";
 import { watch } from "./live.js";
 import { Resources } from "./resources.js";
 import { showBudgets, showFailed, showNodes } from "./tables.js";
 
-const shownResources = new Resources();
-let node = "this node";
-let isConnected = true;
+const resources = new Resources({ onWanted: () => poller.soon() });
+let status = null;
+let activity = null;
+// When the stream from the node ended, or null while it is connected.
+let lostAt = null;
+
+const poller = pollActivity({
+  wanted: () => resources.wanted(),
+  onUpdate(update) {
+    activity = update;
+    resources.setActivity(update?.resources ?? []);
+    show();
+  },
+});
 
 part("change-token").addEventListener("click", changeToken);
 
 watch({
   onUpdate(update) {
-    isConnected = true;
+    lostAt = null;
+    status = update.status;
     part("access").hidden = !update.read_only;
     document.body.classList.toggle("read-only", Boolean(update.read_only));
-    showStatus(update.status);
     if (update.budgets) showBudgets(update.budgets);
     if (update.failed) showFailed(update.failed);
-    shownResources.change(update);
+    show();
+    resources.change(update);
   },
   onLoss() {
-    if (!isConnected) return;
-    isConnected = false;
-    const connection = part("connection");
-    connection.dataset.is = "lost";
-    setText(connection, `${node} has not responded since ${timeOfDay(new Date())}`);
+    lostAt ??= new Date();
+    show();
   },
 });
 
-function showStatus(status) {
-  node = status.node;
-  document.title = `${status.cluster} · pydrm`;
+function show() {
+  const [health, detail] = healthOf();
+  part("health").dataset.is = health;
+  setText(part("health"), health);
+  setText(part("health-detail"), detail);
+  if (!status) return;
+  const isCurrent = status.has_majority && !lostAt;
+  document.title = `${health === "healthy" ? "" : `${health} · `}${status.cluster} · pydrm`;
   setText(part("cluster"), status.cluster);
-  setText(part("seen"), `seen by ${status.node}, ${status.leader && status.has_majority ? `led by ${status.leader}` : "without a leader"}`);
-  const connection = part("connection");
-  connection.dataset.is = status.has_majority ? "live" : "lost";
-  const fragile = status.voters.length > 1 && status.tolerated_voter_failures === 0 ? ", but no other voter may fail" : "";
-  setText(connection, status.has_majority ? `live${fragile}` : `no quorum: showing the last state known to node ${node}`);
-  const problem = part("problem");
-  problem.hidden = !status.problem;
-  setText(problem, status.problem);
-  showNodes(status.nodes, status.has_majority);
-  showCounts(status);
-  showMessages(status);
+  setText(part("seen"), `viewed from node ${status.node}`);
+  document.body.dataset.health = health;
+  showProblem();
+  resources.setCurrent(isCurrent);
+  showCounts(isCurrent);
+  showNodes(status, activity?.nodes ?? {}, { isCurrent, isConnected: !lostAt });
+  showTraffic(isCurrent ? activity : null);
+  showMessages();
+  showStore();
+}
+
+/** Return the cluster's health and a short explanation. */
+function healthOf() {
+  if (lostAt) return ["disconnected", `${status ? `node ${status.node}` : "the node"} has not responded since ${timeOfDay(lostAt)}`];
+  if (!status) return ["connecting", ""];
+  if (!status.has_majority) {
+    return status.protocol.in_force
+      ? ["no quorum", `showing the last state known to node ${status.node}`]
+      : ["not formed", "this node has not joined a cluster yet"];
+  }
+  const missing = Object.entries(status.unavailable_voters ?? {}).map(([name, state]) => `${name} is ${state}`);
+  const spare = status.tolerated_voter_failures;
+  const margin = status.voters.length === 1 ? "single voter"
+    : spare ? `tolerates ${spare} ${missing.length ? "more " : ""}voter failure${spare === 1 ? "" : "s"}`
+    : status.health === "degraded" ? "no further voter may fail" : "";
+  return [status.health ?? "healthy", [missing.join(", "), margin].filter(Boolean).join("; ")];
+}
+
+let shownProblem = "";
+
+function showProblem() {
+  if (status.problem === shownProblem) return;
+  shownProblem = status.problem;
+  part("problem").hidden = !shownProblem;
+  // Commands and settings are in backticks.
+  part("problem").replaceChildren(...shownProblem.split(/`([^`]+)`/).map((text, index) => (index % 2 ? element("code", {}, text) : text)));
 }
 
 const LOST = {
   callback_failures: "failed in a callback",
-  dropped_messages: "arrived after the lease expired",
-  overflowed_messages: "were dropped for newer ones",
-  undecodable_messages: "were not JSON",
-  cut_off_entries: "were removed by Redis before they were read",
+  dropped_messages: "arrived after a lease expired",
+  overflowed_messages: "dropped from a full queue",
+  undecodable_messages: "not valid JSON",
+  cut_off_entries: "trimmed by Redis before delivery",
 };
 
-/** Show how many messages the app of this node has lost. Each node counts its own. */
-function showMessages({ node, messages }) {
-  const lost = Object.entries(LOST).filter(([name]) => messages[name])
-    .map(([name, words]) => `${messages[name].toLocaleString("en")} ${words}`);
+/** Show how many messages did not reach the app. */
+function showMessages() {
+  const [messages, since] = activity ? [activity.messages, "the nodes"] : [status.messages, `node ${status.node}`];
+  const lost = Object.entries(LOST).filter(([name]) => messages[name]).map(([name, words]) => `${count(messages[name])} ${words}`);
   part("messages").hidden = !lost.length;
-  setText(part("messages"), `Messages at ${node} since it started: ${lost.join(", ")}. See its logs for details.`);
+  setText(part("messages"), `Messages since ${since} started: ${lost.join(", ")}.`);
+}
+
+function showStore() {
+  const store = status.event_store;
+  const dropped = store?.dropped ? `, dropped deliveries: ${count(store.dropped)}` : "";
+  setText(part("store"), store?.events || dropped ? `event store ${Math.round(store.fill * 100)}% full${dropped}` : "");
+  part("store").classList.toggle("warning", store?.fill >= 0.8);
 }
 
 // The label of each count, and the "State" filter value that selects its resources.
@@ -68,24 +117,23 @@ const COUNTS = {
   open: ["open", "open"],
   opening: ["opening", "opening"],
   failing: ["failing", "failing"],
-  unheld: ["without a holder", "waiting"],
+  unheld: ["unassigned", "waiting"],
   moving: ["moving", "moving"],
   parked: ["paused or quarantined", "paused or quarantined"],
 };
 
-function showCounts({ lease, resources }) {
+function showCounts(isCurrent) {
+  const { total, held, open, failing } = status.resources;
   // A node without a lease reports nothing as open.
-  const opening = lease.valid ? resources.held - resources.open - resources.failing : 0;
-  const counts = { ...resources, opening };
+  const counts = isCurrent ? { ...status.resources, opening: status.lease.valid ? held - open - failing : 0 } : { total };
   const list = part("counts");
   if (!list.children.length) {
     list.append(...Object.entries(COUNTS).map(([name, [words, state]]) =>
       element("li", { "data-is": name },
-        element("button", { onclick: () => shownResources.choose(state) }, element("strong"), ` ${words}`))));
+        element("button", { onclick: () => resources.choose(state) }, element("strong"), ` ${words}`))));
   }
   for (const item of list.children) {
-    const count = counts[item.dataset.is];
-    item.classList.toggle("none", !count);
-    setText(item.querySelector("strong"), count.toLocaleString("en"));
+    item.classList.toggle("none", !counts[item.dataset.is]);
+    setText(item.querySelector("strong"), count(counts[item.dataset.is]));
   }
 }

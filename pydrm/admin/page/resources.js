@@ -1,8 +1,10 @@
-import { noteChange, noteRemoval, showDetails } from "./details.js";
+import { COLUMNS, sorted } from "./columns.js";
+import { closeDetails, showDetails, showFigures } from "./details.js";
 import { chip, element, part, setText } from "./elements.js";
+import { count, NONE } from "./format.js";
+import { fromUrl, toUrl } from "./url.js";
 
-const COLUMNS = ["ID", "State", "Holder", "Token", "Kind", "Detail"];
-const ROW_PX = 34;
+const ROW_PX = 42;
 // Rows above and below those in view, so that quick scrolling shows no gap.
 const SPARE = 8;
 
@@ -17,54 +19,67 @@ const GROUPS = {
   "paused or quarantined": (state) => ["paused", "quarantined"].includes(state),
 };
 
-const KEYS = "Click a resource for its details and actions, or choose it with the arrow keys and Enter.";
+const SELECTS = ["state", "holder", "kind"];
+const DEFAULT_SORT = "state";
+
+const KEYS = "Click a resource for details and actions, or select it with the arrow keys and press Enter.";
 const NOTHING = "No resources yet. Add them with drm.add in your app, or with: pydrm add FILE";
 
-/** The filtered resources, as a virtual list that renders only the visible rows. */
+/** The filtered and sorted resources, as a virtual list that renders only the visible rows. */
 export class Resources {
   #rows = new Map();
+  #figures = new Map();
   #ids = [];
   #found = [];
   #active = -1;
   #drawn = [];
   #willDraw = false;
+  #isCurrent = true;
+  #isLoaded = false;
+  #sort = DEFAULT_SORT;
+  #isDescending = false;
+  #inView = [];
+  #wantedBefore = "";
 
-  constructor() {
+  /** `onWanted` is called when the result of `wanted` has changed. */
+  constructor({ onWanted }) {
+    this.onWanted = onWanted;
     this.grid = part("resources");
     this.space = element("div", { class: "space", role: "presentation" });
     this.window = element("div", { class: "window", role: "rowgroup" });
     this.space.append(this.window);
-    const heads = COLUMNS.map((name) => element("span", { role: "columnheader" }, name));
+    this.heads = Object.entries(COLUMNS).map(([name, { title }]) =>
+      element("span", { role: "columnheader", "data-column": name },
+        element("button", { onclick: () => this.#sortBy(name) }, title)));
     this.grid.append(
-      element("div", { role: "rowgroup", class: "heads" }, element("div", { role: "row", "aria-rowindex": 1 }, ...heads)),
+      element("div", { role: "rowgroup", class: "heads" }, element("div", { role: "row", "aria-rowindex": 1 }, ...this.heads)),
       this.space,
     );
     this.grid.addEventListener("scroll", () => this.#drawSoon(), { passive: true });
     this.grid.addEventListener("keydown", (event) => this.#onKey(event));
     this.grid.addEventListener("click", (event) => this.#onClick(event));
     new ResizeObserver(() => this.#drawSoon()).observe(this.grid);
-    part("filters").addEventListener("input", () => this.#find());
+    part("filters").addEventListener("input", () => this.#onFilter());
     part("filters").addEventListener("submit", (event) => event.preventDefault());
     part("state").append(...[ANY, ...Object.keys(GROUPS)].map((name) => element("option", {}, name)));
     part("holder").append(element("option", {}, ANY), element("option", {}, NO_NODE));
     part("kind").append(element("option", {}, ANY));
+    addEventListener("hashchange", () => this.#readUrl());
+    this.#readUrl();
   }
 
   /** Apply a state update. If `isAll` is set, `resources` is complete. */
   change({ resources, gone, isAll }) {
+    this.#isLoaded = true;
     if (isAll) {
       const all = new Set(resources.map((row) => row.id));
       gone = this.#ids.filter((id) => !all.has(id));
     }
-    for (const id of gone) {
-      this.#rows.delete(id);
-      noteRemoval(id);
-    }
+    for (const id of gone) this.#rows.delete(id);
     let isNew = gone.length > 0;
     for (const row of resources) {
       isNew ||= !this.#rows.has(row.id);
       this.#rows.set(row.id, row);
-      noteChange(row);
     }
     if (isNew) this.#ids = [...this.#rows.keys()].sort();
     if (!isNew && !resources.length && !isAll) return;
@@ -74,13 +89,71 @@ export class Resources {
     this.#find();
   }
 
+  /** Set whether the node's state is up to date. If it isn't, no resource is shown as open. */
+  setCurrent(isCurrent) {
+    if (isCurrent === this.#isCurrent) return;
+    this.#isCurrent = isCurrent;
+    this.#find();
+  }
+
+  /** Return the ids whose figures are needed, or null if sorting needs all of them. */
+  wanted() {
+    return COLUMNS[this.#sort].isFigure ? null : [fromUrl("resource"), ...this.#inView].filter(Boolean);
+  }
+
+  /** Replace the figures with these rows of /v1/activity. */
+  setActivity(rows) {
+    this.#figures = new Map(rows.map((row) => [row.id, row]));
+    showFigures({ ...this.#figuresOf(fromUrl("resource")), at: Date.now() / 1000 });
+    if (COLUMNS[this.#sort].isFigure) this.#find();
+    else this.#drawSoon();
+  }
+
   /** Reset all filters, then filter by this state. */
   choose(state) {
     part("filters").reset();
     this.#offer("state", [state]);
     part("state").value = state;
-    this.#find();
+    this.#onFilter();
     part("filters").scrollIntoView({ block: "nearest" });
+  }
+
+  #rowOf(id) {
+    const row = this.#rows.get(id);
+    return this.#isCurrent || row?.state !== "open" ? row : { ...row, state: "unknown" };
+  }
+
+  #figuresOf(id) {
+    return (this.#isCurrent && this.#figures.get(id)) || {};
+  }
+
+  #readUrl() {
+    part("text").value = fromUrl("q");
+    for (const name of SELECTS) {
+      const value = fromUrl(name) || ANY;
+      this.#offer(name, [value]);
+      part(name).value = value;
+    }
+    const sort = fromUrl("sort").replace(/^-/, "");
+    this.#sort = Object.hasOwn(COLUMNS, sort) ? sort : DEFAULT_SORT;
+    this.#isDescending = fromUrl("sort") === `-${this.#sort}`;
+    this.#find();
+  }
+
+  #onFilter() {
+    const chosen = SELECTS.map((name) => [name, part(name).value === ANY ? "" : part(name).value]);
+    toUrl({ q: part("text").value, ...Object.fromEntries(chosen) });
+    this.grid.scrollTop = 0;
+    this.#find();
+  }
+
+  #sortBy(name) {
+    this.#isDescending = name === this.#sort ? !this.#isDescending : Boolean(COLUMNS[name].isFigure);
+    this.#sort = name;
+    const sort = `${this.#isDescending ? "-" : ""}${name}`;
+    toUrl({ sort: sort === DEFAULT_SORT ? "" : sort });
+    this.grid.scrollTop = 0;
+    this.#find();
   }
 
   /** Add new values to the options of a filter. */
@@ -93,21 +166,42 @@ export class Resources {
   #find() {
     const active = this.#found[this.#active];
     const text = part("text").value.trim().toLowerCase();
-    const [state, holder, kind] = ["state", "holder", "kind"].map((name) => part(name).value);
-    this.#found = this.#ids.filter((id) => {
-      const row = this.#rows.get(id);
-      return (state === ANY || (GROUPS[state]?.(row.state) ?? row.state === state))
+    const [state, holder, kind] = SELECTS.map((name) => part(name).value);
+    const hasState = Object.hasOwn(GROUPS, state) ? GROUPS[state] : (other) => state === ANY || other === state;
+    const found = this.#ids.filter((id) => {
+      const row = this.#rowOf(id);
+      return hasState(row.state)
         && (holder === ANY || (row.holder ?? NO_NODE) === holder)
         && (kind === ANY || row.kind === kind)
         && (!text || id.toLowerCase().includes(text) || row.detail.toLowerCase().includes(text));
     });
+    const { key } = COLUMNS[this.#sort];
+    this.#found = sorted(found, (id) => key(this.#rowOf(id), this.#figuresOf(id)), this.#isDescending);
     this.#active = active === undefined ? -1 : this.#found.indexOf(active);
-    const [found, all] = [this.#found.length, this.#rows.size].map((count) => count.toLocaleString("en"));
-    setText(part("found"), found === all ? `${all}` : `${found} of ${all}`);
-    setText(part("keys"), this.#found.length ? KEYS : this.#rows.size ? "No matching resources." : NOTHING);
-    this.grid.setAttribute("aria-rowcount", this.#found.length + 1);
-    this.space.style.height = `${this.#found.length * ROW_PX}px`;
+    for (const head of this.heads) {
+      const order = this.#isDescending ? "descending" : "ascending";
+      head.setAttribute("aria-sort", head.dataset.column === this.#sort ? order : "none");
+    }
+    const all = count(this.#rows.size);
+    setText(part("found"), found.length === this.#rows.size ? all : `${count(found.length)} of ${all}`);
+    const isEmpty = this.#isLoaded && this.#isCurrent;
+    setText(part("keys"), found.length ? KEYS : this.#rows.size ? "No matching resources." : isEmpty ? NOTHING : "");
+    this.grid.setAttribute("aria-rowcount", found.length + 1);
+    this.space.style.height = `${found.length * ROW_PX}px`;
+    this.#showDetails();
     this.#drawSoon();
+  }
+
+  /** Show the resource that the URL names, or close the dialog if there is none. */
+  #showDetails() {
+    const id = fromUrl("resource");
+    if (this.#rows.has(id)) return showDetails(this.#rowOf(id));
+    closeDetails();
+    if (fromUrl("resource") && this.#isLoaded && this.#isCurrent) {
+      // The link is out of date. A search for its id shows that.
+      toUrl({ resource: "", q: id });
+      this.#readUrl();
+    }
   }
 
   #drawSoon() {
@@ -129,15 +223,21 @@ export class Resources {
         this.#drawn[number] = newRow();
         this.window.append(this.#drawn[number]);
       }
-      fillRow(this.#drawn[number], first + number, this.#rows.get(id), first + number === this.#active);
+      fillRow(this.#drawn[number], first + number, this.#rowOf(id), this.#figuresOf(id), first + number === this.#active);
     });
     this.window.style.transform = `translateY(${first * ROW_PX}px)`;
     const drawsActive = this.#active >= first && this.#active < first + ids.length;
     if (drawsActive) this.grid.setAttribute("aria-activedescendant", `row-${this.#active}`);
     else this.grid.removeAttribute("aria-activedescendant");
+    this.#inView = ids;
+    const wanted = JSON.stringify(this.wanted());
+    if (wanted !== this.#wantedBefore) this.onWanted();
+    this.#wantedBefore = wanted;
   }
 
   #onKey(event) {
+    // The column headers are buttons with their own keys.
+    if (event.target !== this.grid) return;
     const page = Math.max(1, Math.floor(this.grid.clientHeight / ROW_PX) - 2);
     const last = this.#found.length - 1;
     const to = {
@@ -169,7 +269,10 @@ export class Resources {
   }
 
   #open() {
-    showDetails(this.#rows.get(this.#found[this.#active]));
+    const id = this.#found[this.#active];
+    toUrl({ resource: id }, { push: true });
+    this.#showDetails();
+    showFigures({ ...this.#figuresOf(id), at: Date.now() / 1000 });
   }
 
   #scrollToActive() {
@@ -182,16 +285,24 @@ export class Resources {
 }
 
 function newRow() {
-  return element("div", { role: "row" }, ...COLUMNS.map(() => element("span", { role: "gridcell", dir: "auto" })));
+  const cells = [...Object.keys(COLUMNS), "detail"].map((name) =>
+    element("span", { role: "gridcell", dir: "auto", "data-column": name }));
+  return element("div", { role: "row" }, ...cells);
 }
 
-function fillRow(target, number, row, isActive) {
+function fillRow(target, number, row, figures, isActive) {
   target.id = `row-${number}`;
   target.dataset.number = number;
   target.setAttribute("aria-rowindex", number + 2);
   target.setAttribute("aria-selected", isActive);
-  const [id, state, ...others] = target.children;
-  setText(id, row.id);
-  if (state.textContent !== row.state) state.replaceChildren(chip(row.state));
-  [row.holder ?? "–", row.token ?? "–", row.kind, row.detail].forEach((text, column) => setText(others[column], `${text}`));
+  for (const cell of target.children) {
+    const name = cell.dataset.column;
+    const column = COLUMNS[name];
+    const text = column ? (column.text ?? column.key)(row, figures) ?? NONE : row.detail;
+    if (cell.textContent === text) continue;
+    cell.replaceChildren(name === "state" ? chip(text) : text);
+    cell.classList.toggle("none", [NONE, "0", "unknown", "none yet"].includes(text) && name !== "id");
+    // These may be cut off.
+    if (!column?.text) cell.title = text;
+  }
 }

@@ -1,24 +1,28 @@
 import { cordon, drain, replay, resumeThirdParty, uncordon } from "./actions.js";
 import { chip, element, part } from "./elements.js";
+import { count, rate } from "./format.js";
 
-const LEASES = { alive: "valid", draining: "valid", left: "ended" };
+const STATES = { alive: "up", draining: "stopping", left: "down", absent: "never joined" };
 
-/** Show the nodes. Without quorum, this is their last known state. */
-export function showNodes(nodes, isNow) {
-  const most = Math.max(1, ...nodes.map((node) => node.held));
-  fill("nodes", ["Node", "State", "Lease", "Role", "Resources", "Actions"], nodes.map((node) => [
-    element("strong", {}, node.node),
-    element("span", { class: "buttons" },
-      isNow ? chip(node.state) : element("span", { class: "chip" }, `was ${node.state}`),
-      node.cordon ? chip(node.cordon) : null),
-    isNow ? LEASES[node.state] ?? "none" : "unknown",
-    node.votes ? "voter" : "worker",
+/** Show the nodes of a status, with their message rates. Unless `isCurrent`, this is their last known state. */
+export function showNodes(status, rates, { isCurrent, isConnected }) {
+  const most = Math.max(1, ...status.nodes.map((node) => node.held));
+  const stateOf = ({ node, state }) => {
+    // A lease outlives a crashed node, and never expires without quorum.
+    if (state === "alive" && status.unavailable_voters?.[node] === "unreachable") return "unreachable";
+    return isCurrent || state !== "alive" || (isConnected && node === status.node) ? STATES[state] ?? state : "unknown";
+  };
+  const roleOf = ({ node, votes }) => (isCurrent && node === status.leader ? "leader" : votes ? "voter" : "non-voting");
+  fill("nodes", ["Node", "State", "Role", "Resources", "Msg/s", "Actions"], status.nodes.map((node) => [
+    element("span", {}, element("strong", {}, node.node), element("small", {}, node.detail)),
+    element("span", { class: "buttons" }, chip(stateOf(node)), node.cordon ? chip(node.cordon) : null),
+    roleOf(node),
     element("span", { class: "load" },
-      element("meter", { min: 0, max: most, value: node.held, "aria-label": `Load of ${node.node}` }),
-      node.held.toLocaleString("en"), element("small", {}, node.detail)),
+      element("meter", { min: 0, max: most, value: node.held, "aria-label": `Load of ${node.node}` }), count(node.held)),
+    rate(isCurrent ? rates[node.node] : null),
     element("span", { class: "buttons" }, ...(node.cordon ? [["Uncordon", uncordon]] : [["Cordon", cordon], ["Drain", drain]])
       .map(([verb, action]) => element("button", { "aria-label": `${verb} ${node.node}`, onclick: () => action(node) }, verb))),
-  ]));
+  ]), "No node has joined yet.");
 }
 
 const LIMITS = {
@@ -30,7 +34,7 @@ const LIMITS = {
 };
 
 export function showBudgets(budgets) {
-  const heads = ["Third party", "Limits", "Connected", "Held back", "Actions"];
+  const heads = ["Group", "Limits", "Connected", "Cooldown", "Actions"];
   fill("budgets", heads, budgets.map((budget) => [
     element("strong", {}, budget.group),
     Object.entries(LIMITS).filter(([name]) => budget[name] !== null)
@@ -38,11 +42,11 @@ export function showBudgets(budgets) {
     `${budget.connected} of ${budget.resources}`,
     budget.held_back
       ? element("span", { class: "warning" }, `for ${Math.ceil(budget.held_back.seconds)} s: ${budget.held_back.reason}`)
-      : "no",
+      : "none",
     budget.held_back
       ? element("button", { "aria-label": `Resume ${budget.group}`, onclick: () => resumeThirdParty(budget) }, "Resume")
       : "",
-  ]), "No third party is limited or held back.");
+  ]), "No group has a limit or is in a cooldown.");
 }
 
 const FAILED_MAX = 100;
@@ -59,12 +63,14 @@ export function showFailed(failed) {
     element("button", { "aria-label": `Replay ${delivery.event_id}`, onclick: () => replay(delivery) }, "Replay"),
   ]), "No failed deliveries.");
   if (failed.length > FAILED_MAX) {
-    const rest = `${failed.length - FAILED_MAX} older ones: pydrm webhooks failed`;
+    const rest = `Showing the latest ${FAILED_MAX} of ${count(failed.length)}. To list all: pydrm webhooks failed`;
     part("failed").append(element("caption", {}, rest));
   }
 }
 
-/** Show rows in a table. The DOM is left untouched if they are unchanged, to preserve the focus. */
+const keys = new Map();
+
+/** Show rows in a table. Unchanged cells are left untouched, to preserve the focus. */
 function fill(id, heads, rows, ifEmpty = "") {
   const table = part(id);
   const body = rows.length
@@ -75,6 +81,10 @@ function fill(id, heads, rows, ifEmpty = "") {
           ...cells.map((cell, column) => element("td", { "data-head": heads[column] }, cell))))),
       ]
     : [element("tbody", {}, element("tr", {}, element("td", { class: "none" }, ifEmpty)))];
-  const made = element("table", {}, ...body);
-  if (made.innerHTML !== table.innerHTML) table.replaceChildren(...body);
+  const [before, after] = [table, element("table", {}, ...body)].map((one) => [...one.querySelectorAll("td")]);
+  // A button belongs to its row, so cells are only reused if the rows are the same.
+  const key = JSON.stringify(rows.map((cells) => cells.slice(0, 2).map((cell) => cell.textContent ?? cell)));
+  if (keys.get(id) !== key || table.caption) table.replaceChildren(...body);
+  else before.forEach((cell, index) => cell.isEqualNode(after[index]) || cell.replaceWith(after[index]));
+  keys.set(id, key);
 }

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
+from pydrm.cli.activity import activity_of, duration, last_message, rate
 from pydrm.cli.client import client_of
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.listing import listed
@@ -18,6 +19,7 @@ from pydrm.cli.output.tables import print_table
 from pydrm.client.client import Client
 from pydrm.text.escaping import one_line
 from pydrm.text.parsing import duration_s
+from pydrm.text.plural import counted
 
 if TYPE_CHECKING:
     from pydrm.results import HistoryEntry
@@ -29,7 +31,8 @@ def configure_why(parser: argparse.ArgumentParser) -> None:
 
 
 def run_why(arguments: argparse.Namespace) -> Exit:
-    seen = client_of(arguments).why(arguments.id)
+    client = client_of(arguments)
+    seen = client.why(arguments.id)
     if arguments.json:
         print_json(seen)
         return Exit.OK
@@ -41,8 +44,27 @@ def run_why(arguments: argparse.Namespace) -> Exit:
     for label, text in (("why there", seen["here"]), ("why not open", seen["because"]), ("remedy", seen["remedy"])):
         if text:
             lines.append(f"{label + ':':<14}{text}")
+    if seen["holder"] and (traffic := _traffic(client, arguments.id)):
+        lines.append(f"{'traffic:':<14}{traffic}")
     print("\n".join(one_line(line) for line in lines))
     return Exit.OK
+
+
+def _traffic(client: Client, id: str) -> str:
+    activity = activity_of(client, [id])
+    if not activity or not activity["resources"]:
+        return ""
+    [row] = activity["resources"]
+    if row["messages"] is None:
+        return "unknown; its holder did not report it"
+    parts = [f"{rate(row['rate'])} messages/s", f"last message: {last_message(row)}"]
+    if row["connection_age"] is not None:
+        parts.append(f"connected for {duration(row['connection_age'])}")
+    if row["callback_errors"]:
+        parts.append(counted(row["callback_errors"], "callback error"))
+    if row["backlog"] is not None:
+        parts.append(f"backlog: {row['backlog']}")
+    return ", ".join(parts)
 
 
 def configure_history(parser: argparse.ArgumentParser) -> None:

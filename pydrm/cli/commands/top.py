@@ -1,70 +1,279 @@
-"""`pydrm top`: show a live overview of nodes, budgets, failed webhook deliveries and resources."""
+"""`pydrm top`: show the cluster's health, its nodes and its resources with their message rates, on one screen."""
 
 from __future__ import annotations
 
 import argparse
+import heapq
 import shutil
-from collections.abc import Mapping
-from typing import Any
+import sys
+import textwrap
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
+from fnmatch import fnmatchcase
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from pydrm.cli.commands.budgets import print_budgets
-from pydrm.cli.commands.resources import print_resources
-from pydrm.cli.commands.status import print_status
-from pydrm.cli.commands.webhooks import print_failed
+from pydrm.cli.activity import activity_of, cluster_rate, duration, last_message, rate
+from pydrm.cli.client import client_of
 from pydrm.cli.exits import Exit
-from pydrm.cli.listing import listed
+from pydrm.cli.listing import WATCH_S, listed
 from pydrm.cli.options import add_client_options
 from pydrm.cli.output.results import print_json
+from pydrm.cli.output.screen import cut, show_until_quit, width_of
 from pydrm.client.client import Client
+from pydrm.errors import DrmError
+from pydrm.text.escaping import one_line
+from pydrm.text.plural import counted
 
-FAILED_MAX = 5
-RESOURCES_MIN = 5
-# The lines above the nodes, the headers of four tables, and the blank lines between them.
-LINES_BETWEEN = 18
+if TYPE_CHECKING:
+    from pydrm.results import Activity, ActivityRow, ClusterStatus, ResourceRow
+
+# Failing resources come first and open ones last, as on the admin page.
+_RANKS = {"failed": 0, "stuck": 1, "retrying": 2, "quarantined": 3, "waiting": 4, "paused": 6, "unknown": 7, "open": 8}
+_OTHER_RANK = 5
+
+_NODE_STATES = {"alive": "up", "draining": "stopping", "left": "down", "absent": "never joined"}
+
+_RIGHT_ALIGNED = {"RESOURCES", "MSG/S", "LAST MSG", "CONNECTED", "ERRORS", "BACKLOG"}
+# In a narrow terminal, these columns are dropped in this order.
+_OPTIONAL = ("KIND", "CONNECTED", "BACKLOG", "ERRORS", "HOLDER", "LAST MSG")
+_ID_WIDTH = 36  # a UUID
+_NAME_WIDTH = 24
+_GAP = 2
+
+
+@attrs.frozen
+class _Overview:
+    """
+    Attributes:
+        resources: The first of the *matching* resources, as many as the terminal has lines.
+        notes: A line each about budgets and webhooks.
+    """
+
+    status: ClusterStatus
+    resources: Sequence[ResourceRow]
+    matching: int
+    activity: Activity | None
+    notes: Sequence[str]
 
 
 def configure_top(parser: argparse.ArgumentParser) -> None:
-    parser.description = "Refresh an overview every 2 seconds until Ctrl-C. Resources that are not open come first."
+    parser.description = "Refresh an overview every 2 seconds until you press q. Failing resources come first."
+    parser.add_argument("pattern", metavar="PATTERN", nargs="?", help="only ids that match, such as 'btc*'")
     add_client_options(parser)
     parser.add_argument("--once", action="store_true", help="print the overview once and exit")
 
 
 def run_top(arguments: argparse.Namespace) -> Exit:
     arguments.watch = not arguments.once
-    return listed(arguments, _print_all if arguments.json else _show, shows_quorum=True)
+    pattern = arguments.pattern
+    if arguments.json:
+        return listed(arguments, lambda client: _print_all(client, pattern), shows_quorum=True)
+    if arguments.once or not sys.stdout.isatty():
+        return listed(arguments, lambda client: _print(_fetch(client, pattern)), shows_quorum=True)
+    client = client_of(arguments)
+    show_until_quit(_live(lambda: _fetch(client, pattern)))
+    return Exit.OK
 
 
-def _show(client: Client) -> None:
-    status, budgets = client.status(), client.budgets.list()
-    failed, resources = client.webhooks.failed(), client.resources()
-    print_status(status)
-    if budgets:
-        print()
-        print_budgets(budgets)
-    if failed:
-        print(f"\n{len(failed)} failed deliveries; most recent:")
-        print_failed(failed[-FAILED_MAX:])
-    taken = LINES_BETWEEN + len(status["nodes"]) + len(budgets) + len(failed[-FAILED_MAX:])
-    room = max(RESOURCES_MIN, shutil.get_terminal_size().lines - taken)
-    print()
-    print_resources(sorted(resources, key=_is_open)[:room])
-    if len(resources) > room:
-        print(f"and {len(resources) - room} more: pydrm resources")
-
-
-def _is_open(row: Mapping[str, Any]) -> bool:
-    return bool(row["state"] == "open")
-
-
-def _print_all(client: Client) -> None:
-    failed = [attrs.asdict(delivery) for delivery in client.webhooks.failed()]
+def _print_all(client: Client, pattern: str | None) -> None:
+    resources = _matching(client, pattern)
     print_json(
         {
             "status": client.status(),
             "budgets": client.budgets.list(),
-            "failed": failed,
-            "resources": client.resources(),
+            "failed": [attrs.asdict(delivery) for delivery in client.webhooks.failed()],
+            "resources": resources,
+            "activity": activity_of(client, [row["id"] for row in resources]),
         }
     )
+
+
+def _print(overview: _Overview) -> None:
+    width, height = shutil.get_terminal_size()
+    print("\n".join(_lines(overview, width, height - 1)))
+
+
+def _live(fetch: Callable[[], _Overview]) -> Callable[[int, int], list[str]]:
+    """Return a function that renders the latest overview. A thread fetches it, so that a slow node can't block keys."""
+    latest: _Overview | str = "connecting"
+
+    def refresh() -> None:
+        nonlocal latest
+        while True:
+            try:
+                latest = fetch()
+            except DrmError as error:
+                latest = str(error)
+            time.sleep(WATCH_S)
+
+    def render(width: int, height: int) -> list[str]:
+        shown = latest
+        if isinstance(shown, str):
+            lines = textwrap.wrap(one_line(shown), width)[: height - 1]
+        else:
+            lines = _lines(shown, width, height - 1)
+        return [*lines, *[""] * (height - 1 - len(lines)), cut("Press q to quit.", width)]
+
+    threading.Thread(target=refresh, name="pydrm top", daemon=True).start()
+    return render
+
+
+def _matching(client: Client, pattern: str | None) -> list[ResourceRow]:
+    return [row for row in client.resources() if pattern in (None, row["id"]) or fnmatchcase(row["id"], pattern or "")]
+
+
+def _fetch(client: Client, pattern: str | None) -> _Overview:
+    status, matching = client.status(), _matching(client, pattern)
+    room = shutil.get_terminal_size().lines
+    resources = heapq.nsmallest(room, matching, key=lambda row: _RANKS.get(row["state"], _OTHER_RANK))
+    if not status["has_majority"]:
+        return _Overview(status, resources, len(matching), None, ())
+    activity = activity_of(client, [row["id"] for row in resources])
+    return _Overview(status, resources, len(matching), activity, _notes(client))
+
+
+def _notes(client: Client) -> list[str]:
+    notes = []
+    if budgets := client.budgets.list():
+        groups = [
+            f"{row['group']} ({'rate limited' if row['held_back'] else counted(row['connected'], 'connection')})"
+            for row in sorted(budgets, key=lambda row: not row["held_back"])
+        ]
+        notes.append(f"budgets: {', '.join(groups)}")
+    if failed := client.webhooks.failed():
+        count = counted(len(failed), "failed delivery", "failed deliveries")
+        notes.append(f"webhooks: {count}, most recently {failed[-1].event_id}: {failed[-1].reason}")
+    return notes
+
+
+# --- rendering -------------------------------------------------------------------------------------------------------
+
+
+def _lines(overview: _Overview, width: int, height: int) -> list[str]:
+    status, activity = overview.status, overview.activity
+    lines = [_health(status), _counts(status, activity)]
+    if status["problem"]:
+        lines.append(f"problem: {status['problem']}")
+    lines = [one_line(line) for line in (*lines, *overview.notes)]
+    nodes = _nodes(status, activity["nodes"] if activity else {})
+    shown = nodes[: max(height // 4, 3)]
+    if shown:
+        lines += ["", *_table(shown, width)]
+    if len(nodes) > len(shown):
+        lines.append(f"and {len(nodes) - len(shown)} more: pydrm nodes")
+    lines += ["", *_resources(overview, width, height - len(lines) - 1)]
+    return [cut(line, width) for line in lines[:height]]
+
+
+def _health(status: ClusterStatus) -> str:
+    if not status["has_majority"]:
+        if not status.get("protocol", {"in_force": 1})["in_force"]:
+            return f"{status['cluster']}: NOT FORMED; node {status['node']} has not joined a cluster yet"
+        return f"{status['cluster']}: NO QUORUM; showing the last state known to node {status['node']}"
+    # Earlier releases don't report the health.
+    health = status.get("health", "has quorum")
+    health = "DEGRADED, no further voter may fail" if health == "degraded" else health
+    return f"{status['cluster']}: {health}; viewed from node {status['node']}"
+
+
+def _counts(status: ClusterStatus, activity: Activity | None) -> str:
+    counts = status["resources"]
+    total = counted(counts["total"], "resource")
+    if not status["has_majority"]:
+        return total
+    others = {"unassigned": counts["unheld"], "moving": counts["moving"], "paused or quarantined": counts["parked"]}
+    states = [f"{counts['open']} open", f"{counts['failing']} failing"]
+    states += [f"{count} {words}" for words, count in others.items() if count]
+    return f"{cluster_rate(activity) + '; ' if activity else ''}{total}: {', '.join(states)}"
+
+
+def _nodes(status: ClusterStatus, rates: Mapping[str, float | None]) -> list[dict[str, str]]:
+    """Return the cells of each node; voters and running nodes first."""
+    rows = []
+    for node in sorted(status["nodes"], key=lambda node: (not node["votes"], node["state"] == "left")):
+        name, state = node["node"], _NODE_STATES.get(node["state"], node["state"])
+        if state == "up" and status.get("unavailable_voters", {}).get(name) == "unreachable":
+            state = "unreachable"
+        elif state == "up" and not status["has_majority"] and name != status["node"]:
+            state = "unknown"
+        leads = status["has_majority"] and name == status["leader"]
+        rows.append(
+            {
+                "NODE": name,
+                "STATE": ", ".join(filter(None, [state, node.get("cordon")])),
+                "ROLE": "leader" if leads else "voter" if node["votes"] else "non-voting",
+                "RESOURCES": str(node["held"]),
+                "MSG/S": rate(rates.get(name)),
+            }
+        )
+    return rows
+
+
+def _resources(overview: _Overview, width: int, height: int) -> list[str]:
+    """Return the table of resources in at most *height* lines. A resource's detail takes a line of its own."""
+    if not overview.resources:
+        return ["no resources"]
+    figures = {row["id"]: row for row in overview.activity["resources"]} if overview.activity else {}
+    rows = [_cells(row, figures.get(row["id"]), overview.status["has_majority"]) for row in overview.resources]
+    head, *table = _table(rows, width)
+    lines, shown = [head], 0
+    for line, row in zip(table, overview.resources, strict=True):
+        # Without quorum, every resource has the same explanation.
+        has_detail = row["detail"] and row["state"] not in ("unknown", "closed")
+        added = [line, f"  {one_line(row['detail'])}"] if has_detail else [line]
+        if len(lines) + len(added) + (shown + 1 < overview.matching) > height:
+            break
+        lines += added
+        shown += 1
+    if shown < overview.matching:
+        lines.append(f"and {overview.matching - shown} more: pydrm resources")
+    return lines
+
+
+def _cells(row: ResourceRow, figures: ActivityRow | None, has_quorum: bool) -> dict[str, str]:
+    known: Mapping[str, Any] = figures or {}
+    return {
+        "ID": row["id"],
+        "STATE": "unknown" if row["state"] == "open" and not has_quorum else row["state"],
+        "HOLDER": row["holder"] or "-",
+        "KIND": row["kind"],
+        "MSG/S": rate(known.get("rate")),
+        "LAST MSG": last_message(figures) if figures and row["holder"] else "-",
+        "CONNECTED": duration(known.get("connection_age")),
+        "ERRORS": _number(known.get("callback_errors")),
+        "BACKLOG": _number(known.get("backlog")),
+    }
+
+
+def _number(value: int | None) -> str:
+    return "-" if value is None else f"{value:,}"
+
+
+def _table(rows: Sequence[Mapping[str, str]], width: int) -> list[str]:
+    """Return a header and a line for each row. To fit *width*, drop optional columns and shorten the first."""
+    cells = {name: [name, *(one_line(row[name]) for row in rows)] for name in rows[0]}
+    widths = {name: max(map(width_of, column)) for name, column in cells.items()}
+    first, *others = widths
+    widest = widths[first]
+    widths |= {first: min(widest, _ID_WIDTH)} | {name: min(widths[name], _NAME_WIDTH) for name in others}
+    if set(cells.get("BACKLOG", ())) == {"BACKLOG", "-"}:
+        del widths["BACKLOG"]
+
+    def spare() -> int:
+        return width - sum(widths.values()) - _GAP * (len(widths) - 1)
+
+    for name in _OPTIONAL:
+        if spare() < 0:
+            widths.pop(name, None)
+    widths[first] = max(min(widths[first] + spare(), widest), len(first))
+    columns = [[_padded(cell, size, name in _RIGHT_ALIGNED) for cell in cells[name]] for name, size in widths.items()]
+    return [(" " * _GAP).join(line).rstrip() for line in zip(*columns, strict=True)]
+
+
+def _padded(text: str, width: int, is_right_aligned: bool) -> str:
+    text = cut(text, width)
+    padding = " " * (width - width_of(text))
+    return padding + text if is_right_aligned else text + padding

@@ -22,6 +22,7 @@ from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.engine.disk.replay import Replay, SegmentRead, read_journal
 from pydrm.engine.disk.segment_format import JournalDamaged, decode_header, find_batches, is_segment
 from pydrm.errors import ConfigurationError
+from pydrm.text.plural import counted
 
 _ATTEMPTS = 10
 
@@ -98,7 +99,7 @@ def _text_of(error: ConfigurationError) -> str:
 def _summary(replay: Replay, read: list[SegmentRead]) -> list[str]:
     batches = replay.batches - read[0].first_batch + 1
     size = sum(segment.size for segment in read)
-    parts = [f"{_count(len(read), 'segment')}, {_count(batches, 'batch', 'batches')}, {size} bytes"]
+    parts = [f"{counted(len(read), 'segment')}, {counted(batches, 'batch', 'batches')}, {size} bytes"]
     if replay.snapshot:
         parts.append(f"continues from a snapshot of entry {replay.snapshot} or later")
     first = replay.base[0] + 1
@@ -124,11 +125,7 @@ def _summary_as_json(replay: Replay, read: list[SegmentRead]) -> dict[str, Any]:
 
 
 def _unfinished(size: int) -> str:
-    return f"{_count(size, 'byte')} of an unfinished batch at the end"
-
-
-def _count(number: int, one: str, many: str = "") -> str:
-    return f"{number} {one if number == 1 else many or one + 's'}"
+    return f"{counted(size, 'byte')} of an unfinished batch at the end"
 
 
 def _print_segments(segments: list[SegmentInfo]) -> None:

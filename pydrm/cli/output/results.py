@@ -7,6 +7,7 @@ import json
 from collections.abc import Sequence
 
 from pydrm.cli.exits import Exit, Failed
+from pydrm.text.plural import counted
 
 
 def print_json(value: object) -> None:
@@ -17,7 +18,7 @@ def print_count(arguments: argparse.Namespace, verb: str, count: int) -> None:
     if arguments.json:
         print_json({verb: count})
     else:
-        print(f"{verb} {count} resource{'' if count == 1 else 's'}")
+        print(f"{verb} {counted(count, 'resource')}")
 
 
 def print_done(arguments: argparse.Namespace, verb: str, done: Sequence[str]) -> None:
@@ -29,5 +30,5 @@ def print_done(arguments: argparse.Namespace, verb: str, done: Sequence[str]) ->
     """
     if missing := sorted(set(arguments.ids).difference(done)):
         those = f"there is no resource {missing[0]!r}" + (f" and {len(missing) - 1} more" if missing[1:] else "")
-        raise Failed(f"{those}; {len(done)} were {verb}", exit=Exit.CONFLICT)
+        raise Failed(f"{those}; {counted(len(done), 'was', 'were')} {verb}", exit=Exit.CONFLICT)
     print_count(arguments, verb, len(done))

@@ -9,6 +9,7 @@ from collections.abc import Callable
 import attrs
 
 from pydrm.monitoring.instruments import Histogram
+from pydrm.results import MessageCounts
 from pydrm.system.clock import SystemClock
 
 
@@ -33,6 +34,16 @@ class Counts:
     cut_off_entries: int = 0
     callback_seconds: Histogram = attrs.field(factory=Histogram, eq=False)
     now: Callable[[], float] = attrs.field(default=SystemClock().now, eq=False)
+
+    def lost(self) -> MessageCounts:
+        """Return the counters of the messages that did not reach the application."""
+        return {
+            "callback_failures": self.callback_failures,
+            "dropped_messages": self.dropped_messages,
+            "overflowed_messages": self.overflowed_messages,
+            "undecodable_messages": self.undecodable_messages,
+            "cut_off_entries": self.cut_off_entries,
+        }
 
     def reset(self) -> None:
         """Reset all counters."""

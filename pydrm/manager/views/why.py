@@ -17,6 +17,7 @@ from pydrm.manager.views.unassigned import Unassigned
 from pydrm.results import Explanation, HistoryEntry
 
 _GIVEN = ("added", "assigned")
+_FAILING = ("retrying", "failed", "stuck", "quarantined")
 
 
 def why_of(state: State, resource: str, *, fenced: str = "") -> Explanation:
@@ -33,13 +34,16 @@ def why_of(state: State, resource: str, *, fenced: str = "") -> Explanation:
     if record is None or assignment is None:
         raise ClusterRefused(f"there is no resource {resource!r}", reason="not-found")
     [view] = assignment_views(state, [assignment.key], fenced=fenced)
-    since, here = _given(history_of(state, resource)) if view.holder else (None, "")
+    history = history_of(state, resource)
+    assigned, here = _given(history) if view.holder else (None, "")
+    since = _failed_at(history, view.state) if view.state in _FAILING else assigned
     because, remedy = (view.detail, "") if view.state in (CLOSED, UNKNOWN) else _state_of(state, record, assignment)
     return {
         "id": resource,
         "state": view.state,
         "holder": view.holder,
         "since": since,
+        "assigned": assigned,
         "here": here,
         "because": because,
         "remedy": remedy,
@@ -54,6 +58,17 @@ def _given(history: Sequence[HistoryEntry]) -> tuple[float | None, str]:
     # The preceding entry says why the resource left its previous holder.
     before = [entry["text"] for entry in history[max(number - 1, 0) : number] if entry["happened"] == "moves"]
     return history[number]["at"], "; ".join([*before, history[number]["text"]])
+
+
+def _failed_at(history: Sequence[HistoryEntry], state: str) -> float | None:
+    """Return when the resource entered the failing *state*. A retrying resource may have moved since."""
+    at = None
+    for entry in history:
+        if entry["happened"] == ("parked" if state == "quarantined" else "fails"):
+            at = entry["at"] if at is None or state != "retrying" else at
+        elif entry["happened"] in ("added", "changed", "open", "parked"):
+            at = None
+    return at
 
 
 def _state_of(state: State, record: Record, assignment: Assignment) -> tuple[str, str]:

@@ -34,7 +34,9 @@ def test_json_is_the_answer_of_the_node_and_nothing_else(command: str, capsys: p
         code = main([command, "--json", "--admin", url])
 
     output = capsys.readouterr()
-    expected = {"status": manager.status(), "resources": manager.resources(), "nodes": manager.status()["nodes"]}
+    totals = {"rate": 0, "nodes": {"a": 0}, "messages": manager.status()["messages"] | {"callback_failures": 27}}
+    status = manager.status() | {"activity": totals}
+    expected = {"status": status, "resources": manager.resources(), "nodes": manager.status()["nodes"]}
     assert code == Exit.OK
     assert json.loads(output.out) == expected[command]
     assert output.err == ""
@@ -80,7 +82,7 @@ def test_a_paused_resource_shows_its_reason_until_it_is_resumed(capsys: pytest.C
         "r2  websocket  open    a       2",
         "resumed 2 resources",
     ]
-    assert "there is no resource 'nothing'; 1 were paused" in shown.err
+    assert "there is no resource 'nothing'; 1 was paused" in shown.err
 
 
 def test_a_connection_is_replaced_for_a_reason(capsys: pytest.CaptureFixture[str]) -> None:
@@ -130,6 +132,7 @@ def test_history_and_why_are_told_in_words(capsys: pytest.CaptureFixture[str]) -
     assert "\x1b" not in table
     assert "r1 is retrying at a, since " in rest
     assert "why not open: it fails at a: 503" in rest
+    assert "traffic:      0 messages/s, last message: 1 min ago, connected for 2 h" in rest
 
 
 def test_status_shows_in_capitals_that_there_is_no_majority(capsys: pytest.CaptureFixture[str]) -> None:
@@ -140,15 +143,19 @@ def test_status_shows_in_capitals_that_there_is_no_majority(capsys: pytest.Captu
     assert "NO QUORUM" in capsys.readouterr().out
 
 
-def test_status_counts_the_messages_that_the_app_did_not_get(capsys: pytest.CaptureFixture[str]) -> None:
-    """It counts those of the node that is asked."""
+@pytest.mark.parametrize(("is_old", "failed", "since"), [(False, 27, "the nodes"), (True, 3, "a")])
+def test_status_counts_the_lost_messages_of_all_nodes_if_it_can(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, is_old: bool, failed: int, since: str
+) -> None:
+    if is_old:
+        monkeypatch.delattr(FakeManager, "activity")
     with served(FakeManager()) as url:
         assert main(["status", "--admin", url]) == Exit.OK
 
     [line] = [line for line in capsys.readouterr().out.splitlines() if line.startswith("messages")]
     assert line == (
-        "messages   3 failed in a callback, 1 dropped because the lease had expired, "
-        "7 trimmed by Redis before they were read, since a started"
+        f"messages   {failed} failed in a callback, 1 dropped because the lease had expired, "
+        f"7 trimmed by Redis before they were read, since {since} started"
     )
 
 

@@ -2,15 +2,22 @@ from __future__ import annotations
 
 import json
 import os
+import pty
+import select
 import shutil
+import subprocess
+import sys
+import termios
 
 import pytest
 
 from pydrm.cli.exits import Exit
 from pydrm.cli.main import main
+from pydrm.cli.output.screen import width_of
 from pydrm.core.state.records.resource import Resource
 from tests.admin.fake_manager import FakeManager
 from tests.cli.served import served
+from tests.waiting import PATIENCE_S
 
 
 @pytest.fixture
@@ -33,11 +40,68 @@ def test_one_screen_has_everything_and_what_is_not_open_comes_first(
 
     lines = capsys.readouterr().out.splitlines()
     assert len(lines) <= 50
-    for part in ("cluster ", "api.example.com", "evt_8"):
+    for part in ("orders: healthy", "api.example.com", "evt_8"):
         assert any(part in line for line in lines)
     resources = [line.split()[0] for line in lines if "websocket" in line]
     assert resources[:2] == ["r99", "r00"]
     assert lines[-1] == f"and {100 - len(resources)} more: pydrm resources"
+
+
+@pytest.mark.parametrize("size", [(40, 12), (80, 24), (120, 24)])
+def test_it_fits_the_terminal_and_shows_failures_first(
+    manager: FakeManager, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, size: tuple[int, int]
+) -> None:
+    monkeypatch.setattr(shutil, "get_terminal_size", lambda: os.terminal_size(size))
+    uuid, wide = "8d116ece-1738-47d9-bd9c-172411e20b8f", "価格" * 40
+    manager.kept |= {id: Resource(id, kind="websocket") for id in (uuid, wide)}
+    manager.failed = {uuid: "revoked \x1b[2J " * 30, wide: ""}
+    manager.rates = {"r00": 1234.5, "r01": None}
+
+    with served(manager) as url:
+        assert main(["top", "--once", "--admin", url]) == Exit.OK
+
+    output = capsys.readouterr().out
+    lines = output.splitlines()
+    assert len(lines) < size[1] and max(map(width_of, lines)) <= size[0] and "\x1b" not in output
+    if size[0] >= 80:
+        rows = {line.split()[0]: line for line in lines if line}
+        assert [id for id in rows if id in manager.kept][:3] == [uuid, "r99", "r00"]
+        assert "1,234  1 min ago" in rows["r00"]
+        assert "unknown" in rows["r01"]
+
+
+def test_without_quorum_nothing_is_open(manager: FakeManager, capsys: pytest.CaptureFixture[str]) -> None:
+    manager.has_majority = False
+    with served(manager) as url:
+        assert main(["top", "r0[12]", "--once", "--admin", url]) == Exit.OK
+
+    output = capsys.readouterr().out
+    assert "NO QUORUM" in output and "open" not in output
+    assert [line.split()[:2] for line in output.splitlines()[-2:]] == [["r01", "unknown"], ["r02", "unknown"]]
+
+
+def test_q_quits_and_restores_the_terminal(manager: FakeManager) -> None:
+    ours, terminal = pty.openpty()
+    settings = termios.tcgetattr(terminal)
+    with served(manager) as url:
+        command = [sys.executable, "-m", "pydrm", "top", "--admin", url]
+        process = subprocess.Popen(command, stdin=terminal, stdout=terminal)
+        try:
+            shown = b""
+            while b"maintenance" not in shown:
+                assert select.select([ours], [], [], PATIENCE_S)[0]
+                shown += os.read(ours, 65536)
+            os.write(ours, b"q")
+            while b"\x1b[?1049l" not in shown:
+                assert select.select([ours], [], [], PATIENCE_S)[0]
+                shown += os.read(ours, 65536)
+
+            assert process.wait(PATIENCE_S) == Exit.OK
+            assert termios.tcgetattr(terminal) == settings
+        finally:
+            process.kill()
+            os.close(ours)
+            os.close(terminal)
 
 
 def test_as_json_it_is_all_listings(manager: FakeManager, capsys: pytest.CaptureFixture[str]) -> None:

@@ -1,0 +1,34 @@
+// Formats figures for display. A missing figure is shown as a dash.
+
+export const NONE = "–";
+
+const INTEGER = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
+
+export const count = (number) => (number == null ? NONE : INTEGER.format(number));
+
+/** Format messages per second, with a decimal only where it matters. */
+export const rate = (number) => (number > 0 && number < 9.95 ? Math.max(number, 0.1).toFixed(1) : count(number));
+
+/** Format seconds in the largest unit that fits, such as "3 min". */
+export function duration(seconds) {
+  if (seconds == null) return NONE;
+  const [size, unit] = [[86400, "d"], [3600, "h"], [60, "min"]].find(([size]) => seconds >= size) ?? [1, "s"];
+  return `${Math.floor(seconds / size)} ${unit}`;
+}
+
+/** Describe when the last message of a row of /v1/activity arrived. */
+export function lastMessage({ messages, last_message_age: age }) {
+  if (messages == null) return "unknown";
+  return age === null ? "none yet" : age < 1 ? "just now" : `${duration(age)} ago`;
+}
+
+/** Return a time of day, such as 12:03:04. */
+export const timeOfDay = (date) => date.toLocaleTimeString(undefined, { hourCycle: "h23" });
+
+/** Return the time of day, preceded by the date unless it is today. */
+export function timeOf(seconds) {
+  const date = new Date(seconds * 1000);
+  // The Swedish locale formats dates like `pydrm history`: 2026-12-23.
+  return date.toDateString() === new Date().toDateString()
+    ? timeOfDay(date) : `${date.toLocaleDateString("sv")} ${timeOfDay(date)}`;
+}

@@ -1,0 +1,77 @@
+"""What the built-in kinds count as a message, as reported through the admin API."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+from pydrm import Client, HttpPoll, Message, Resource, ResourceManager, Webhook, Websocket
+from pydrm.admin import AdminServer
+from pydrm.testing.third_party import ThirdParty
+from tests.handlers.http_server import says, site
+from tests.waiting import PATIENCE_S, until
+
+SECRET = "whsec_" + "A" * 32
+
+
+def test_each_message_is_counted_once_whatever_its_callbacks_do() -> None:
+    drm = ResourceManager(cluster="orders", node="a")
+    attempts: list[str] = []
+
+    @drm.on_message
+    async def fails(message: Message) -> None:
+        raise ValueError
+
+    @drm.on_message(on_error="retry")
+    async def flaky(message: Message) -> None:
+        attempts.append(message.data)
+        if len(attempts) == 1:
+            raise ValueError
+
+    @drm.on_message
+    async def works(message: Message) -> None:
+        pass
+
+    @drm.source("table")
+    class Table:
+        async def fetch_resources(self) -> list[Any]:
+            return []
+
+    expected = {
+        "plain": (2, 0, None), "failing": (2, 2, None), "retried": (2, 1, None),
+        "polled": (1, 0, None), "polled twice": (1, 0, None), "source": (1, 0, None),
+        "hook": (1, 0, 0), "paused hook": (None, None, 1),
+    }
+
+    async def run() -> None:
+        admin = AdminServer(drm, "127.0.0.1:0")
+        async with asyncio.timeout(PATIENCE_S), drm, admin, ThirdParty() as feed, site() as server:
+            server.answer = says(b"{}")
+            hook: Any = {"url": server.url, "topics": ["orders"], "secret": SECRET, "allow": ["127.0.0.0/8"]}
+            await drm.add(
+                Websocket("plain", url=feed.url),
+                Websocket("failing", url=feed.url, on_message="fails"),
+                Websocket("retried", url=feed.url, on_message="flaky"),
+                HttpPoll("polled", url=server.url, interval=3600),
+                HttpPoll("polled twice", url=server.url, interval=3600, on_response="works", on_change="works"),
+                Resource("source", kind="source.table", poll=0),
+                Webhook("hook", **hook),
+                Webhook("paused hook", **hook),
+            )
+            await until(lambda: all(row["state"] == "open" for row in drm.resources()))
+            await drm.pause("paused hook")
+            await until(lambda: drm.why("paused hook")["state"] == "paused")
+            await drm.publish("orders", {})
+            for id in ("plain", "failing", "retried") * 2:
+                feed.send(id, "tick")
+
+            counted: dict[str, object] = {}
+            while counted != expected:
+                seen = await asyncio.to_thread(Client(admin.url).activity)
+                counted = {
+                    row["id"]: (row["messages"], row["callback_errors"], row["backlog"]) for row in seen["resources"]
+                }
+                await asyncio.sleep(0.05)
+            assert seen["messages"]["callback_failures"] == 3
+
+    asyncio.run(run())
