@@ -5,13 +5,25 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from pydrm import Client, HttpPoll, Message, Resource, ResourceManager, Webhook, Websocket
+from aiohttp import web
+
+from pydrm import Client, HttpPoll, HttpStream, Message, Resource, ResourceManager, Webhook, Websocket
 from pydrm.admin import AdminServer
 from pydrm.testing.third_party import ThirdParty
-from tests.handlers.http_server import says, site
+from tests.handlers.http_server import site
 from tests.waiting import PATIENCE_S, until
 
 SECRET = "whsec_" + "A" * 32
+
+
+async def respond(request: web.Request) -> web.StreamResponse:
+    if request.path != "/events":
+        return web.json_response({})
+    response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
+    await response.prepare(request)
+    await response.write(b"data: 1\n\n: a comment\n\ndata: 2\n\n")
+    await asyncio.Event().wait()
+    return response
 
 
 def test_each_message_is_counted_once_whatever_its_callbacks_do() -> None:
@@ -37,16 +49,23 @@ def test_each_message_is_counted_once_whatever_its_callbacks_do() -> None:
         async def fetch_resources(self) -> list[Any]:
             return []
 
+    # Messages, callback errors and backlog.
     expected = {
-        "plain": (2, 0, None), "failing": (2, 2, None), "retried": (2, 1, None),
-        "polled": (1, 0, None), "polled twice": (1, 0, None), "source": (1, 0, None),
-        "hook": (1, 0, 0), "paused hook": (None, None, 1),
+        "plain": (2, 0, None),
+        "failing": (2, 2, None),
+        "retried": (2, 1, None),
+        "polled": (1, 0, None),
+        "polled twice": (1, 0, None),
+        "events": (2, 2, None),
+        "source": (1, 0, None),
+        "hook": (1, 0, 0),
+        "paused hook": (None, None, 1),
     }
 
     async def run() -> None:
         admin = AdminServer(drm, "127.0.0.1:0")
         async with asyncio.timeout(PATIENCE_S), drm, admin, ThirdParty() as feed, site() as server:
-            server.answer = says(b"{}")
+            server.answer = respond
             hook: Any = {"url": server.url, "topics": ["orders"], "secret": SECRET, "allow": ["127.0.0.0/8"]}
             await drm.add(
                 Websocket("plain", url=feed.url),
@@ -54,6 +73,7 @@ def test_each_message_is_counted_once_whatever_its_callbacks_do() -> None:
                 Websocket("retried", url=feed.url, on_message="flaky"),
                 HttpPoll("polled", url=server.url, interval=3600),
                 HttpPoll("polled twice", url=server.url, interval=3600, on_response="works", on_change="works"),
+                HttpStream("events", url=f"{server.url}events", on_message="fails"),
                 Resource("source", kind="source.table", poll=0),
                 Webhook("hook", **hook),
                 Webhook("paused hook", **hook),
@@ -72,6 +92,6 @@ def test_each_message_is_counted_once_whatever_its_callbacks_do() -> None:
                     row["id"]: (row["messages"], row["callback_errors"], row["backlog"]) for row in seen["resources"]
                 }
                 await asyncio.sleep(0.05)
-            assert seen["messages"]["callback_failures"] == 3
+            assert seen["messages"]["callback_failures"] == 5
 
     asyncio.run(run())
