@@ -45,6 +45,8 @@ if TYPE_CHECKING:
     from pydrm.kinds.websocket import Websocket
     from pydrm.manager.manager import ResourceManager
     from pydrm.results import (
+        Activity,
+        ActivityRow,
         AssignmentView,
         BacklogRow,
         BudgetRow,
@@ -73,6 +75,8 @@ if TYPE_CHECKING:
 __version__ = "0.2.0"
 
 __all__ = [
+    "Activity",
+    "ActivityRow",
     "AssignmentView",
     "BacklogRow",
     "BudgetRow",
@@ -133,6 +137,8 @@ __all__ = [
 ]
 
 _HOMES = {
+    "Activity": "pydrm.results",
+    "ActivityRow": "pydrm.results",
     "AssignmentView": "pydrm.results",
     "BacklogRow": "pydrm.results",
     "BudgetRow": "pydrm.results",

@@ -11,6 +11,8 @@ from typing import NotRequired, TypedDict
 import attrs
 
 __all__ = [
+    "Activity",
+    "ActivityRow",
     "AssignmentView",
     "BacklogRow",
     "BudgetRow",
@@ -298,6 +300,48 @@ class EventStoreRow(TypedDict):
     backlogs: list[BacklogRow]
 
 
+class ActivityRow(TypedDict):
+    """
+    The traffic of a resource since it was assigned to its holder. Ages are in seconds.
+
+    All figures but `backlog` are None if the resource has no holder, or if the holder did not report them.
+
+    Attributes:
+        messages: Received messages. A poller counts responses, a webhook deliveries and a source fetches.
+        rate: Messages per second, averaged over the last 5 to 10 seconds.
+        last_message_age: None before the first message.
+        connection_age: None unless the resource is open.
+        callback_errors: How often a message callback raised an exception.
+        backlog: The pending deliveries of a webhook; None for other kinds.
+    """
+
+    id: str
+    messages: int | None
+    rate: float | None
+    last_message_age: float | None
+    connection_age: float | None
+    callback_errors: int | None
+    backlog: int | None
+
+
+class Activity(TypedDict):
+    """
+    The traffic of a cluster. The totals cover the nodes that responded.
+
+    Attributes:
+        rate: Messages per second, averaged over the last 5 to 10 seconds.
+        rates: The rate in each 5 seconds of the last 5 minutes, oldest first.
+        nodes: The rate of each running node, by name; None if it did not respond or runs an earlier release.
+        messages: The sum of the nodes' `ClusterStatus.messages`, which each node counts from its start.
+    """
+
+    rate: float
+    rates: list[float]
+    nodes: dict[str, float | None]
+    messages: MessageCounts
+    resources: list[ActivityRow]
+
+
 class SharedSettings(TypedDict):
     """
     Cluster-wide settings. Durations are in seconds.
@@ -334,6 +378,8 @@ class ClusterStatus(TypedDict):
         applied: The index of the last Raft log entry that this node has applied.
         tolerated_voter_failures: How many more voters may fail before the cluster loses its quorum. Voters that are
             down, stopping or not connected to this node count as failed; 0 without quorum.
+        unavailable_voters: Those voters, by name: "down", "stopping" or "unreachable".
+        health: "healthy", "degraded" (there are several voters, and no further one may fail) or "no quorum".
         digest: A hash of the state at index `applied`. It is identical on all nodes at the same index.
         problem: A description of any problem with the node or the cluster, or "".
     """
@@ -346,6 +392,8 @@ class ClusterStatus(TypedDict):
     has_majority: bool
     voters: list[str]
     tolerated_voter_failures: int
+    unavailable_voters: dict[str, str]
+    health: str
     nodes: list[NodeRow]
     resources: ResourceCounts
     digest: str
@@ -426,8 +474,8 @@ class Explanation(TypedDict):
     Why a resource is on its current node, and why it isn't open.
 
     Attributes:
-        since: When the resource was assigned to its holder, in seconds since the epoch; None if it has no holder or the
-            time is unknown.
+        since: When the resource failed, if it is retrying, failed, stuck or quarantined; otherwise `assigned`.
+        assigned: When it was assigned to its holder. Both are seconds since the epoch, or None if unknown.
         here: Why that node holds it, or "".
         because: Why it isn't open, or "" if it is.
         remedy: How to fix that, or "".
@@ -437,6 +485,7 @@ class Explanation(TypedDict):
     state: str
     holder: str | None
     since: float | None
+    assigned: float | None
     here: str
     because: str
     remedy: str

@@ -24,6 +24,7 @@ from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import ConfigurationError
 from pydrm.monitoring.probes import Probes
 from pydrm.results import (
+    Activity,
     ClusterStatus,
     Explanation,
     Founded,
@@ -140,6 +141,8 @@ class Manager(Protocol):
     ) -> list[HistoryEntry]: ...
 
     def why(self, id: str) -> Explanation: ...
+
+    async def activity(self, ids: Sequence[str] | None, *, timeout: float) -> Activity: ...
 
     def get(self, id: str) -> Resource | None: ...
 

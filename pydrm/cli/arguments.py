@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import argparse
 import difflib
+import shutil
+import textwrap
 from collections.abc import Collection, Iterable, Sequence
 from importlib import import_module
 from typing import Any, NamedTuple
@@ -31,7 +33,7 @@ COMMANDS = {
     "apply": Command("apply", "apply the resources, sources and budgets of a configuration file"),
     "resources": Command("resources", "list resources with their states, holders and fencing tokens"),
     "remove": Command("resources", "remove resources"),
-    "top": Command("top", "show a live overview of the cluster"),
+    "top": Command("top", "show cluster health and message rates, live"),
     "why": Command("history", "explain where a resource is placed and why it is not open"),
     "history": Command("history", "list or follow the history of resources"),
     "pause": Command("resources", "close resources and leave them unassigned until they are resumed"),
@@ -59,6 +61,17 @@ COMMANDS = {
     "recover": Command("recover", "create a new cluster from one node after a permanent loss of quorum"),
     "docs": Command("help", "print a documentation page"),
     "completion": Command("help", "print a shell completion script"),
+}
+
+# The headings in `pydrm --help`, by the first command under each.
+_GROUPS = {
+    "demo": "Run a cluster",
+    "add": "Manage resources",
+    "top": "Diagnose and repair",
+    "budgets": "Budgets and webhooks",
+    "nodes": "Nodes and maintenance",
+    "certs": "Certificates and data directories",
+    "docs": "Help",
 }
 
 # Names that other tools use for these commands.
@@ -150,6 +163,19 @@ class Parser(argparse.ArgumentParser):
 
     words: tuple[str, ...] = ()
     commands: Collection[str] = ()
+
+    def format_help(self) -> str:
+        if self.prog != "pydrm":
+            return super().format_help()
+        # argparse can't group subcommands.
+        width = min(max(shutil.get_terminal_size().columns - 1, 40), 100)
+        lines = [self.format_usage(), textwrap.fill(self.description or "", width)]
+        for name, command in COMMANDS.items():
+            if name in _GROUPS:
+                lines.append(f"\n{_GROUPS[name]}:")
+            lines.append(textwrap.fill(f"  {name:<11} {command.summary}", width, subsequent_indent=" " * 14))
+        ending = ("Run `pydrm COMMAND --help` for a command's options.", self.epilog or "")
+        return "\n".join([*lines, *(f"\n{textwrap.fill(text, width)}" for text in ending), ""])
 
     def _check_value(self, action: argparse.Action, value: Any) -> None:
         if not isinstance(action, argparse._SubParsersAction) or value in action.choices:

@@ -22,6 +22,7 @@ from pydrm.text.timeouts import Timeout
 if TYPE_CHECKING:
     from pydrm.core.state.records.resource import Json, Resource
     from pydrm.results import (
+        Activity,
         AssignmentView,
         ClusterStatus,
         Delivered,
@@ -47,6 +48,9 @@ _DRAIN_REQUEST_S = 2.0
 
 # The maximum fraction of time that a draining node spends listing resources; 100,000 take a second.
 _LISTING_PART_MAX = 0.2
+
+# Servers limit the length of a request line, usually to 8 KiB.
+_QUERY_LENGTH_MAX = 6000
 
 
 class Client:
@@ -499,13 +503,34 @@ class Client:
         found: Explanation = self._nodes.get(f"/v1/resources/why?{urlencode({'id': id_of(id)})}")
         return found
 
+    def activity(self, ids: Iterable[str | Resource] | None = None, *, timeout: Timeout = 1) -> Activity:
+        """
+        Return the message rates of the cluster and of its resources, which this call fetches from their holders.
+
+        The figures of a holder that is down, doesn't respond or runs an earlier release are None.
+
+        Args:
+            ids: The resources to report; by default all. Unknown ids are omitted. Pass `[]` for only the totals.
+            timeout: How long to wait for each holder's response.
+        """
+        is_one = isinstance(ids, str) or hasattr(ids, "id")
+        wanted = None if ids is None else dict.fromkeys(map(id_of, [ids] if is_one else ids))
+        query = urlencode([("id", id) for id in wanted or ()])
+        if wanted is None or len(query) > _QUERY_LENGTH_MAX:
+            query = "all=true"
+        found: Activity = self._nodes.get(f"/v1/activity?timeout={min(self._nodes.seconds_of(timeout), 600):g}&{query}")
+        if wanted is not None:
+            rows = {row["id"]: row for row in found["resources"]}
+            found["resources"] = [rows[id] for id in wanted if id in rows]
+        return found
+
     def audit(self) -> list[ReleaseRow]:
         """Return the forced releases, oldest first. The cluster keeps the latest 1,000."""
         rows: list[ReleaseRow] = self._nodes.get("/v1/audit")
         return rows
 
     def status(self) -> ClusterStatus:
-        """Return the responding node's view of the cluster, as printed by `pydrm status --json`."""
+        """Return the responding node's view of the cluster."""
         seen: ClusterStatus = self._nodes.get("/v1/status")
         return seen
 

@@ -60,7 +60,17 @@ from pydrm.manager.views.rows import AssignmentView, assignment_views, audit_row
 from pydrm.manager.views.status import health_of, status_of
 from pydrm.manager.views.why import why_of
 from pydrm.monitoring.probes import Probes
-from pydrm.results import ClusterStatus, Explanation, HistoryEntry, LeftRow, Plan, Refreshed, ReleaseRow, ResourceRow
+from pydrm.results import (
+    Activity,
+    ClusterStatus,
+    Explanation,
+    HistoryEntry,
+    LeftRow,
+    Plan,
+    Refreshed,
+    ReleaseRow,
+    ResourceRow,
+)
 from pydrm.sources.registry import Sources
 from pydrm.system.incremental_free import free_in_parts
 
@@ -498,7 +508,9 @@ class ResourceManager:
                 self._admin.open()
             self._built_in.reset_counts()
             self._process_stops = False
-            self._node = RunningNode(config, self._kinds, self._host, self._hold_hooks, self._abilities())
+            self._node = RunningNode(
+                config, self._kinds, self._host, self._hold_hooks, self._abilities(), self._built_in.counts
+            )
             self._node.start()
         node = self._node
         await node.until_joined()
@@ -1123,6 +1135,20 @@ class ResourceManager:
         """
         return why_of(self._running().engine.state, checked_id(id), fenced=self._fenced())
 
+    @on_node_loop
+    async def activity(self, ids: Iterable[str | Resource] | None = None, *, timeout: Timeout = 1) -> Activity:
+        """
+        Return the message rates of the cluster and of its resources, which this call fetches from their holders.
+
+        The figures of a holder that is down, doesn't respond or runs an earlier release are None.
+
+        Args:
+            ids: The resources to report; by default all. Unknown ids are omitted. Pass `[]` for only the totals.
+            timeout: How long to wait for each holder's response.
+        """
+        wanted = None if ids is None else [checked_id(id) for id in ([ids] if isinstance(ids, str | Resource) else ids)]
+        return await self._running().activity.collect(wanted, timeout=seconds_of(timeout))
+
     @forward_to_node
     def audit(self) -> list[ReleaseRow]:
         """Return the forced releases, oldest first. The cluster keeps the latest 1,000."""
@@ -1130,7 +1156,7 @@ class ResourceManager:
 
     @forward_to_node
     def status(self) -> ClusterStatus:
-        """Return this node's view of the cluster, as printed by `pydrm status --json`."""
+        """Return this node's view of the cluster."""
         status = status_of(self._config, self._node, self._built_in.counts, now=self._clock.now())
         status["problem"] = "; ".join(filter(None, [status["problem"], *self._admin_problems.values()]))
         return status

@@ -28,6 +28,7 @@ from pydrm.testing.demo_view import Picture, PlainView, View, rich_view
 from pydrm.testing.diary import Diary
 from pydrm.testing.processes import ProcessCluster
 from pydrm.testing.witness import Witness
+from pydrm.text.plural import counted
 
 __all__ = ["add_arguments", "run"]
 
@@ -135,7 +136,7 @@ class _Demo:
         if self._witness.wait_until(settled, timeout_s=SETTLE_TIMEOUT_S):
             loads = self._witness.diary().loads(nodes)
             shares = ", ".join(f"{name} {load}" for name, load in sorted(loads.items()))
-            self._say(f"  each resource is held once, and the load is balanced: {shares}")
+            self._say(f"  each resource has exactly one holder, and the load is balanced: {shares}")
         else:
             self._say(f"  not settled after {SETTLE_TIMEOUT_S:.0f} s\n{self._cluster.log_tails(8)}")
         self._witness.wait_until(self._refresh, timeout_s=LINGER_S)
@@ -176,7 +177,7 @@ class _Demo:
     def _report(self) -> int:
         diary = self._witness.diary()
         print("\nResults from the third party's connection log\n")
-        head = ("step", "opened", "unheld, median", "unheld, longest", "held twice")
+        head = ("step", "opened", "median downtime", "longest downtime", "held twice")
         print_table(head, [_row(diary, step, self._resources) for step in self._steps])
         print()
         overlaps = diary.overlaps()
@@ -216,7 +217,7 @@ def _row(diary: Diary, step: _Step, resources: Sequence[str]) -> tuple[str, ...]
         str(len(diary.opened(step.from_s, step.until_s))),
         _duration(statistics.median(gaps)) if gaps else "-",
         _duration(max(gaps)) if gaps else "-",
-        f"{len({overlap.first.resource for overlap in overlaps})} TIMES" if overlaps else "never",
+        counted(len({overlap.first.resource for overlap in overlaps}), "resource").upper() if overlaps else "never",
     )
 
 
@@ -233,7 +234,7 @@ def _listed(names: Sequence[str]) -> str:
 @contextlib.contextmanager
 def _view(nodes: int, resources: int) -> Iterator[View]:
     title = (
-        f"{nodes} nodes share {resources} websocket connection{'' if resources == 1 else 's'} to a third party, "
+        f"{nodes} nodes share {counted(resources, 'websocket connection')} to a third party, "
         "which logs every connection"
     )
     view = (rich_view(title) if sys.stdout.isatty() else None) or PlainView(title)

@@ -135,6 +135,7 @@ class FakeManager:
     """
     Attributes:
         problem: What its status shows as such.
+        rates: Messages per second, by resource; None if its holder doesn't respond.
         sent: (resource, data), in order.
         given: (resource, node), in order: its history.
     """
@@ -152,6 +153,8 @@ class FakeManager:
         self.failure = failure
         self.kept: dict[str, Resource] = {}
         self.paused: dict[str, str] = {}
+        self.failed: dict[str, str] = {}
+        self.rates: dict[str, float | None] = {}
         self.reconnected: list[tuple[str, str]] = []
         self.forced: list[dict[str, Any]] = []
         self.brought_by: dict[str, str] = {}
@@ -181,6 +184,8 @@ class FakeManager:
             "applied": 17,
             "has_majority": self.has_majority,
             "voters": self.voters.names,
+            "unavailable_voters": {},
+            "health": "healthy" if self.has_majority else "no quorum",
             "nodes": [
                 {
                     "node": "a",
@@ -241,6 +246,7 @@ class FakeManager:
         there = [name for name in ids if name in self.kept]
         for name in there:
             self.paused.pop(name, None)
+            self.failed.pop(name, None)
         return there
 
     async def force_release(self, id: str, *, reason: str, timeout: float) -> None:
@@ -270,6 +276,20 @@ class FakeManager:
         known = {"id": id, "state": "retrying", "holder": "a", "since": 1_800_000_000.0}
         return known | {"here": "given to a", "because": "it fails at a: 503", "remedy": ""}
 
+    async def activity(self, ids: Sequence[str] | None, *, timeout: float) -> dict[str, Any]:
+        rows = []
+        for id in self.kept if ids is None else [id for id in ids if id in self.kept]:
+            rate = self.rates.get(id, 0.0)
+            row = {"messages": 40, "rate": rate, "last_message_age": 75.0, "connection_age": 7200.0}
+            row |= {"callback_errors": 0}
+            rows.append({"id": id, **(dict.fromkeys(row) if rate is None else row), "backlog": None})
+        total = sum(filter(None, self.rates.values()))
+        lost = self.status()["messages"] | {"callback_failures": 27}
+        return {"rate": total, "rates": [total] * 60, "nodes": {"a": total}, "messages": lost, "resources": rows}
+
+    def get_checkpoint(self, id: str) -> int:
+        return 2**60 + 1
+
     def audit(self) -> list[dict[str, Any]]:
         return self.forced
 
@@ -277,6 +297,8 @@ class FakeManager:
         source = self.brought_by.get(id)
         if id in self.paused:
             return {"state": "paused", "detail": self.paused[id], "source": source}
+        if id in self.failed:
+            return {"state": "failed", "detail": self.failed[id], "source": source}
         return {"state": "open", "detail": "", "source": source}
 
     async def send(self, id: str, data: str | bytes, *, timeout: float) -> Delivered:

@@ -101,7 +101,7 @@ def test_resources_are_removed_and_an_unknown_one_is_not_found() -> None:
         assert await ask("POST", "/v1/resources/remove", json={"ids": ["r1"]}) == (200, {"removed": 1})
         status, answer = await ask("POST", "/v1/resources/remove", json={"ids": ["r1", "r2"]})
         assert (status, answer["reason"]) == (404, "not-found")
-        assert answer["error"] == "there is no resource 'r1'; 1 were removed"
+        assert answer["error"] == "there is no resource 'r1'; 1 was removed"
         assert manager.kept == {}
 
     served(manager, talk)

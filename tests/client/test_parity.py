@@ -140,6 +140,13 @@ def test_queries_accept_a_resource_for_its_id(api: Any, resource: Resource) -> N
     assert api.get(resource) == api.get(resource.id) == resource
 
 
+def test_activity_reports_only_the_given_resources_that_exist(api: Any, resource: Resource) -> None:
+    too_many_for_a_url = [f"missing-{number}" for number in range(1000)]
+    for ids in (resource, resource.id, [resource, "missing"], [*too_many_for_a_url, resource.id]):
+        assert [row["id"] for row in api.activity(ids)["resources"]] == [resource.id]
+    assert api.activity([])["resources"] == api.activity(too_many_for_a_url)["resources"] == []
+
+
 def test_watch_accepts_a_resource_for_its_id(api: Any, resource: Resource) -> None:
     assert next(api.watch(resource, after=0)) == api.history(resource.id)[0]
 

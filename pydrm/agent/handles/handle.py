@@ -193,6 +193,11 @@ class Handle:
         return self.condition is Condition.OPEN and self._was_stable()
 
     @property
+    def open_since(self) -> float | None:
+        """When the current connection was opened, or None if the resource isn't open."""
+        return self._opened_at if self.condition is Condition.OPEN else None
+
+    @property
     def works_since(self) -> float | None:
         """When it was opened, if it is open and the third party has responded; None otherwise."""
         works = self.condition is Condition.OPEN and self._hold is not None and not self._hold.untested

@@ -26,6 +26,7 @@ from pydrm.core.commands.ledger import Publisher
 from pydrm.core.state.records.assignments import AssignmentKey, Condition
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Fenced, InvalidResource, Permanent
+from pydrm.monitoring.meters import Meter
 from pydrm.results import Refreshed
 from pydrm.system.clock import Clock
 
@@ -79,6 +80,7 @@ class Hold:
         "_revoked",
         "_sender",
         "incarnation",
+        "meter",
         "node",
         "probe",
         "refresher",
@@ -104,6 +106,7 @@ class Hold:
         owner: HoldOwner,
         ledger: LedgerAccess | None = None,
         budget: GroupBudget | None = None,
+        meter: Meter | None = None,
     ) -> None:
         self.resource = resource
         self.token = token
@@ -123,6 +126,8 @@ class Hold:
         # Internal. The minimum delay after a failure, if the third party has set one.
         self.retry_s: float | None = None
         self._redactors: dict[object, Callable[[str], str]] | None = None
+        # Internal. Counts messages and callback errors.
+        self.meter = meter or Meter()
         self._lease = lease
         self._fence = fence
         self._clock = clock
@@ -164,6 +169,10 @@ class Hold:
         Unless `ready` is called within 20 seconds, the resource moves to another node; see `give_up_after` and `stays`.
         """
         self._owner.report(Condition.RETRYING, detail)
+
+    def note_message(self, count: int = 1) -> None:
+        """Count messages from the third party, for the admin page, `pydrm top` and `ResourceManager.activity`."""
+        self.meter.note(self._clock.now(), count)
 
     def stalled(self, detail: str) -> None:
         """

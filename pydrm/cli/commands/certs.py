@@ -21,6 +21,7 @@ from pydrm.cli.listing import repeated
 from pydrm.cli.options import add_watch
 from pydrm.system.tls_context import ANY_REPLICA
 from pydrm.text.parsing import unquoted
+from pydrm.text.plural import counted
 
 if TYPE_CHECKING:
     from pydrm.cli.authority import Authority, CertificateInfo, KeyPair
@@ -146,7 +147,7 @@ def _show(arguments: argparse.Namespace) -> Exit:
 
 def _lines(certificate: CertificateInfo) -> list[str]:
     left = certificate.until - datetime.now(UTC)
-    state = f"{left.days} days left" if left > timedelta(0) else "EXPIRED"
+    state = f"{counted(left.days, 'day')} left" if left > timedelta(0) else "EXPIRED"
     is_client = any(name.startswith("pydrm-client:") for name in certificate.names)
     what = "a CA" if certificate.signs_certificates else "a client" if is_client else "a node"
     return [

@@ -17,6 +17,7 @@ from pydrm.engine.disk.recovery import Recovered, recover
 from pydrm.engine.runtime.host import SystemHost
 from pydrm.errors import ClusterRefused, ConfigurationError, DiskFailed
 from pydrm.text.escaping import one_line
+from pydrm.text.plural import counted
 
 _WARNING = """\
 this creates a new cluster from the data in {directory}, and cannot be undone.
@@ -90,8 +91,8 @@ def _summary(done: Recovered) -> list[str]:
     lost = f"; no longer voters: {', '.join(done.lost_voters)}" if done.lost_voters else ""
     return [
         *(f"ignored     {damage}" for damage in done.passed_over),
-        f"read        {began}, and {done.entries} entries after it{unknown}",
-        f"wrote       a snapshot as of entry {done.index}, with {done.resources} resources; "
+        f"read        {began}, and {counted(done.entries, 'entry', 'entries')} after it{unknown}",
+        f"wrote       a snapshot as of entry {done.index}, with {counted(done.resources, 'resource')}; "
         f"the next fencing token is {done.next_token}",
         f"cluster     {done.cluster_id}; before: {done.former_id}",
         f"voters      {done.node}{lost}",

@@ -121,19 +121,21 @@ async def call(
     hold = message.hold
     if callback is None:
         drop_if_fenced(hold, counts)
+        hold.meter.note(counts.now())
         return None
     if isinstance(callback, Retried):
         reconnects = Reconnect in let_through
         return await _call_until_done(callback, message, counts, logger, describe, reconnects, continues)
     if hold.running_call.is_closing and not continues:
         await _until_cancelled()
-    begun = _begin(hold, counts)
+    begun = _begin(hold, counts, is_new=not continues)
     try:
         return await callback(message)
     except let_through:
         raise
     except Exception:  # noqa: BLE001 (application code may raise anything, which must not close the connection)
         counts.callback_failures += 1
+        hold.meter.errors += 1
         _log_failure(hold, logger, consequence or f"{describe(message)} is not redelivered ({_HINT})")
         raise CallbackFailed from None
     finally:
@@ -154,7 +156,7 @@ async def _call_until_done(
     retries: Retries | None = None
     try:
         while not hold.running_call.is_closing or (continues and retries is None):
-            begun = _begin(hold, counts)
+            begun = _begin(hold, counts, is_new=not continues and retries is None)
             lost_sends.set(lost := set[int]())
             try:
                 return await callback.function(message)
@@ -162,6 +164,7 @@ async def _call_until_done(
                 if _is_cancelled(error) or (reconnects and isinstance(error, Reconnect)):
                     raise
                 counts.callback_failures += 1
+                hold.meter.errors += 1
                 if isinstance(error, Permanent):
                     _log_failure(hold, logger, f"{describe(message)} is skipped, because the error is permanent")
                     return None
@@ -184,10 +187,12 @@ async def _call_until_done(
             retries.close()
 
 
-def _begin(hold: Hold, counts: Counts) -> float:
-    """Record the start of a callback and return the time. Raises Fenced if it must not be called."""
+def _begin(hold: Hold, counts: Counts, *, is_new: bool) -> float:
+    """Record the start of a callback, count its message if *is_new*, and return the time. Raises Fenced."""
     hold.call_begins()
     begun = counts.now()
+    if is_new:
+        hold.meter.note(begun)
     # Check as late as possible: a process frozen after this check resumes with a stale fencing token.
     if not hold.valid:
         hold.call_ends()

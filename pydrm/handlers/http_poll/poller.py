@@ -305,6 +305,8 @@ class Poller:
 
     async def _notify(self, response: Response) -> Following | None:
         """Call the application's callbacks and return the next page to request, if any. Raises CallbackFailed."""
+        if self._on_response is None and not (response.changed and (self._on_change or self._next_request)):
+            self._hold.note_message()  # otherwise its first callback counts it
         await self._call(self._on_response, response)
         if not response.changed:
             return None

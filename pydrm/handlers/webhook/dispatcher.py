@@ -411,6 +411,7 @@ class Dispatcher:
             return
         self._hold.untested = False
         self._hold.succeeded()
+        self._hold.note_message()
         stranded, self._stranded = self._stranded, []
         self._retry_now(stranded)
         if self._failing_since is not None:

@@ -32,6 +32,7 @@ from pydrm.agent.lease.fence import Fence
 from pydrm.agent.lease.lease import Lease
 from pydrm.agent.lease.watchdog import Watchdog
 from pydrm.agent.move_log import MoveLog
+from pydrm.agent.relay.activity import ActivityQueries
 from pydrm.agent.relay.relay import Relay
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.node_traits import Abilities, NodeTraits
@@ -44,6 +45,7 @@ from pydrm.core.state.records.nodes import Role
 from pydrm.engine import Engine, EngineConfig, Host, Mailbox, Security, TlsFiles, join_nonce
 from pydrm.engine.runtime.exit_notices import ExitNotices
 from pydrm.errors import ConfigurationError, DrmError, Unavailable
+from pydrm.handlers.delivery.counters import Counts
 from pydrm.manager.lifecycle.fast_takeover import exit_notices
 from pydrm.manager.lifecycle.first_token import FirstToken
 from pydrm.manager.lifecycle.handover import Handover, wait_for_successor
@@ -68,7 +70,9 @@ class RunningNode:
         failure: The error that stopped the node, if any.
     """
 
-    def __init__(self, config: Config, kinds: Kinds, host: Host, hooks: HoldHooks, abilities: Abilities) -> None:
+    def __init__(
+        self, config: Config, kinds: Kinds, host: Host, hooks: HoldHooks, abilities: Abilities, counts: Counts
+    ) -> None:
         self.name = config.node
         self.is_identical = bool(config.discover)
         self._was_ready = False
@@ -88,6 +92,8 @@ class RunningNode:
         self._process = os.getpid()
         _protect_own_files(config)
         self._wire(kinds, host, hooks, abilities)
+        self.activity = ActivityQueries(config.node, self.engine, self.agent, self._clock, counts.lost)
+        self.engine.serve(self.activity.serving(self.relay.receive))
 
     def _wire(self, kinds: Kinds, host: Host, hooks: HoldHooks, abilities: Abilities) -> None:
         """Create the supervisor and the engine, which share a thread, and the agent, which runs on the app's loop."""
@@ -168,7 +174,6 @@ class RunningNode:
             config.node, lambda: self.agent.incarnation, self.engine, abilities, clock=self._clock
         )
         self.relay = Relay(config.node, self.engine, self.agent)
-        self.engine.serve(self.relay.receive)
 
     # --- starting and stopping ---------------------------------------------------------------------------------------
 

@@ -45,6 +45,13 @@ class Quorum:
         """How many more voters may fail before the quorum is lost; 0 without quorum."""
         return max(self._available() - _needed(len(self.voters)), 0) if self.exists else 0
 
+    @property
+    def health(self) -> str:
+        """See `ClusterStatus.health`. A single voter never had redundancy, so it doesn't count as degraded."""
+        if not self.exists:
+            return "no quorum"
+        return "degraded" if len(self.voters) > 1 and not self.tolerated_failures else "healthy"
+
     def problem_of_stopping(self, name: str) -> str:
         """Return why there would be no quorum after the node *name* has stopped; "" if there would be one."""
         if not self.exists:

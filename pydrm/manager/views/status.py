@@ -44,18 +44,14 @@ def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: 
         "has_majority": False,
         "voters": [],
         "tolerated_voter_failures": 0,
+        "unavailable_voters": {},
+        "health": "no quorum",
         "nodes": [],
         "resources": resource_counts(State()),
         "digest": f"{0:032x}",
         "protocol": {"in_force": 0, "newest": PROTOCOL, "waits_for": ""},
         "lease": {"valid": False, "incarnation": 0},
-        "messages": {
-            "callback_failures": counts.callback_failures,
-            "dropped_messages": counts.dropped_messages,
-            "overflowed_messages": counts.overflowed_messages,
-            "undecodable_messages": counts.undecodable_messages,
-            "cut_off_entries": counts.cut_off_entries,
-        },
+        "messages": counts.lost(),
         "event_store": event_store_of(State().ledger),
         "problem": "this node is not running",
     }
@@ -63,7 +59,7 @@ def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: 
         return status
     state, engine = node.engine.state, node.engine.status()
     own_problem = engine.problem if node.agent.incarnation and engine.has_majority else node.waits_for
-    has_lease = node.lease.valid(now)
+    has_lease, quorum = node.lease.valid(now), node.quorum
     problems = [
         own_problem,
         recovery_problem(state, engine.leader),
@@ -79,7 +75,9 @@ def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: 
             "applied": engine.applied,
             "has_majority": engine.has_majority,
             "voters": list(engine.voters),
-            "tolerated_voter_failures": node.quorum.tolerated_failures,
+            "tolerated_voter_failures": quorum.tolerated_failures,
+            "unavailable_voters": dict(quorum.unavailable),
+            "health": quorum.health,
             "nodes": node_rows(state, engine.voters or config.peers or [config.node]),
             "resources": resource_counts(state, fenced="" if has_lease else config.node),
             "digest": f"{engine.digest:032x}",
