@@ -4,7 +4,8 @@ Measures the CPU time per event of an http_stream resource, next to a bare aioht
     python benchmarks/http_stream.py [--rounds 5] [--events 100000]    (with pydrm installed)
 
     backlog   the server sends as fast as the client reads, so each read returns many events
-    live      the server waits between events, so each read returns one; a twentieth as many events
+    live      the server waits until the callback has reported each event on a pipe, so each read returns one, however
+              busy the machine is; a tenth as many events
 
 Each event has an ID and 100 bytes of JSON, in an HTTP chunk of its own. Both clients decode the JSON, keep the ID and
 await a callback. pydrm is a whole node, a cluster of one in memory, so its renewals and checkpoints are included. The
@@ -16,6 +17,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import os
 import socket
 import statistics
 import subprocess
@@ -28,14 +30,14 @@ from pydrm import HttpStream, ResourceManager
 
 TARGET = 1.3
 WARM_UP = 200
-PAUSE_S = 0.0005
 HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
 class Meter:
     """Measures the CPU time of this process over *count* events."""
 
-    def __init__(self, count: int) -> None:
+    def __init__(self, count: int, is_live: bool) -> None:
+        self._is_live = is_live
         self.done = asyncio.Event()
         self._count = count
         self._seen = -WARM_UP
@@ -43,6 +45,8 @@ class Meter:
 
     async def on_event(self, event: object) -> None:
         self._seen += 1
+        if self._is_live:
+            os.write(1, b" ")
         if self._seen == 0:
             self._begun_s = time.process_time()
         elif self._seen == self._count:
@@ -86,13 +90,15 @@ def measure(client: str, count: int, *, is_live: bool) -> float:
         server.settimeout(60)
         url = f"http://127.0.0.1:{server.getsockname()[1]}/"
         command = [sys.executable, __file__, "--client", client, "--url", url, "--events", str(count)]
-        with subprocess.Popen(command, stdout=subprocess.PIPE) as child, server.accept()[0] as connection:
+        command += ["--live"] if is_live else []
+        with subprocess.Popen(command, stdout=subprocess.PIPE, bufsize=0) as child, server.accept()[0] as connection:
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connection.recv(65536)
             connection.sendall(HEAD)
             for chunk in chunks if is_live else [b"".join(chunks)]:
                 connection.sendall(chunk)
-                time.sleep(PAUSE_S)
+                if is_live:
+                    child.stdout.read(1)
             return float(child.communicate()[0])
 
 
@@ -102,12 +108,13 @@ def main() -> int:
     parser.add_argument("--events", type=int, default=100_000)
     parser.add_argument("--client", choices=CLIENTS, help=argparse.SUPPRESS)
     parser.add_argument("--url", help=argparse.SUPPRESS)
+    parser.add_argument("--live", action="store_true", help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     if arguments.client:
-        asyncio.run(CLIENTS[arguments.client](arguments.url, Meter(arguments.events)))
+        asyncio.run(CLIENTS[arguments.client](arguments.url, Meter(arguments.events, arguments.live)))
         return 0
     ratios = []
-    for name, count in {"backlog": arguments.events, "live": arguments.events // 20}.items():
+    for name, count in {"backlog": arguments.events, "live": arguments.events // 10}.items():
         rounds = [
             [measure(client, count, is_live=name == "live") for client in CLIENTS] for _ in range(arguments.rounds)
         ]
