@@ -47,10 +47,12 @@ def rejection_reason(mine: Hello, theirs: Hello, newest_boot: tuple[int, str] | 
     if theirs.node == mine.node:
         return f"it has the same name as this node, {theirs.node!r}; node names must be unique"
     if theirs.cluster_id and mine.cluster_id and theirs.cluster_id != mine.cluster_id:
+        remedy = "stop all nodes of the other"
+        if not mine.voters_wanted:
+            remedy += ", empty their data directories, and start them with the peers of the cluster that you keep"
         return (
             f"it was formed as {theirs.cluster_id}, this node as {mine.cluster_id}: another cluster of the same name. "
-            "Both may hold the same resources. Keep one: stop all nodes of the other, empty their data directories, "
-            "and start them with the peers of the cluster that you keep"
+            f"Both may hold the same resources. Keep one: {remedy}"
         )
     return (
         _unformed_mismatch(mine, theirs)

@@ -48,6 +48,8 @@ class ListJudge:
 
     def look(self) -> None:
         """Check the node with the highest applied index, if that index has advanced since the last check."""
+        if not self._nodes:
+            return
         newest = max(self._nodes, key=lambda node: node.applied)
         state = newest.state
         if newest.applied <= self._index or state is None or not self._listing.served:

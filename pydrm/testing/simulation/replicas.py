@@ -130,7 +130,8 @@ class SimulatedReplicas(SimulatedCluster):
         running = [name for name in self.nodes if name not in self._kill_at]
         old = [name for name in running if name in self._outdated]
         new = [name for name in running if name not in self._outdated]
-        room = min(self.replicas + (self._surge if old else 0) - len(running), len(_ADDRESSES) - len(self.nodes))
+        surge = len(old) if self._all_at_once or not old else self._surge
+        room = min(self.replicas + surge - len(running), len(_ADDRESSES) - len(self.nodes))
         for _ in range(min(self.replicas - len(new), room)):
             if not self.nodes or self.random.random() < 0.3:
                 self.start_pod()

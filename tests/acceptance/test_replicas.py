@@ -1,0 +1,238 @@
+"""
+Identical replicas as real processes with one shared certificate, behind a name server with a 30 s cache.
+
+Each replica has a loopback address of its own. When all cached addresses are gone, a new replica has to wait for the
+cache; only the long form of these tests really does.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+import time
+import urllib.error
+import urllib.request
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+
+import pytest
+
+from pydrm.testing.node_process import NodeProcess, run_cli
+from pydrm.testing.ports import Ports
+from pydrm.testing.witness import Witness
+from tests.acceptance import name_server
+from tests.acceptance.forks import CODE_AFTER_IMPORTS
+from tests.acceptance.scene import ROOT
+from tests.waiting import PATIENCE_S
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs more loopback addresses than 127.0.0.1")
+
+IS_LONG = os.environ.get("PYDRM_ACCEPTANCE") == "long"
+RESOURCES = 300 if IS_LONG else 30
+LEASE_TTL_S = 5.0
+
+
+class Deployment:
+    """Starts and stops pods as a platform would. *running* has those that DNS should list."""
+
+    def __init__(self, directory: Path, witness: Witness, stack: contextlib.ExitStack) -> None:
+        self.running: list[NodeProcess] = []
+        self.witness = witness
+        self._directory = directory
+        self._pods: dict[NodeProcess, str] = {}
+        self._ports = stack.enter_context(Ports())
+        self._port = self._ports.reserve()
+        self.dns = stack.enter_context(name_server.NameServer(lambda: [self._pods[pod] for pod in self.running]))
+        self._definitions = witness.resources(RESOURCES)
+        self.ids = [str(definition["id"]) for definition in self._definitions]
+        for command in (("init", "--cluster", "orders"), ("replicas",)):
+            assert run_cli("certs", *command, "--dir", str(directory)).exit_code == 0
+        stack.callback(self._kill_all)
+
+    def start(self, count: int) -> list[NodeProcess]:
+        pods = [self._new_pod() for _ in range(count)]
+        self.running += pods
+        for pod in pods:
+            pod.start()
+        return pods
+
+    def form(self, count: int) -> None:
+        pods = self.start(count)
+        self.until(lambda: all(f"replicas found: {count}" in readiness(pod) for pod in pods))
+        # On a busy machine, a replica may respond too late.
+        self.until(lambda: pods[0].cli("init", "--replicas", str(count)).exit_code == 0)
+        self.settle()
+
+    def start_ready(self, count: int) -> list[NodeProcess]:
+        if not IS_LONG and {*self.dns.cached()}.isdisjoint(self._pods[pod] for pod in self.running):
+            self.dns.expire()
+        pods = self.start(count)
+        self.until(lambda: all(readiness(pod) == "ok" for pod in pods))
+        return pods
+
+    def stop(self, pods: Sequence[NodeProcess]) -> None:
+        for pod in pods:
+            pod.terminate()
+        assert [pod.wait(timeout_s=PATIENCE_S) for pod in pods] == [0] * len(pods)
+        self.running = [pod for pod in self.running if pod not in pods]
+
+    def kill(self, pod: NodeProcess) -> None:
+        pod.kill()
+        self.running.remove(pod)
+
+    def settle(self) -> None:
+        """Wait until the running pods hold every resource."""
+
+        def is_settled() -> bool:
+            held, names = self.witness.diary().held(), {pod.name for pod in self.running}
+            return all(id in held and held[id][0].node.partition("-")[0] in names for id in self.ids)
+
+        self.until(is_settled)
+
+    def voters(self) -> list[NodeProcess]:
+        names = {name.partition("-")[0] for name in self.running[-1].status()["voters"]}
+        return [pod for pod in self._pods if pod.name in names]
+
+    def until(self, is_true: Callable[[], object]) -> None:
+        deadline_s = time.monotonic() + name_server.CACHE_S + PATIENCE_S
+        while not is_true():
+            assert time.monotonic() < deadline_s, "\n".join(pod.log_tail(15) for pod in self._pods)
+            time.sleep(0.1)
+
+    def verify(self) -> None:
+        diary = self.witness.diary()
+        assert ([str(overlap) for overlap in diary.overlaps()], diary.tokens_out_of_order()) == ([], [])
+
+    def verify_planned(self, since_s: float) -> None:
+        """Check that no lease was lost or had to expire, and that three running pods vote."""
+        self.settle()
+        self.until(lambda: len(self.voters()) == 3 and {*self.voters()} <= {*self.running})
+        self.verify()
+        logs = "".join(pod.log() for pod in self._pods)
+        bad = ("lease lost", "the lease of", "not handed over", "has not moved", "ERROR")
+        assert [line for line in logs.splitlines() if any(text in line for text in bad)] == []
+        gaps = sorted(gap.seconds for gap in self.witness.diary().gaps(self.ids, since_s))
+        print(f"{len(gaps)} gaps: median {gaps[len(gaps) // 2]:.3f} s, longest {gaps[-1]:.3f} s")
+
+    def _new_pod(self) -> NodeProcess:
+        number = len(self._pods) + 1
+        ip = f"127.0.36.{number}"
+        settings = {
+            "cluster": "orders",
+            "discover": f"{name_server.NAME}:{self._port}",
+            "tls_cert": str(self._directory / "replicas.pem"),
+            "tls_key": str(self._directory / "replicas.key"),
+            "tls_ca": str(self._directory / "ca.pem"),
+            "lease_ttl": LEASE_TTL_S,
+            "even_after": 0.0,
+            "resources": self._definitions,
+            # A container would have its own host name, address and ports.
+            "node": f"p{number}",
+            "bind": f"{ip}:{self._port}",
+            "admin": f"127.0.0.1:{self._ports.reserve()}",
+        }
+        lines = (
+            f"import sys; sys.path.insert(0, {str(ROOT)!r})",
+            f"from tests.acceptance.name_server import use; use({self.dns.server_address[1]})",
+            "from pydrm.cli.main import main; sys.exit(main())",
+        )
+        pod = NodeProcess(settings, self._directory, program=(*CODE_AFTER_IMPORTS, "; ".join(lines)))
+        self._pods[pod] = ip
+        return pod
+
+    def _kill_all(self) -> None:
+        for pod in self._pods:
+            if pod.running:
+                pod.kill()
+
+
+def readiness(pod: NodeProcess) -> str:
+    try:
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"{pod.admin}/readyz", timeout=5) as ok:
+            return ok.read().decode().strip()
+    except urllib.error.HTTPError as error:
+        with error:
+            return error.read().decode()
+    except OSError:
+        return ""
+
+
+@pytest.fixture
+def deployment(tmp_path: Path) -> Iterator[Deployment]:
+    with contextlib.ExitStack() as stack:
+        deployment = Deployment(tmp_path, stack.enter_context(Witness(tmp_path)), stack)
+        deployment.form(3)
+        yield deployment
+
+
+def test_rolling_updates_cost_no_lease(deployment: Deployment) -> None:
+    """First with surge 1, then with surge 100 %."""
+    since_s = time.monotonic()
+    for old in list(deployment.running):
+        deployment.start_ready(1)
+        deployment.stop([old])
+    deployment.verify_planned(since_s)
+
+    since_s, old_pods = time.monotonic(), list(deployment.running)
+    deployment.start_ready(3)
+    deployment.stop(old_pods)
+    deployment.verify_planned(since_s)
+
+
+def test_scaling_from_3_to_10_to_3_costs_no_lease(deployment: Deployment) -> None:
+    since_s = time.monotonic()
+
+    deployment.start_ready(7)
+    deployment.stop(deployment.running[:7])
+
+    deployment.verify_planned(since_s)
+
+
+def test_green_replicas_wait_until_they_find_the_blue_ones(deployment: Deployment) -> None:
+    since_s, blue = time.monotonic(), list(deployment.running)
+    green = deployment.start(3)
+    # The name is switched: from now on, it lists only the green replicas.
+    deployment.running = green
+    if not IS_LONG:
+        deployment.dns.expire()
+
+    deployment.until(lambda: all(readiness(pod) == "ok" for pod in green))
+    assert "already formed" in green[0].cli("init", "--replicas", "3").stderr
+    deployment.stop(blue)
+
+    deployment.verify_planned(since_s)
+
+
+def test_a_killed_voter_is_replaced(deployment: Deployment) -> None:
+    victim = deployment.running[0]
+
+    deployment.kill(victim)
+    deployment.start_ready(1)
+    deployment.settle()
+    if not IS_LONG:
+        # A stopping voter makes the leader remove the silent one without waiting for 30 s.
+        deployment.start_ready(1)
+        deployment.stop(deployment.running[:1])
+
+    deployment.until(lambda: deployment.voters() == deployment.running)
+    deployment.until(lambda: not IS_LONG or len(deployment.running[0].status()["nodes"]) == 3)
+    deployment.verify()
+
+
+def test_a_lost_quorum_is_recovered_through_a_new_replica(deployment: Deployment) -> None:
+    *dead, survivor = deployment.running
+    assert survivor.cli("recover", "--force-new-cluster").exit_code == 5
+    for pod in dead:
+        deployment.kill(pod)
+    deployment.until(lambda: "pydrm recover" in survivor.status()["problem"])
+    new, _ = deployment.start(2)
+    deployment.until(lambda: "pydrm recover" in readiness(new))
+
+    warning = new.cli("recover")
+    assert (warning.exit_code, [f"{pod.name}-" in warning.stderr for pod in dead]) == (2, [True, True])
+    assert new.cli("recover", "--force-new-cluster", "--json").json()["voters"] == [survivor.status()["node"]]
+
+    deployment.settle()
+    deployment.until(lambda: deployment.voters() == deployment.running)
+    deployment.verify()

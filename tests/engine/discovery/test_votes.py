@@ -1,0 +1,104 @@
+"""Which vote moves next. The leader is always `a`."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from pydrm.engine.discovery.votes import DEAD_S, Demote, Peer, Promote, Transfer, next_step
+
+
+def voter(name: str, **facts: object) -> Peer:
+    return Peer(name, votes=True, **facts)
+
+
+def steps(*peers: Peer, wanted: int = 3) -> list[str]:
+    """Apply steps until there is none, and return them."""
+    state, leader, made = {peer.name: peer for peer in peers}, "a", []
+    while (step := next_step(list(state.values()), leader, wanted)) is not None:
+        if isinstance(step, Transfer):
+            leader = step.candidates[0]
+            made.append(f"{leader} leads")
+        else:
+            state[step.name] = replace(state[step.name], votes=isinstance(step, Promote))
+            made.append(f"{'+' if isinstance(step, Promote) else '-'}{step.name}")
+        assert len(made) < 50
+    return made
+
+
+A, B, C = voter("a"), voter("b"), voter("c")
+DEAD = {"linked": False, "silent_s": DEAD_S}
+SILENT = {"linked": False, "silent_s": 1.0}
+
+
+def test_a_healthy_cluster_stays_as_it_is():
+    assert steps(A, B, C, Peer("s")) == []
+
+
+def test_a_stopping_voter_is_removed_after_a_spare_was_added():
+    assert steps(A, B, voter("c", stopping=True), Peer("s")) == ["+s", "-c"]
+
+
+def test_without_a_spare_stopping_voters_are_removed_down_to_one():
+    assert steps(*(voter(name, stopping=True) for name in "abc")) == ["-b", "-c"]
+
+
+def test_a_stopping_leader_goes_last():
+    stopping = [voter(name, stopping=True) for name in "abc"]
+
+    assert steps(*stopping, Peer("s")) == ["+s", "-b", "-c", "s leads", "-a"]
+
+
+def test_a_silent_voter_is_removed_before_a_stopping_one():
+    assert steps(A, voter("b", stopping=True), voter("c", **SILENT)) == ["-c", "-b"]
+
+
+def test_nothing_changes_unless_a_quorum_of_the_new_voters_responds():
+    assert steps(A, voter("b", stopping=True), voter("c", linked=False)) == []
+
+
+def test_a_dead_voter_is_only_replaced_if_there_is_a_spare():
+    assert steps(A, B, voter("c", **DEAD)) == []
+    assert steps(A, B, voter("c", linked=False, silent_s=DEAD_S - 1), Peer("s")) == []
+    assert steps(A, B, voter("c", **DEAD), Peer("s")) == ["-c", "+s"]
+
+
+def test_one_spare_replaces_one_dead_voter():
+    assert steps(A, B, C, voter("d", **DEAD), voter("e", **DEAD), Peer("s"), wanted=5) == ["-d", "+s"]
+
+
+def test_only_a_responsive_replica_that_is_fit_and_stays_is_a_spare():
+    others = Peer("s", fit=False), Peer("t", stopping=True), Peer("u", silent_s=1.0), Peer("v", linked=False)
+
+    assert steps(A, B, *others) == []
+
+
+def test_a_spare_in_another_zone_or_on_another_host_is_preferred_and_then_the_newest():
+    voters = voter("a", zone="1", host="x"), voter("b", zone="1", host="y")
+    near, far = Peer("near", zone="1", host="x", incarnation=9), Peer("far", zone="1", host="z")
+
+    assert steps(*voters, near, far, Peer("zone", zone="2", host="w")) == ["+zone"]
+    assert steps(*voters, near, far) == ["+far"]
+    assert steps(*voters, near, replace(near, name="newer", incarnation=10)) == ["+newer"]
+
+
+def test_a_surplus_voter_is_removed_and_a_silent_one_first():
+    assert steps(A, B, voter("c", **SILENT), voter("d")) == ["-c"]
+    assert steps(A, B, C, wanted=1) == ["-b", "-c"]
+
+
+FACTS = st.fixed_dictionaries(
+    {name: st.booleans() for name in ("votes", "stopping", "linked", "fit")}
+    | {"silent_s": st.sampled_from([0.0, 2.0, DEAD_S])}
+)
+
+
+@given(st.booleans(), st.lists(FACTS, max_size=8), st.sampled_from([1, 3, 5]))
+def test_the_steps_end_and_never_remove_the_leader_or_add_a_stopping_replica(stops, others, wanted):
+    peers = [voter("a", stopping=stops), *(Peer(f"n{number}", **facts) for number, facts in enumerate(others))]
+
+    made = steps(*peers, wanted=wanted)
+
+    assert next_step(peers, "a", wanted) != Demote("a")
+    assert {f"+{peer.name}" for peer in peers if peer.stopping}.isdisjoint(made)
