@@ -465,12 +465,12 @@ class Replica:
             self.proposals.retry_now()
             self.wake()
         self._participant.tick(now, self._leader_tracker.raft_status(raft))
-        if self._vote_keeper is not None:
-            self._vote_keeper.tick(raft, now)
         if self._neighbours.is_due(now):
             self._neighbours.tick(now, self._members.voters, self.state.lease_ttls_s()[0])
             raft.set_round_trip(self._neighbours.round_trip_s)  # `raft` may be new
-        if not self._submitter.delays_transfer(raft):
+        if self._vote_keeper is not None:
+            self._vote_keeper.tick(raft, now, may_transfer=not self._submitter.delays_transfer(raft))
+        elif not self._submitter.delays_transfer(raft):
             self._member.hand_over_if_unfit(raft, now, quicker=self._quicker_disks(now))
         self._storage.snapshotter.tick(raft, self.state)
         self._send_messages(raft)

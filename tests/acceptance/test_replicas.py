@@ -113,7 +113,7 @@ class Deployment:
         bad = ("lease lost", "the lease of", "not handed over", "has not moved", "ERROR")
         assert [line for line in logs.splitlines() if any(text in line for text in bad)] == []
         gaps = sorted(gap.seconds for gap in self.witness.diary().gaps(self.ids, since_s))
-        print(f"{len(gaps)} gaps: median {gaps[len(gaps) // 2]:.3f} s, longest {gaps[-1]:.3f} s")
+        print(f"{len(gaps)} gaps: median {gaps[len(gaps) // 2]:.3f} s, longest {gaps[-1]:.3f} s")  # noqa: T201 (for -s)
 
     def _new_pod(self) -> NodeProcess:
         number = len(self._pods) + 1

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from itertools import permutations
 
 import pytest
 from msgspec.structs import replace
@@ -16,7 +17,7 @@ from pydrm import ClusterRefused, Founded, Resource
 from pydrm.core.decide import recovery
 from pydrm.engine.discovery import discovery, survey, vote_keeper, votes
 from pydrm.engine.disk import recovery as disk_recovery
-from pydrm.testing.simulation.faults import live
+from pydrm.testing.simulation.faults import RandomFaults
 from pydrm.testing.simulation.replicas import SimulatedReplicas
 from tests.simulation.build import CLUSTERS
 
@@ -215,6 +216,27 @@ def test_all_voters_stop_at_once(new: int):
     assert (cluster.voting(), all_held(cluster), cluster.verify()) == (names, True, [])
 
 
+@pytest.mark.parametrize("stopped", [["p1"], ["p2"], ["p1", "p2", "p3"]], ids="".join)
+def test_no_gap_of_a_rollout_is_longer_than_a_planned_move(stopped: list[str]):
+    """With up to 4.5 ms one way, a move takes five messages. An election or a retry would take hundreds of ms."""
+    cluster = formed(3)
+    start_ready(cluster, len(stopped))
+    for one, other in permutations(cluster.nodes, 2):
+        cluster.slow(one, other, 0.003)
+    since = len(cluster.trace)
+
+    stop_all(cluster, stopped)
+
+    closed_at, gaps = {}, []
+    for at, _, what, resource, *_ in (line.split() for line in cluster.trace[since:] if " with token " in line):
+        if what == "closes":
+            closed_at[resource] = float(at)
+        elif resource in closed_at:
+            gaps.append(float(at) - closed_at.pop(resource))
+    assert closed_at == {}
+    assert max(gaps) < 5 * 0.0045 + 0.011  # the leader may also batch a request for 10 ms
+
+
 def test_three_voters_shrink_to_one_and_grow_again():
     cluster = formed(3)
     cluster.is_calm = True
@@ -242,10 +264,11 @@ def test_a_replica_is_not_ready_before_it_has_a_missing_vote(monkeypatch: pytest
 
 
 def test_one_voter_stops_while_another_is_dead():
+    """After a power cut, the leader still has a link to the dead voter, and a recent response."""
     cluster = formed(3)
     dead, stopping = followers(cluster)
 
-    cluster.kill(dead)
+    cluster.power_cut(dead)
     stop_all(cluster, [stopping])
     until(cluster, lambda: all_held(cluster))
 
@@ -462,6 +485,10 @@ def the_quorum_is_not_checked(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(votes, "keeps_quorum", lambda *_: True)
 
 
+def old_responses_count(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(vote_keeper.VoteKeeper, "_confirmed", lambda self, peers, *_: peers)
+
+
 def a_recovery_does_not_wait(patch: pytest.MonkeyPatch) -> None:
     def at_once(*arguments, **options):
         begun = recovery.taken_over(*arguments, **options)
@@ -487,9 +514,16 @@ FOUND_BY = {
     the_voters_never_shrink: test_three_voters_shrink_to_one_and_grow_again,
     a_stopping_voter_does_not_wait: test_one_voter_stops_while_another_is_dead,
     the_quorum_is_not_checked: test_one_voter_stops_while_another_is_dead,
+    old_responses_count: test_one_voter_stops_while_another_is_dead,
     a_recovery_does_not_wait: test_a_recovery_respects_leases_that_the_survivor_never_saw,
     the_survivor_keeps_its_lease: test_a_recovery_respects_leases_that_the_survivor_never_saw,
     a_replaced_cluster_continues: test_old_voters_that_return_after_a_recovery_exit,
+}
+FOUND_AS = {
+    promises_are_not_exclusive: "there are two clusters",
+    a_recovery_does_not_wait: "is held by",
+    the_survivor_keeps_its_lease: "used token",
+    a_replaced_cluster_continues: "is held by",
 }
 
 
@@ -500,14 +534,21 @@ def test_a_planted_fault_fails_its_scenario(plant, monkeypatch: pytest.MonkeyPat
     with pytest.raises(AssertionError):
         FOUND_BY[plant]()
 
+    assert FOUND_AS.get(plant, "") in " ".join(CLUSTERS[-1].verify())
     # A plant that no longer fits the code would fail too.
     lines = [*CLUSTERS[-1].trace, *CLUSTERS[-1].verify(), *map(repr, CLUSTERS[-1].outcomes)]
     assert [line for line in lines if "TypeError" in line or "AttributeError" in line] == []
 
 
-def test_random_rollouts_find_voters_that_never_shrink(monkeypatch: pytest.MonkeyPatch):
-    the_voters_never_shrink(monkeypatch)
+def test_random_rollouts_find_votes_that_do_not_move(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(votes, "_while_stopping", lambda *_: ())
+    a_stopping_voter_does_not_wait(monkeypatch)
+    with SimulatedReplicas(0) as cluster:
+        cluster.is_calm = True
+        cluster.run(3.0)
+        faults = RandomFaults(cluster, {"rollout": 0.3})
+        cluster.third_party.moody = False
 
-    violations = next(filter(None, (live(seed, profile="rollouts").violations for seed in range(20))))
+        faults.run(20.0)
 
-    assert "although all changes were planned" in violations[0]
+        assert "although all changes were planned" in cluster.verify()[0]

@@ -6,11 +6,18 @@ Carries out the decisions of `votes` on the leader, and removes the records of r
              so a spare that has seen its own `Drain` or `Resign` applied can exit.
     Rule 3.  A removed voter stays until it has applied a later voter change, which it proposes itself. Only then does a
              quorum of the remaining voters know that they no longer need it; see rule 3 in `voter_changes`.
+    Rule 4.  A transfer of leadership pauses the log, which would lengthen the gap of any resource that is moving. So a
+             stopping leader waits briefly for all stopping replicas to hand over their resources.
+    Rule 5.  When a voter stops, the other voters count as responding only once they have responded again. One that has
+             just died would otherwise be left as half of the quorum.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import math
+from collections.abc import Callable, Mapping, Sequence
+
+from msgspec.structs import replace
 
 from pydrm.core.codec import changes_voters, encode_entry, encode_request
 from pydrm.core.commands.nodes import ForgetNode
@@ -29,6 +36,8 @@ from pydrm.engine.raft.voter_changes import LACKING_MAX
 
 FORGET_S = 10.0
 _PROVE_AGAIN_S = 0.2
+_IN_FLIGHT_S = 0.3  # a response that arrives this late was not sent earlier
+_TRANSFER_DELAY_MAX_S = 3.0
 
 
 class VoteKeeper:
@@ -48,6 +57,9 @@ class VoteKeeper:
         self._acknowledged: dict[str, int] = {}
         self._gone_since: dict[str, float] = {}
         self._stopping: set[str] = set()
+        self._transfer_by = math.inf
+        self._noticed: set[str] = set()  # the stopping voters
+        self._noticed_at, self._noticed_index = -math.inf, 0
         self._owes_proof = False
         self._prove_at = float("-inf")
 
@@ -83,16 +95,16 @@ class VoteKeeper:
         if changes_voters(entry):
             self._owes_proof = self._me in self._members.voters
 
-    def tick(self, raft: Raft, now: float) -> None:
+    def tick(self, raft: Raft, now: float, *, may_transfer: bool) -> None:
         if raft.is_leader:
-            self._lead(raft, now)
+            self._lead(raft, now, may_transfer=may_transfer)
         elif raft.votes:
             self._owes_proof = True  # in case a snapshot brings the removal
         elif self._members.stopping and self._owes_proof and raft.leader is not None and now >= self._prove_at:
             self._prove_at = now + _PROVE_AGAIN_S
             _change(raft, RemoveVoter(self._me, "", revision=0))
 
-    def _lead(self, raft: Raft, now: float) -> None:
+    def _lead(self, raft: Raft, now: float, *, may_transfer: bool) -> None:
         if raft.term != self._term:
             self._term, self._heard_at, self._acknowledged = raft.term, {}, {}
         settings = self._state.settings
@@ -108,15 +120,24 @@ class VoteKeeper:
         self._acknowledged = {name: index for name, index in self._acknowledged.items() if name in hellos}
         self._acknowledged[self._me] = mine.log_end
         peers = [self._peer(name, hellos.get(name), name in voters, mine.log_end, now) for name in names]
-        match next_step(peers, self._me, mine.voters_wanted):
+        match next_step(self._confirmed(peers, mine.log_end, now), self._me, mine.voters_wanted):
             case Promote(name=name):
                 hello, incarnation = hellos[name], self._state.nodes[name].incarnation
                 _change(raft, AddVoter(name, hello.replica_id, hello.address, settings.voters_revision, incarnation))
             case Demote(name=name):
                 _change(raft, RemoveVoter(name, voters[name], settings.voters_revision))
-            case Transfer(candidates=candidates):
-                raft.transfer_leadership(candidates, waits=True)
+            case Transfer(candidates=candidates) if may_transfer:
+                self._transfer(raft, candidates, hellos, now)
         self._forget_nodes(names, now)
+
+    def _transfer(self, raft: Raft, candidates: Sequence[str], hellos: Mapping[str, Hello], now: float) -> None:
+        self._transfer_by = min(self._transfer_by, now + _TRANSFER_DELAY_MAX_S)
+        stopping = (self._state.nodes.get(name) for name, hello in hellos.items() if hello.stopping)
+        is_busy = any(node is not None and self._state.held_count(node.name, node.incarnation) for node in stopping)
+        # A replica that has not applied its own promotion yet would ignore the order.
+        able = [name for name in candidates if hellos[name].members_revision == self._members.revision]
+        if able and (not is_busy or now >= self._transfer_by):
+            raft.transfer_leadership(able, waits=True)
 
     def _peer(self, name: str, hello: Hello | None, votes: bool, log_end: int, now: float) -> Peer:
         node = self._state.nodes.get(name)
@@ -133,6 +154,19 @@ class VoteKeeper:
             host=hello.host if hello is not None else "",
             incarnation=node.incarnation if node is not None else 0,
         )
+
+    def _confirmed(self, peers: list[Peer], log_end: int, now: float) -> list[Peer]:
+        """Return *peers*, with the voters that have not responded since the latest stop as not linked (rule 5)."""
+        stopping = {peer.name for peer in peers if peer.votes and peer.stopping}
+        if stopping - self._noticed:
+            self._noticed_at, self._noticed_index = now, log_end
+        self._noticed = stopping
+
+        def is_confirmed(name: str) -> bool:
+            has_newer_entry = self._acknowledged.get(name, 0) > self._noticed_index
+            return name == self._me or has_newer_entry or self._heard_at[name] > self._noticed_at + _IN_FLIGHT_S
+
+        return [replace(peer, linked=False) if peer.votes and not is_confirmed(peer.name) else peer for peer in peers]
 
     def _forget_nodes(self, present: list[str], now: float) -> None:
         """Delete the records of replicas that have been down for `FORGET_S`, since their names are never used again."""

@@ -409,7 +409,7 @@ class Transport:
             until = moment(certificate.expires)
             _log.info(
                 "%s presented certificate %s, valid until %s",
-                certificate.node,
+                "a replica" if certificate.node == ANY_REPLICA else certificate.node,
                 certificate.serial,
                 until,
                 extra=event("tls.certificate"),

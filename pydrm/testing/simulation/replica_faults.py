@@ -17,6 +17,8 @@ class ReplicaFaults:
         self._cluster = cluster
         self._random = random
         cluster.dns_ttl_s = random.choice([0.0, 5.0, 30.0])
+        # Handlers that refuse to close keep old pods running for `drain_timeout`, which makes a run much slower.
+        cluster.third_party.moody = random.random() < 0.2
 
     def rollout(self) -> None:
         if self._cluster.cluster_ids:

@@ -40,6 +40,16 @@ def test_a_voter_is_added_and_the_revision_grows():
     assert isinstance(house.do(join("g")), Done)
 
 
+@pytest.mark.parametrize("event", ["drain", "resign", "expire", "restart"])
+def test_a_spare_that_has_begun_to_stop_gets_no_vote(event: str):
+    house = cluster("a", "g")
+    promotion = replace(ADD, incarnation=house.incarnation("g"))
+
+    getattr(house, event)("g")
+
+    assert house.do(promotion) == Refused(Reason.STALE, "g is stopping or has lost its lease")
+
+
 def test_a_voter_is_removed_and_the_revision_grows():
     """It keeps its lease and its resources, and loses only its vote."""
     house = cluster("a", "f", resources=["r1", "r2"])
