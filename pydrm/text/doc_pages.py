@@ -11,6 +11,22 @@ from pathlib import Path
 _PACKAGE = Path(__file__).parent.parent
 # The pages are inside the package when installed, and next to it in a checkout.
 _PLACES = (_PACKAGE / "docs", _PACKAGE.parent / "docs")
+# The names of pages in earlier releases, and the pages that replace them.
+_RENAMED = {
+    "budgets": "rate-limits",
+    "client": "django-and-flask",
+    "glossary": "concepts",
+    "handlers": "callbacks",
+    "how-it-works": "concepts",
+    "not-open": "troubleshooting",
+    "own-kinds": "custom-kinds",
+    "page": "monitoring",
+    "performance": "benchmarks",
+    "placing": "placement",
+    "reliability": "limits",
+    "third-parties": "secrets",
+    "tutorial": "start",
+}
 
 
 def see(page: str) -> str:
@@ -25,6 +41,7 @@ def names() -> list[str]:
 
 def text_of(page: str) -> str | None:
     """Return the text of *page*; None if there is no such page."""
+    page = _RENAMED.get(page, page)
     return (_directory() / f"{page}.md").read_text("utf-8") if page in names() else None
 
 

@@ -264,7 +264,7 @@ def test_the_code_of_the_page_about_clients_runs() -> None:
     manager = FakeManager()
     with served(manager) as url:
         for block in blocks("python"):
-            if block.page == "docs/client.md":
+            if block.page == "docs/django-and-flask.md":
                 exec(block.code.replace("10.0.0.1:8001,10.0.0.2:8001", url), {})
 
     assert [topic for topic, _ in manager.published] == ["orders.created"]

@@ -322,13 +322,13 @@ def test_a_class_may_check_definitions_before_they_are_added() -> None:
 
 # --- what acts at its time -------------------------------------------------------------------------------------------
 
-PAGE = Path(__file__).parents[2] / "docs" / "own-kinds.md"
+PAGE = Path(__file__).parents[2] / "docs" / "custom-kinds.md"
 [MINUTELY] = [code for code in re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL) if "minutely" in code]
 MINUTE_S = 0.2
 
 
 def minutely(acts: list[float]) -> Kind:
-    """The example of docs/own-kinds.md as it stands, but that its minutes are short."""
+    """The example of docs/custom-kinds.md as it stands, but that its minutes are short."""
 
     async def act(due: float, token: int) -> None:
         acts.append(due)

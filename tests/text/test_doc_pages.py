@@ -28,3 +28,14 @@ def test_a_page_is_printed_and_an_unknown_one_is_refused(capsys: pytest.CaptureF
     assert main(["docs", "limits"]) == Exit.OK
     assert capsys.readouterr().out == (ROOT / "docs" / "limits.md").read_text()
     assert main(["docs", "../README"]) == Exit.CONFLICT
+
+
+def test_the_page_names_of_earlier_releases_keep_working() -> None:
+    released = """
+        admin-api budgets changes cli client comparison configuration deploying glossary handlers how-it-works http-poll
+        index limits monitoring moving-from-node not-open own-kinds page performance placing redis reference reliability
+        security sources start testing-your-handlers tests third-parties tutorial upgrading voters web-apps webhooks
+        websocket
+    """
+
+    assert [name for name in released.split() if not pages.text_of(name)] == []

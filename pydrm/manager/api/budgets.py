@@ -33,7 +33,7 @@ class Budgets:
     Rate limits and quotas shared by all nodes, available as `ResourceManager.budgets`.
 
     A budget applies to a group of resources. The `budget` field of a resource names its group, which defaults to the
-    host that the resource connects to. See docs/budgets.md for how each limit is enforced.
+    host that the resource connects to. See docs/rate-limits.md for how each limit is enforced.
     """
 
     _part = "budgets"
