@@ -42,7 +42,8 @@ RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length
 # From this interval on, each poll is in the log before it is sent: see `pydrm.handlers.http_poll.poller`.
 CLAIMED_FROM_S = 5.0
 NEVER_S = 86_400.0
-SETTLE_S = 8.0  # until all are open
+START_TIMEOUT_S = 90.0
+SETTLE_S = 4.0  # from the first request until all are open
 
 
 class Third(asyncio.Protocol):
@@ -92,7 +93,8 @@ async def ours(port: int, pollers: int, interval_s: float, binds: list[str]) -> 
     names = [f"n{bind.rpartition(':')[2]}" for bind in binds]
     peers = dict(zip(names[1:], binds[1:], strict=True))
     with tempfile.TemporaryDirectory(prefix="pydrm-benchmark-") as directory:
-        node = ResourceManager(cluster="bench", node=names[0], bind=binds[0], peers=peers, data_dir=directory)
+        bind = binds[0] if peers else None
+        node = ResourceManager(cluster="bench", node=names[0], bind=bind, peers=peers, data_dir=directory)
         async with node as drm:
             url = f"http://127.0.0.1:{port}/{{id}}"
             # Every node may add them: those that exist stay as they are.
@@ -132,6 +134,11 @@ def measure(client: str, options: argparse.Namespace, interval_s: float, nodes: 
             )
             for first in range(nodes)
         ]
+        deadline_s = time.monotonic() + START_TIMEOUT_S
+        while interval_s != NEVER_S and not _answered(server):
+            if time.monotonic() > deadline_s:
+                raise SystemExit(f"{client} sent no request within {START_TIMEOUT_S:g} s")
+            time.sleep(0.1)
         time.sleep(SETTLE_S + min(interval_s, CLAIMED_FROM_S))
         before, answered_before = [_cpu_s(process.pid) for process in processes], _answered(server)
         time.sleep(options.seconds)

@@ -67,7 +67,7 @@ async def measure(options: argparse.Namespace, directory: str) -> None:
             print(f"{what}: {await line(nodes[0])}")
         for process in (*nodes, served, bare):
             if process.returncode is None:
-                process.terminate()
+                process.kill()  # the last node would wait for quorum to hand over
             await process.wait()
 
 
@@ -224,9 +224,9 @@ def steps() -> None:
         apply(state, Request(AddResources(definitions)))
 
     def timed(command: Any) -> float:
-        began = time.perf_counter()
+        began = time.process_time()
         apply(state, Request(command))
-        return 1000 * (time.perf_counter() - began)
+        return 1000 * (time.process_time() - began)
 
     names = [f"hook-{number}" for number in range(events.FANOUT_MAX)]
     subscribe(names[:500], "all")
