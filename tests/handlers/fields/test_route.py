@@ -139,7 +139,7 @@ def test_a_kept_connection_leads_through_the_proxy_and_is_cut_with_the_lease(tmp
             assert len(proxy.asked) <= 2
 
             (sockets,) = [sockets for sockets in one.fence.incarnations()[3].values() if sockets]
-            assert all(sock.getpeername()[1] == proxy.port for sock in sockets)
+            assert all(sock._sock.getpeername()[1] == proxy.port for sock in sockets)
 
             await asyncio.gather(one.release(), other.release())
             assert kind._clients == {}
@@ -377,7 +377,8 @@ def test_a_proxy_that_says_not_now_is_heeded(kind: str) -> None:
             definition = resource(kind, "https://127.0.0.1:9/", proxy=proxy.url)
             async with held(definition) as drm:
                 await until(lambda: "the proxy refused with HTTP status 429" in detail(drm))
-                await until(lambda: [budget["group"] for budget in drm.budgets.list()] == ["127.0.0.1:9"])
+                group = "r1@127.0.0.1:9" if kind == "webhook" else "127.0.0.1:9"
+                await until(lambda: [budget["group"] for budget in drm.budgets.list()] == [group])
                 assert len(proxy.asked) == 1
 
     play(scene)
@@ -447,4 +448,4 @@ def test_a_source_refuses_a_proxy_that_cannot_be_one() -> None:
 
 
 def test_a_proxy_is_not_shown() -> None:
-    assert "key" not in repr(Route("http://me:key@p.example"))
+    assert "hunter2" not in repr(Route("http://me:hunter2@p.example"))
