@@ -7,6 +7,8 @@ import logging
 import pytest
 
 from pydrm import Resource
+from pydrm.agent.pacing.scheduler import HandleScheduler
+from pydrm.agent.reports.reporter import TAKEOVER_DEFER_S
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.replicas import SimulatedReplicas
 from tests.simulation.build import CLUSTERS, TTL_S, leader
@@ -180,3 +182,18 @@ def test_identical_replicas_take_over_at_once():
     assert held(cluster) == RESOURCES
     cluster.settle()
     assert cluster.verify() == []
+
+
+def test_the_resources_are_opened_before_they_are_reported(monkeypatch: pytest.MonkeyPatch):
+    """Applying the reports would take CPU time from the opens."""
+    cluster = holding()
+    name, seen = follower(cluster), cluster.nodes[leader(cluster)].manager
+    monkeypatch.setattr(HandleScheduler, "opens", True)  # as during a large takeover
+
+    cluster.kill(name)
+    cluster.run(TAKEOVER_DEFER_S - 0.1)
+
+    assert held(cluster) == RESOURCES
+    assert seen.status()["resources"]["open"] == RESOURCES * 2 // 3
+    cluster.run(0.5)
+    assert seen.status()["resources"]["open"] == RESOURCES

@@ -75,6 +75,9 @@ HUNT_FROM = {
     "what_waits_is_overtaken": 3,
 }
 FOUND_AS = {
+    "exit_notice_names_the_node": "is held by",
+    "closed_link_counts_as_an_exit": "is held by",
+    "broken_watch_counts_as_an_exit": "is held by",
     "core_stands_by_its_own_timer": "with an outdated voter list",
     "links_outlive_a_snapshot": "with the votes of",
     "pre_votes_tell_no_commit": "elected no leader",

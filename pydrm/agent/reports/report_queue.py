@@ -32,6 +32,8 @@ BATCH_ITEMS_MAX = 256
 # hundreds of them may be late on a busy machine.
 BATCH_ITEMS_ENOUGH = 100
 
+_DEFERRED_POLL_S = 0.02
+
 
 class _Item(Protocol):
     @property
@@ -95,6 +97,7 @@ class ReportQueue(Generic[T]):
         self._is_awaited = is_awaited
         self._gather_awaited_s = gather_awaited_s
         self._any_awaited = False
+        self._deferred_until: float | None = None
         self._items: dict[int, T] = {}
         self._batch: list[T] = []
         self._any = asyncio.Event()
@@ -105,6 +108,10 @@ class ReportQueue(Generic[T]):
             self._items[item.token] = item
             self._any_awaited = self._any_awaited or self._is_awaited(item)
             self._any.set()
+
+    def defer(self, seconds: float) -> None:
+        """For *seconds*, propose nothing while more items are coming and none is urgent, however many are queued."""
+        self._deferred_until = self._clock.now() + seconds
 
     def holds(self, token: int) -> bool:
         """Return whether an item for *token* is queued or in flight."""
@@ -147,6 +154,11 @@ class ReportQueue(Generic[T]):
         began = self._clock.now()
         if not self._any_awaited:
             await self._clock.sleep(self._gather_s)
+        while self._deferred_until is not None and self._more_come() and not self._any_awaited:
+            if self._clock.now() >= self._deferred_until:
+                self._deferred_until = None
+            else:
+                await self._clock.sleep(_DEFERRED_POLL_S)
         while self._more_come() and len(self._items) < BATCH_ITEMS_ENOUGH:
             most_s = self._gather_awaited_s if self._any_awaited else self._gather_most_s
             left_s = began + most_s - self._clock.now()

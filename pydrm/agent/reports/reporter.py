@@ -24,6 +24,7 @@ RELEASE_GATHER_MOST_S = 0.02
 AWAITED_GATHER_MOST_S = 0.04
 REPORT_GATHER_MOST_S = 0.25
 GIVE_UP_GATHER_S = 0.05
+TAKEOVER_DEFER_S = 2.0
 
 
 class Reporter:
@@ -109,6 +110,10 @@ class Reporter:
         """Report a new handle, unless the state already shows the same condition, which is the common case."""
         if self._reports.holds(report.token) or self._is_news(report):
             self._reports.put(report)
+
+    def takes_over(self) -> None:
+        """Open a dead node's resources before reporting them. Every node applies each report, which slows its opens."""
+        self._reports.defer(TAKEOVER_DEFER_S)
 
     def give_up(self, failure: Failure) -> None:
         """Ask the cluster to try the resource on another node."""

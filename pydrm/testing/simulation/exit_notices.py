@@ -23,7 +23,7 @@ from pydrm.testing.simulation.scheduler import Scheduler
 __all__ = ["SimKernels", "SimNotices"]
 
 _RETRANSMIT_S = 0.2
-_LATE_MAX_S = 6.0
+_LATE_MAX_S = 4.0
 
 
 @attrs.define(eq=False)
@@ -91,8 +91,7 @@ class SimKernels:
             if connection.watched.name == name:
                 del self.connections[key]
                 if not silently and not connection.is_reset and connection.notify is not None:
-                    for delay_s in self.delays():
-                        self._scheduler.call_later(delay_s, partial(self._send, connection))
+                    self._send(connection)
 
     def reset(self, one: str, other: str) -> None:
         """Reset the signed connections between two hosts."""
@@ -106,7 +105,8 @@ class SimKernels:
             self._scheduler.call_later(_RETRANSMIT_S, partial(self._send, connection))
         else:
             latency_s = self._network.latency(connection.watched.name, connection.watcher)
-            self._scheduler.call_later(latency_s, connection.notify)
+            for delay_s in self.delays():
+                self._scheduler.call_later(latency_s + delay_s, connection.notify)
 
 
 class SimNotices:
