@@ -237,6 +237,10 @@ class Agent:
         self._may_open = not self._closed
         self._reconcile_all()
 
+    def peer_exited(self) -> None:
+        """Prepare to take over the resources of a process that has exited."""
+        self._reporter.takes_over()
+
     def budgets_changed(self, groups: Iterable[str]) -> None:
         """Apply the changed budgets of *groups*."""
         for group in groups:

@@ -80,6 +80,9 @@ class Listener(Protocol):
     def unfenced(self) -> None:
         """Reopen the resources that this node still holds, because its lease was restored."""
 
+    def peer_exited(self) -> None:
+        """Prepare to take over the resources of a process that has exited."""
+
     def budgets_changed(self, groups: Sequence[str]) -> None:
         """Reload the budgets of these groups, which have changed."""
 
@@ -247,6 +250,7 @@ class Supervisor:
 
     def exited(self, node: str, process: str) -> None:
         self._leader_duties.exits.note(node, process)
+        self._app.post(self._listener.peer_exited)
 
     def tick(self, now: float, status: RaftStatus) -> None:
         if self._keeper.over(now):

@@ -432,6 +432,9 @@ class RunningNode:
     def unfenced(self) -> None:
         self.agent.unfenced()
 
+    def peer_exited(self) -> None:
+        self.agent.peer_exited()
+
     def budgets_changed(self, groups: Sequence[str]) -> None:
         self.agent.budgets_changed(groups)
 
