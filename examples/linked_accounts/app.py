@@ -1,0 +1,109 @@
+"""Keeps one websocket per linked account, stores each event exactly once, and forwards it by webhook. See README.md."""
+
+import os
+from contextlib import asynccontextmanager
+
+import aiohttp
+from fastapi import FastAPI
+from fastapi.responses import JSONResponse
+from psycopg.types.json import Jsonb
+from psycopg_pool import AsyncConnectionPool
+from pydantic import BaseModel, HttpUrl
+
+from pydrm import DrmError, Permanent, ResourceManager, Webhook, Websocket, event_id
+
+PROVIDER = os.environ["PROVIDER_URL"]
+STREAM = PROVIDER.replace("http", "ws", 1) + "/stream?after={checkpoint}"
+ALLOW = os.environ.get("WEBHOOK_NETWORKS", "").split()  # private networks that webhooks may reach
+
+pool = AsyncConnectionPool(os.environ["DATABASE_URL"], kwargs={"autocommit": True}, open=False)
+drm = ResourceManager.load(sources=[{"id": "links", "kind": "links"}], apply_on_deploy=True, first_token="clock")
+
+
+async def sql(query, **values):
+    """Run one statement as its own transaction, so that a frozen replica never holds a lock."""
+    async with pool.connection() as connection:
+        cursor = await connection.execute(query, values)
+        return await cursor.fetchall() if cursor.description else None
+
+
+@drm.source("links")
+class Links:
+    async def fetch_resources(self):
+        resources = []
+        for account, url in await sql("select account, webhook_url from links"):
+            name, values = f"link-{account}", {"account": account}
+            resume = {"decode": "json", "checkpoint_field": "seq", "checkpoint_start": "0"}
+            resources += [
+                # With a budget group of its own, a rate-limited account delays no other.
+                Websocket(
+                    name, url=STREAM, on_connect="login", on_message="store", budget=name, values=values, **resume
+                ),
+                Webhook(f"hook-{account}", url=url, topics=name, on_request="sign", allow=ALLOW, values=values),
+            ]
+        return resources
+
+
+@drm.on_connect("login")
+async def login(connect):
+    [(token,)] = await sql("select refresh_token from links where account = %(id)s", id=connect.resource["account"])
+    form = {"grant_type": "refresh_token", "refresh_token": token}
+    async with aiohttp.request("POST", f"{PROVIDER}/token", data=form) as response:
+        grant = await response.json()
+        if grant.get("error") == "invalid_grant":
+            raise Permanent("the customer has revoked the grant")
+        response.raise_for_status()
+    connect.headers["Authorization"] = f"Bearer {grant['access_token']}"
+    connect.max_age = grant["expires_in"]
+
+
+@drm.on_message("store", on_error="retry")
+async def store(message):
+    account, seq = message.resource["account"], message.data["seq"]
+    # The position rejects a repeated event, and the fencing token rejects a former holder.
+    query = """with link as (update links set position = %(seq)s, fence = %(token)s
+                             where account = %(id)s and position < %(seq)s and fence <= %(token)s returning account)
+               insert into events (account, seq, data, token) select account, %(seq)s, %(data)s, %(token)s from link"""
+    await sql(query, id=account, seq=seq, data=Jsonb(message.data), token=message.token)
+    # Publish a repeated event too: the former holder may have crashed between these two steps.
+    await message.publish(f"link-{account}", message.data, event_id=event_id(account, seq))
+
+
+@drm.on_request("sign")
+async def sign(request):
+    query = "select webhook_secret from links where account = %(id)s"
+    [(request.secret,)] = await sql(query, id=request.resource["account"])
+
+
+@asynccontextmanager
+async def lifespan(app):
+    async with pool, drm.lifespan(app):
+        yield
+
+
+app = FastAPI(lifespan=lifespan)
+app.mount("/drm", drm.probes())
+app.add_exception_handler(DrmError, lambda request, error: JSONResponse({"detail": str(error)}, status_code=503))
+
+
+class Link(BaseModel):
+    refresh_token: str
+    webhook_url: HttpUrl
+    webhook_secret: str
+
+
+@app.put("/links/{account}", status_code=204)
+async def link(account: int, link: Link):
+    query = """insert into links values (%(id)s, %(refresh_token)s, %(webhook_url)s, %(webhook_secret)s)
+               on conflict (account) do update set refresh_token = excluded.refresh_token,
+               webhook_url = excluded.webhook_url, webhook_secret = excluded.webhook_secret"""
+    await sql(query, id=account, **link.model_dump(mode="json"))
+    await drm.refresh("links")
+    await drm.resume(f"link-{account}")  # in case its previous grant was revoked
+
+
+@app.delete("/links/{account}", status_code=204)
+async def unlink(account: int):
+    await sql("delete from links where account = %(id)s", id=account)
+    await drm.remove(f"link-{account}", f"hook-{account}")
+    await drm.refresh("links")

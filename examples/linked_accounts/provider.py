@@ -1,0 +1,125 @@
+"""
+A fake provider with OAuth and a resumable event stream, and the customers' webhook receivers. It records what it sees.
+
+`python provider.py` serves it on port 9000, with one event per second for each connected account.
+"""
+
+import asyncio
+import contextlib
+import secrets
+import time
+from collections import Counter, defaultdict
+
+from aiohttp import web
+
+
+class Provider:
+    def __init__(self):
+        self.events = defaultdict(list)  # all of these are by account
+        self.sockets = defaultdict(set)
+        self.connects = Counter()
+        self.rejections = defaultdict(list)  # HTTP statuses
+        self.webhooks = defaultdict(list)  # (headers, body)
+        self.overlaps = []  # accounts that connected while they had a connection
+        self.lifetimes = defaultdict(lambda: 3600)  # of access tokens, in seconds
+        self.revoked, self.rate_limited, self.dead_receivers = set(), set(), set()
+        self._tokens = {}
+        self._wakeups = defaultdict(set)
+
+    @contextlib.asynccontextmanager
+    async def serve(self, port=0):
+        app = web.Application()
+        app.router.add_post("/token", self._token)
+        app.router.add_get("/stream", self._stream)
+        app.router.add_post("/receivers/{account}", self._receive)
+        runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
+        await runner.setup()
+        await web.TCPSite(runner, "127.0.0.1", port, backlog=1024).start()
+        self.url = f"http://127.0.0.1:{runner.addresses[0][1]}"
+        try:
+            yield self
+        finally:
+            await runner.cleanup()
+
+    def emit(self, account, **data):
+        self.events[account].append({"seq": len(self.events[account]) + 1, **data})
+        for wakeup in self._wakeups[account]:
+            wakeup.set()
+
+    async def expire(self, *accounts):
+        """Invalidate the access tokens of *accounts*, and close their connections."""
+        self._tokens = {token: grant for token, grant in self._tokens.items() if grant[0] not in accounts}
+        sockets = [socket for account in accounts for socket in self.sockets[account]]
+        await asyncio.gather(*(socket.close(code=4001, message=b"token expired") for socket in sockets))
+
+    async def _token(self, request):
+        account = int((await request.post())["refresh_token"].removeprefix("refresh-"))
+        if account in self.revoked:
+            self.rejections[account].append(400)
+            return web.json_response({"error": "invalid_grant"}, status=400)
+        token = secrets.token_hex()
+        self._tokens[token] = account, time.monotonic() + self.lifetimes[account]
+        return web.json_response({"access_token": token, "expires_in": self.lifetimes[account]})
+
+    async def _stream(self, request):
+        account, expires_at = self._tokens.get(request.headers["Authorization"].removeprefix("Bearer "), (None, 0))
+        if expires_at < time.monotonic():
+            return web.Response(status=401)
+        if account in self.rate_limited:
+            self.rejections[account].append(429)
+            return web.Response(status=429, headers={"Retry-After": "3600"})
+        socket = web.WebSocketResponse()
+        await socket.prepare(request)
+        if any(not other.closed for other in self.sockets[account]):
+            self.overlaps.append(account)
+        self.connects[account] += 1
+        self.sockets[account].add(socket)
+        sender = asyncio.create_task(self._send(socket, account, int(request.query["after"]), expires_at))
+        try:
+            async for _ in socket:
+                pass
+        finally:
+            self.sockets[account].remove(socket)
+            sender.cancel()
+        return socket
+
+    async def _send(self, socket, account, position, expires_at):
+        wakeup = asyncio.Event()
+        self._wakeups[account].add(wakeup)
+        try:
+            async with asyncio.timeout(expires_at - time.monotonic()):
+                while True:
+                    wakeup.clear()
+                    for event in self.events[account][position:]:
+                        await socket.send_json(event)
+                        position += 1
+                    await wakeup.wait()
+        except TimeoutError:
+            await socket.close(code=4001, message=b"token expired")
+        except ConnectionError:
+            pass
+        finally:
+            self._wakeups[account].remove(wakeup)
+
+    async def _receive(self, request):
+        account = int(request.match_info["account"])
+        if account in self.dead_receivers:
+            self.rejections[account].append(503)
+            return web.Response(status=503)
+        with contextlib.suppress(ConnectionError):  # the sender has crashed
+            body = await request.read()
+            self.webhooks[account].append((dict(request.headers), body))
+        return web.Response(status=204)
+
+
+async def main():
+    async with Provider().serve(9000) as provider:
+        while True:
+            await asyncio.sleep(1)
+            for account in [account for account, sockets in provider.sockets.items() if sockets]:
+                provider.emit(account)
+                print(f"{account}: {len(provider.events[account])} events, {len(provider.webhooks[account])} webhooks")
+
+
+if __name__ == "__main__":
+    asyncio.run(main())

@@ -1,0 +1,142 @@
+"""Tests of the service on one node. They need a PostgreSQL server in DATABASE_URL, and use a schema of their own."""
+
+import asyncio
+import base64
+import json
+import os
+import secrets
+from pathlib import Path
+
+import httpx
+import pytest
+from provider import Provider
+from psycopg_pool import AsyncConnectionPool
+from standardwebhooks import Webhook
+
+from pydrm import Permanent
+
+os.environ |= {"PYDRM_CLUSTER": "test", "PYDRM_NODE": "a", "PROVIDER_URL": "", "WEBHOOK_NETWORKS": "127.0.0.0/8"}
+
+import app  # reads the environment
+
+pytestmark = pytest.mark.anyio
+SECRET = "whsec_" + base64.b64encode(secrets.token_bytes(24)).decode()
+
+
+@pytest.fixture
+def anyio_backend():
+    return "asyncio"
+
+
+@pytest.fixture(autouse=True)
+async def database(monkeypatch):
+    schema = f"test_{secrets.token_hex(4)}"
+    options = {"autocommit": True, "options": f"-c search_path={schema}"}
+    async with AsyncConnectionPool(os.environ["DATABASE_URL"], kwargs=options, open=False) as pool:
+        monkeypatch.setattr(app, "pool", pool)
+        await app.sql(f"create schema {schema}; {Path(__file__).with_name('schema.sql').read_text()}")
+        yield
+        await app.sql(f"drop schema {schema} cascade")
+
+
+@pytest.fixture
+async def provider(monkeypatch):
+    async with Provider().serve() as provider:
+        monkeypatch.setattr(app, "PROVIDER", provider.url)
+        monkeypatch.setattr(app, "STREAM", provider.url.replace("http", "ws") + app.STREAM)
+        yield provider
+
+
+@pytest.fixture
+async def client(pydrm_node, provider):
+    transport = httpx.ASGITransport(app.app)
+    async with (
+        pydrm_node.on_this_loop(app.drm),
+        httpx.AsyncClient(transport=transport, base_url="http://app") as client,
+    ):
+        yield client
+
+
+async def link(client, provider, account):
+    body = {"refresh_token": f"refresh-{account}", "webhook_url": f"{provider.url}/receivers/{account}"}
+    response = await client.put(f"/links/{account}", json=body | {"webhook_secret": SECRET})
+    assert response.status_code == 204, response.text
+
+
+async def until(condition):
+    async with asyncio.timeout(60):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+
+
+def state(id):
+    return next(row["state"] for row in app.drm.resources() if row["id"] == id)
+
+
+async def test_an_event_is_stored_and_forwarded_with_the_customers_signature(client, provider):
+    await link(client, provider, 1)
+
+    provider.emit(1, text="hello")
+    await until(lambda: provider.webhooks[1])
+
+    [(headers, body)] = provider.webhooks[1]
+    assert Webhook(SECRET).verify(body, headers) == {"seq": 1, "text": "hello"}
+    assert await app.sql("select account, data from events") == [(1, {"seq": 1, "text": "hello"})]
+
+
+async def test_the_only_customer_can_unlink(client, provider):
+    await link(client, provider, 1)
+    await until(lambda: provider.sockets[1])
+
+    assert (await client.delete("/links/1")).status_code == 204
+
+    await until(lambda: not provider.sockets[1])
+
+
+async def test_the_stream_resumes_after_the_access_token_expires(client, provider):
+    await link(client, provider, 1)
+    provider.emit(1)
+    await until(lambda: provider.webhooks[1])
+
+    await provider.expire(1)
+    provider.emit(1)
+    await until(lambda: len(provider.webhooks[1]) == 2)
+
+    assert [json.loads(body)["seq"] for _, body in provider.webhooks[1]] == [1, 2]
+    assert provider.connects[1] == 2
+
+
+async def test_a_customer_can_link_again_after_revoking_the_grant(client, provider):
+    provider.revoked.add(1)
+    await link(client, provider, 1)
+    await until(lambda: state("link-1") == "failed")
+
+    provider.revoked.clear()
+    await link(client, provider, 1)
+
+    await until(lambda: provider.sockets[1])
+
+
+async def test_an_unusable_row_does_not_block_other_customers(client, provider):
+    await app.sql("insert into links values (1, 'refresh-1', 'not a url', '')")
+
+    await link(client, provider, 2)
+
+    await until(lambda: provider.sockets[2])
+
+
+async def test_a_revoked_grant_is_not_retried(provider, pydrm_connect):
+    await app.sql("insert into links values (1, 'refresh-1', '', '')")
+    provider.revoked.add(1)
+
+    with pytest.raises(Permanent):
+        await app.login(pydrm_connect("link-1", account=1))
+
+
+async def test_repeated_events_and_former_holders_store_nothing(pydrm_message):
+    await app.sql("insert into links values (1, '', '', '')")
+
+    for seq, token in [(1, 7), (1, 8), (2, 8), (3, 7)]:
+        await app.store(pydrm_message({"seq": seq}, account=1, token=token))
+
+    assert await app.sql("select seq, token from events order by id") == [(1, 7), (2, 8)]

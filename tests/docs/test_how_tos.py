@@ -1,0 +1,117 @@
+"""The code of the how-to pages does what they say, against real servers on loopback."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from aiohttp import web
+from psycopg_pool import AsyncConnectionPool
+
+from pydrm import Permanent
+from tests.counterparts import postgres
+from tests.docs.pages import blocks
+from tests.handlers.http_server import site
+from tests.waiting import until
+
+
+@pytest.fixture(autouse=True)
+def _settings(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {"CLUSTER": "docs", "NODE": "a", "LEASE_TTL": "60", "STALL_TIMEOUT": "60"}.items():
+        monkeypatch.setenv(f"PYDRM_{name}", value)
+
+
+def code_of(page: str, language: str = "python") -> str:
+    return "\n".join(block.code for block in blocks(language) if block.page == f"docs/{page}.md")
+
+
+def test_each_message_is_stored_once(tmp_path: Path, pydrm_message: Callable[..., Any]) -> None:
+    async def scenario(url: str) -> None:
+        async with AsyncConnectionPool(url, kwargs={"autocommit": True}) as pool, pool.connection() as connection:
+            await connection.execute(code_of("exactly-once", "sql"))
+            page: dict[str, Any] = {"pool": pool}
+            exec(code_of("exactly-once"), page)
+
+            # The next holder repeats the first message, and the former holder continues after a freeze.
+            for seq, token in [(1, 7), (1, 2**52), (2, 2**52), (3, 7), (3, 2**52)]:
+                message = pydrm_message({"seq": seq, "by": token}, token=token)
+                await page["store_and_forward"](message)
+                assert message.published == [("orders", message.data)]
+            with pytest.raises(Permanent):
+                await page["store"](pydrm_message({}))
+
+            rows = await connection.execute("select seq, data['by'] from events order by seq")
+            assert await rows.fetchall() == [(1, 7), (2, 2**52), (3, 2**52)]
+
+    with postgres(tmp_path) as server:
+        asyncio.run(scenario(f"postgresql://postgres@127.0.0.1:{server.port}/postgres"))
+
+
+class OAuthServer:
+    """Accepts only the current access token, and records the paths at which it was used."""
+
+    def __init__(self) -> None:
+        self.token: str | None = "access-1"
+        self.paths: set[str] = set()
+
+    async def answer(self, request: web.Request) -> web.StreamResponse:
+        if request.path == "/token":
+            if self.token is None:
+                return web.json_response({"error": "invalid_grant"}, status=400)
+            return web.json_response({"access_token": self.token, "expires_in": 3600, "refresh_token": "refresh-2"})
+        token = self.token
+        if request.headers.get("Authorization") != f"Bearer {token}":
+            return web.Response(status=401)
+        self.paths.add(request.path)
+        if request.path not in ("/socket", "/stream"):
+            return web.Response(text="ok")
+        is_socket = request.path == "/socket"
+        response = web.WebSocketResponse() if is_socket else web.StreamResponse()
+        if not is_socket:
+            response.content_type = "text/event-stream"
+        await response.prepare(request)
+        await until(lambda: self.token != token or request.transport is None)
+        return response
+
+
+def test_every_kind_gets_a_new_access_token_and_stops_when_the_grant_is_revoked() -> None:
+    refresh_tokens = {"ann": "refresh-1"}
+
+    async def load_refresh_token(account: str) -> str:
+        return refresh_tokens[account]
+
+    async def save_refresh_token(account: str, token: str) -> None:
+        refresh_tokens[account] = token
+
+    async def load_signing_secret(account: str) -> str:
+        return "whsec_" + "A" * 32
+
+    async def scenario() -> None:
+        oauth = OAuthServer()
+        async with site() as server:
+            server.answer = oauth.answer
+            address = server.url.removeprefix("http").rstrip("/")
+            code = re.sub(r"s://\w+\.example\.com", address, code_of("expiring-credentials"))
+            code = code.replace("interval=60", "interval=0.1").replace("topics=", 'allow=["127.0.0.0/8"], topics=')
+            page: dict[str, Any] = {
+                f.__name__: f for f in (load_refresh_token, save_refresh_token, load_signing_secret)
+            }
+            exec(code, page)
+
+            async with page["drm"] as drm:
+                await drm.add(*page["resources"])
+                for token in ("access-1", "access-2"):
+                    oauth.token, oauth.paths = token, set()
+                    await drm.publish("ann.orders", {})
+                    await until(lambda: oauth.paths == {"/socket", "/stream", "/poll", "/hook"})
+                assert refresh_tokens == {"ann": "refresh-2"}
+
+                oauth.token = None
+                await drm.publish("ann.orders", {})
+                await until(lambda: [row["state"] for row in drm.resources()] == ["paused", *["failed"] * 3])
+
+    asyncio.run(scenario())
