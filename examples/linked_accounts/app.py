@@ -14,6 +14,7 @@ from pydrm import DrmError, Permanent, ResourceManager, Webhook, Websocket, even
 
 PROVIDER = os.environ["PROVIDER_URL"]
 STREAM = PROVIDER.replace("http", "ws", 1) + "/stream?after={checkpoint}"
+SEQ = {"decode": "json", "checkpoint_field": "seq", "checkpoint_start": "0"}  # the stream resumes after "seq"
 ALLOW = os.environ.get("WEBHOOK_NETWORKS", "").split()  # private networks that webhooks may reach
 
 pool = AsyncConnectionPool(os.environ["DATABASE_URL"], kwargs={"autocommit": True}, open=False)
@@ -33,12 +34,9 @@ class Links:
         resources = []
         for account, url in await sql("select account, webhook_url from links"):
             name, values = f"link-{account}", {"account": account}
-            resume = {"decode": "json", "checkpoint_field": "seq", "checkpoint_start": "0"}
             resources += [
                 # With a budget group of its own, a rate-limited account delays no other.
-                Websocket(
-                    name, url=STREAM, on_connect="login", on_message="store", budget=name, values=values, **resume
-                ),
+                Websocket(name, url=STREAM, on_connect="login", on_message="store", budget=name, values=values, **SEQ),
                 Webhook(f"hook-{account}", url=url, topics=name, on_request="sign", allow=ALLOW, values=values),
             ]
         return resources

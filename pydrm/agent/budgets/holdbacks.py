@@ -104,9 +104,9 @@ class Holdbacks:
         if group in self._own and self._own[group].until >= until:
             return
         logger.warning(
-            "%s is in a cooldown for %.3g s: %s",
+            "%s is in a cooldown for %g s: %s",
             group,
-            seconds,
+            round(seconds, 2),
             reason,
             extra=event("third_party.held_back", node=self._node),
         )

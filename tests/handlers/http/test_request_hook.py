@@ -10,8 +10,9 @@ import pytest
 from aiohttp import web
 from standardwebhooks import Webhook as Verifier
 
-from pydrm import Connect, HttpPoll, OutgoingRequest, Permanent, ResourceManager, Webhook, Websocket
+from pydrm import Connect, HttpPoll, OutgoingRequest, Permanent, ResourceManager, Temporary, Webhook, Websocket
 from pydrm.errors import InvalidResource
+from pydrm.handlers.webhook import dispatcher
 from pydrm.handlers.websocket import retry_policy
 from tests.handlers.http_server import Site, site
 from tests.waiting import until
@@ -145,6 +146,31 @@ def test_a_poll_whose_hook_fails_is_retried_before_its_interval_has_passed():
 
         provider.error = None
         await until(lambda: provider.accepted)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("error", [OSError("the database is down"), Temporary("busy", delay=0.01)])
+def test_a_failing_hook_does_not_use_up_the_attempts_of_a_webhook(error: Exception, monkeypatch: pytest.MonkeyPatch):
+    """After ten failed attempts, the delivery would be a dead letter."""
+    attempts: list[int] = []
+    monkeypatch.setattr(dispatcher, "delay_s", lambda tries, _: attempts.append(tries) or 0.01)
+    monkeypatch.setattr(dispatcher, "_HOOK_RETRY_MAX_S", 0.01 if isinstance(error, OSError) else 3600)
+    errors = [error] * 12
+
+    async def scenario(drm: ResourceManager, provider: Provider) -> None:
+        @drm.on_request
+        async def flaky(request: OutgoingRequest) -> None:
+            if errors:
+                raise errors.pop()
+            request.secret = SECRET
+            request.headers["Authorization"] = provider.valid if attempts else "wrong"
+
+        await drm.add(Webhook("r", url=provider.server.url, topics="t", allow=["127.0.0.0/8"], on_request="flaky"))
+        await drm.publish("t", 1)
+
+        await until(lambda: provider.accepted)
+        assert attempts == [1]
 
     run(scenario)
 
