@@ -16,6 +16,8 @@
     Rule 7.  While the receiver cannot be reached, the subscription may be moved to another node, between two attempts.
              The next holder tries one waiting delivery at once, and the others if that one succeeds. These early
              attempts do not affect the retry schedule.
+    Rule 8.  A failed `on_request` hook is the app's failure, not the receiver's. All deliveries wait for a short
+             backoff, and the retry schedule does not advance. Otherwise seconds of outage would delay them for minutes.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ from collections.abc import AsyncIterator, Mapping
 import attrs
 
 from pydrm.agent.events.deliveries import DeliveryAccess
+from pydrm.agent.handles.handle import delay_of
 from pydrm.agent.handles.hold import Hold
 from pydrm.core.commands.ledger import Verdict
 from pydrm.core.decide.ledger import UNKNOWN
@@ -53,6 +56,8 @@ _OVERLOADED = (502, 504, *OVERLOADED)
 _NOT_REACHED = ("not sent", "no answer", UNKNOWN, "answered with HTTP status 403", "answered with HTTP status 407")
 # After an attempt that timed out, the cluster gets this long to move the subscription before the next one begins.
 _MOVE_S = 2.0
+# The bounds of the backoff after a failed hook.
+_HOOK_RETRY_MIN_S, _HOOK_RETRY_MAX_S = 1.0, 30.0
 _GONE = 410
 _SUCCESS = range(200, 300)
 
@@ -86,6 +91,7 @@ class _Outcome:
         hold_back_s: The cooldown that the receiver requested; 0 if it gave no duration, None if it requested none.
         spares_others: Whether the cooldown may apply to this URL only.
         gone: Whether the receiver responded with 410 Gone, or the hook raised Permanent.
+        hook_failed: Whether the hook failed temporarily (rule 8).
     """
 
     verdict: Verdict
@@ -95,6 +101,7 @@ class _Outcome:
     hold_back_s: float | None = None
     spares_others: bool = False
     gone: bool = False
+    hook_failed: bool = False
 
 
 class Dispatcher:
@@ -304,7 +311,12 @@ class Dispatcher:
             self._update_health(outcome, began)
             delay_s = max(due_at - self._clock.now(), 0.0) if early else outcome.delay_s
             await self._access.settle(
-                event, attempt, outcome.verdict, delay_s=delay_s, reason=outcome.reason, early=early
+                event,
+                attempt,
+                outcome.verdict,
+                delay_s=delay_s,
+                reason=outcome.reason,
+                early=early or outcome.hook_failed,
             )
             if outcome.failed:
                 await self._disable_if_due(outcome)
@@ -327,7 +339,8 @@ class Dispatcher:
         except Permanent as error:
             return _Outcome(Verdict.AGAIN, f"not sent: {redact(str(error))}", failed=True, gone=True)
         except HandlerError as error:
-            return self._again(tries, f"not sent: {redact(str(error))}")
+            reason, after_s = f"not sent: {redact(str(error))}", self._hook_retry_s(error)
+            return _Outcome(Verdict.AGAIN, reason, delay_s=after_s, failed=True, hook_failed=True)
         except NotSent as error:
             if not self._hold.valid:
                 raise Fenced(str(error)) from error
@@ -385,6 +398,13 @@ class Dispatcher:
             return _Outcome(Verdict.DEAD, f"{reason}, in the last of {tries} tries", failed=True)
         return _Outcome(Verdict.AGAIN, reason, delay_s=after_s, failed=True)
 
+    def _hook_retry_s(self, error: HandlerError) -> float:
+        """Return the delay after a failed hook. It grows with the duration of the failure, so it is exponential."""
+        if isinstance(error, Temporary) and (requested_s := delay_of(error)):
+            return requested_s
+        failing_s = 0.0 if self._failing_since is None else self._clock.now() - self._failing_since
+        return min(max(failing_s, _HOOK_RETRY_MIN_S), _HOOK_RETRY_MAX_S) * (1 - self._random.random() / 2)
+
     # --- the receiver's health ---------------------------------------------------------------------------------------
 
     def _update_health(self, outcome: _Outcome, began: float) -> None:
@@ -403,6 +423,8 @@ class Dispatcher:
         if outcome.failed:
             if self._failing_since is None:
                 self._failing_since = now
+            if outcome.hook_failed:
+                self._held_back_until = max(self._held_back_until, now + outcome.delay_s)
             unreached = outcome.reason.startswith(_NOT_REACHED) and hold_back_s is None
             if unreached and now - began > LEAVE_TIMEOUT_S:
                 self._held_back_until = max(self._held_back_until, now + min(now - began, _MOVE_S))
