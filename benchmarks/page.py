@@ -64,7 +64,7 @@ async def measure(browser: Browser, drm: ResourceManager, url: str, count: int) 
 
 
 async def main(count: int, browser: str) -> None:
-    drm = ResourceManager(cluster="page", node="a")
+    drm = ResourceManager(cluster="page", node="a", lease_ttl=30)
 
     @drm.handler("idle", guarded=True)
     async def idle(hold: Hold) -> None:

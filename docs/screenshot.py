@@ -62,7 +62,9 @@ async def cluster() -> AsyncIterator[tuple[list[ResourceManager], str]]:
         url = f"ws://127.0.0.1:{next(iter(provider.sockets)).getsockname()[1]}/{{id}}"
         peers = {name: f"127.0.0.1:{ports.reserve()}" for name in "abc"}
         nodes = [
-            ResourceManager(cluster="accounts", node=name, bind=bind, peers=peers, data_dir=directory / name)
+            ResourceManager(
+                cluster="accounts", node=name, bind=bind, peers=peers, data_dir=directory / name, lease_ttl=20
+            )
             for name, bind in peers.items()
         ]
         for drm in nodes:
@@ -79,7 +81,7 @@ async def main() -> None:
     async with cluster() as (_, url), async_playwright() as driver:
         await asyncio.sleep(310)
         browser = await driver.chromium.launch(executable_path="/usr/bin/chromium")
-        page = await browser.new_page(viewport={"width": 1280, "height": 800})
+        page = await browser.new_page(viewport={"width": 1280, "height": 770})
         await page.goto(url)
         await page.get_by_text("just now").first.wait_for()
         await page.screenshot(path=Path(__file__).with_name("page.png"))
