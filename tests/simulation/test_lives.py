@@ -61,6 +61,7 @@ HUNT_FROM = {
     "acknowledgement_overtakes_the_disk": 7,
     "checkpoint_is_acknowledged_too_early": 5,
     "core_stands_by_its_own_timer": 16,
+    "exit_notice_names_the_node": 4,
     "expire_without_compare": 1,
     "handle_is_noted_once_it_is_open": 4,
     "leader_counts_what_it_still_writes": 39,

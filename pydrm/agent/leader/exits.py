@@ -34,8 +34,9 @@ class Exits:
         if len(self._exits) > _EXITS_KEPT:
             del self._exits[next(iter(self._exits))]
 
-    def __contains__(self, node: Node) -> bool:
-        return any(is_of_process(node, process) for _, process in self._exits)
+    def include(self, node: Node | None) -> bool:
+        """Return whether the process of this incarnation has exited."""
+        return node is not None and any(is_of_process(node, process) for _, process in self._exits)
 
     def due(self, now: float, state: State) -> Iterator[Expire]:
         """Yield an Expire for each exited process that has a lease. Call it on the leader only."""

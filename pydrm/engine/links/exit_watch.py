@@ -74,6 +74,7 @@ class ExitWatch:
         self._last_linked: dict[str, str] = {}
         self._reports: dict[str, WatchStatus] = {}
         self._status: WatchStatus | None = None
+        self._states = {node: _UNWATCHED}  # replaced, never changed, because other threads read it
         self._timer: asyncio.TimerHandle | None = None
         self._stopped = False
 
@@ -115,16 +116,10 @@ class ExitWatch:
 
     def states(self, leader: str | None) -> dict[str, str]:
         """Return `ACTIVE`, or the reason why it is not, for this node and for each peer of it or of a voter."""
-        if self._status is None:
-            return {self._node: self._problem or _UNWATCHED}
-        states: dict[str, str] = {}
-        for report in (self._status, *self._reports.values()):
-            states |= {node: state for node, state in report.nodes.items() if states.get(node) != ACTIVE}
-        if self._problem:
-            states[self._node] = self._problem
+        states = self._states | {self._node: self._problem} if self._problem else self._states
         hello = self._transport.hello_of(leader or "")
         if hello is not None and not hello.fast_takeover:
-            states |= {node: f"it is off on the leader, {leader}" for node in states if states[node] == ACTIVE}
+            return states | {node: f"it is off on the leader, {leader}" for node in states if states[node] == ACTIVE}
         return states
 
     @property
@@ -169,6 +164,10 @@ class ExitWatch:
         if status != self._status:
             self._status = status
             self._tell_peers(status)
+        states: dict[str, str] = {}
+        for report in (status, *self._reports.values()):
+            states |= {node: state for node, state in report.nodes.items() if states.get(node) != ACTIVE}
+        self._states = states
         self._review_in(_REVIEW_S)
 
     def _state_of(self, hello: Hello) -> str:
