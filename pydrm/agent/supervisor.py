@@ -205,7 +205,7 @@ class Supervisor:
                 self._leader_duties.note(change, now)
                 self._deliveries.note(change, now)
                 if isinstance(change, LeaseEnded):
-                    has_exited = change.node in self._leader_duties.exits
+                    has_exited = self._leader_duties.exits.include(change.node)
                     self.moves.lease_ended(change.node.name, request.command, has_exited=has_exited)
                     self._act(self._keeper.lease_ended(change.node.name, change.node.incarnation, now))
                 elif isinstance(change, (BudgetChanged, BudgetDropped)):

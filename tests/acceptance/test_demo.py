@@ -37,6 +37,7 @@ def test_it_shows_that_nothing_is_held_twice_and_leaves_nothing_behind(tmp_path:
 
     assert (demo.returncode, stderr) == (0, "")
     assert [line.split()[-1] for line in stdout.splitlines() if line.endswith("never")] == ["never"] * 4, stdout
+    assert "fast_takeover is " in stdout
     assert "\x1b" not in stdout
     assert left_behind(tmp_path) == []
 

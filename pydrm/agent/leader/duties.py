@@ -132,7 +132,7 @@ class LeaderDuties:
         yield from self.exits.due(now, state)
         for duty in self._duties:
             for command in duty.due(now, status.leads_since):
-                if isinstance(command, Expire) and state.nodes[command.node] not in self.exits:
+                if isinstance(command, Expire) and not self.exits.include(state.nodes.get(command.node)):
                     _log.info(
                         "the lease of %s expired",
                         command.node,
