@@ -9,13 +9,16 @@ from __future__ import annotations
 
 from collections import deque
 
+import attrs
 import msgspec
 
 INTERVAL_S = 5
 INTERVALS_KEPT = 60
 
 
-class _Interval(msgspec.Struct, gc=False):
+# Not a Struct, whose attributes are slower to set.
+@attrs.define(eq=False, on_setattr=attrs.setters.NO_OP)
+class _Interval:
     number: int
     ends_at: float
     messages: int = 0
@@ -63,16 +66,17 @@ class Meter(msgspec.Struct, gc=False):
     errors: int = 0
     last_at: float | None = None
     _first_at: float = 0.0
-    _interval: _Interval = msgspec.field(default_factory=lambda: _NEVER)
+    _interval: _Interval = _NEVER
     # The value of `messages` when `_interval` began, and when the interval before it began.
     _before_current: int = 0
     _before_previous: int = 0
 
     def note(self, now: float, count: int = 1) -> None:
         """Count messages that arrived at *now*."""
-        if now >= self._interval.ends_at:
-            self._advance(now)
-        self._interval.messages += count
+        interval = self._interval
+        if now >= interval.ends_at:
+            interval = self._advance(now)
+        interval.messages += count
         self.messages += count
         self.last_at = now
 
@@ -85,10 +89,11 @@ class Meter(msgspec.Struct, gc=False):
         # A resource that was just opened or moved has not been counted for the whole period.
         return (self.messages - before) / max(now - max(previous * INTERVAL_S, self._first_at), 1.0)
 
-    def _advance(self, now: float) -> None:
+    def _advance(self, now: float) -> _Interval:
         if self.last_at is None:
             self._first_at = now
         interval = self.timeline.interval_at(now)
         follows = interval.number == self._interval.number + 1
         self._before_previous = self._before_current if follows else self.messages
         self._before_current, self._interval = self.messages, interval
+        return interval
