@@ -20,7 +20,7 @@ class HttpPoll(DescribedResource):
         body: The body of a POST request: a string or a JSON value, which may contain templates.
         on_change: The name of the callback for changed content.
         on_response: The name of the callback for every usable response, including 304, for which `data` is None.
-        next_request: The name of the callback that chooses the next request: see "Pages and cursors".
+        next_request: The name of the callback that chooses the next page or cursor.
         on_request: The name of the hook that supplies the credentials of each request.
         decode: "bytes", "text" or "json": the form of `data`. Default: "bytes".
         jitter: The maximum random delay added to each poll, in seconds; at most `interval`. Default: 0.
@@ -30,7 +30,7 @@ class HttpPoll(DescribedResource):
             for `Retry-After`, and an hour for the others.
         max_fresh: The same limit for `max-age` and `Expires` only; 0 ignores them. Default: `max_wait`, or an hour.
         max_pages: The maximum number of requests per poll. Default: 100.
-        follow_redirects: Whether to follow redirects; credentials are not sent to another origin. Default: false.
+        follow_redirects: Whether to follow redirects; credentials are not sent to another origin. Default: False.
         tls_ca: A PEM file of the CAs to trust instead of the system's; an absolute path on the holder.
         tls_cert, tls_key: The PEM files of a client certificate and its key; absolute paths on the holder.
         proxy: A proxy URL template, or "env" to use the proxy environment variables. Default: none.

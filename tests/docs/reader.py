@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import ast
 import asyncio
+import contextlib
 import inspect
 import ipaddress
 import re
@@ -46,6 +47,14 @@ def refuse_elsewhere(event: str, arguments: tuple[Any, ...]) -> None:
 
 async def answer(request: web.Request) -> web.StreamResponse:
     """Stand in for every third party."""
+    if request.headers.get("Accept") == "text/event-stream":
+        stream = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
+        await stream.prepare(request)
+        with contextlib.suppress(ConnectionError):
+            while True:
+                await stream.write(b": keepalive\n\n")
+                await asyncio.sleep(0.1)
+        return stream
     if request.headers.get("Upgrade", "").lower() != "websocket":
         return web.json_response({"data": [{"id": "one"}, {"id": "two"}]})
     socket = web.WebSocketResponse()

@@ -37,6 +37,8 @@ KINDS: tuple[type[DescribedResource], ...] = (
 _TABLE = re.compile(r"(<!-- fields of (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
 _FIELD = re.compile(r"^(\w+(?:, \w+)*): (.*)")
 _DEFAULT = re.compile(r"(?:^| )Default: (.+)\.$")
+# Code, or a value that isn't marked as code yet.
+_VALUE = re.compile(r'`[^`]*`|("[^"]*"|^(?:[0-9.]+|True|False)$)')
 
 
 def field_table(described: type) -> str:
@@ -47,12 +49,12 @@ def field_table(described: type) -> str:
         otherwise = "none"
         parameters = inspect.signature(described).parameters.values()
         required = {parameter.name for parameter in parameters if parameter.default is parameter.empty}
-    rows = ["| field | default | |", "|---|---|---|"]
+    rows = ["| field | default | description |", "|---|---|---|"]
     for names, text in _explained(described):
         default = _DEFAULT.search(text)
         shown = default[1] if default else "required" if required.issuperset(names) else otherwise
         text = _DEFAULT.sub("", text).replace("|", "\\|")
-        rows.append(f"| {', '.join(f'`{name}`' for name in names)} | {shown} | {text} |")
+        rows.append(f"| {', '.join(f'`{name}`' for name in names)} | {_as_code(shown)} | {_as_code(text)} |")
     return "\n".join(rows) + "\n"
 
 
@@ -60,6 +62,11 @@ def renewed(page: str) -> str:
     """Return *page* with its tables of fields made anew."""
     known = {kind.__name__: kind for kind in (*KINDS, CommonFields, SourceFields)}
     return _TABLE.sub(lambda found: found[1] + field_table(known[found[2]]) + found[3], page)
+
+
+def _as_code(text: str) -> str:
+    """Mark the values in *text* as code, because the site would give them curly quotes."""
+    return _VALUE.sub(lambda found: f"`{found[1]}`" if found[1] else found[0], text)
 
 
 def _explained(described: type) -> list[tuple[list[str], str]]:
