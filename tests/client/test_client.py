@@ -16,7 +16,6 @@ from pydrm.client.connection import HttpConnection, Unanswered
 from pydrm.results import AssignmentView, Delivered, FailedDelivery, Publication
 from tests.admin.fake_manager import FakeManager, failing, minority
 from tests.cli.served import served
-from tests.docs.pages import blocks
 
 R1 = Resource("r1", kind="websocket", url="ws://127.0.0.1:9000/")
 R2 = Resource("r2", kind="websocket", url="ws://127.0.0.1:9000/")
@@ -258,13 +257,3 @@ def test_a_client_follows_the_history_and_goes_on_at_another_node() -> None:
         assert next(client.watch("r1", after=3))["number"] == 5
         with pytest.raises(ClusterRefused, match="there is no resource 'r1'"):
             client.why("r1")
-
-
-def test_the_code_of_the_page_about_clients_runs() -> None:
-    manager = FakeManager()
-    with served(manager) as url:
-        for block in blocks("python"):
-            if block.page == "docs/django-and-flask.md":
-                exec(block.code.replace("10.0.0.1:8001,10.0.0.2:8001", url), {})
-
-    assert [topic for topic, _ in manager.published] == ["orders.created"]

@@ -82,7 +82,7 @@ class StandIns:
         await asyncio.Event().wait()
 
     @staticmethod
-    async def store(entry: object) -> None: ...
+    async def store(entry: object, *, token: int = 0) -> None: ...
 
     @staticmethod
     async def act(now: float, *, token: int) -> None: ...
@@ -136,7 +136,9 @@ class Page:
     async def finish(self) -> None:
         """Have the node open each resource, and one of each kind that the page has registered."""
         await self._start()
-        await self._drm.add(*(pydrm.Resource(f"of {kind}", kind=kind, url="") for kind in self._kinds))
+        host, port = self._third_party.split(":")
+        fields: dict[str, Any] = {"url": "", "host": host, "port": int(port)}
+        await self._drm.add(*(pydrm.Resource(f"of {kind}", kind=kind, **fields) for kind in self._kinds))
         if isinstance(resource := self.names.get("resource"), pydrm.Resource) and "redis" not in resource.kind:
             await self._drm.add(resource)
         await self._wait_open()

@@ -49,17 +49,17 @@ class Terminal:
         }
         self._background: dict[str, subprocess.Popen[bytes]] = {}
 
-    def follow(self, *, until: str) -> None:
-        """Do the steps of the page, up to the command *until* and with it."""
+    def follow(self, *, until: str | None = None) -> None:
+        """Do the steps of the page: all of them, or up to and including the command *until*."""
         for step in self._steps:
             if step["file"]:
                 (self._directory / step["file"]).write_text(step["text"])
             elif step["language"] == "sh":
                 for command in step["text"].splitlines():
                     self._do(command)
-                    if command.startswith(until):
+                    if until is not None and command.startswith(until):
                         return
-        raise AssertionError(f"the page has no command {until!r}")
+        assert until is None, f"the page has no command {until!r}"
 
     def run(self, command: str) -> str:
         """Run *command* until it succeeds, because nodes take a moment to start; return its output."""

@@ -13,9 +13,15 @@ import pytest
 from pydrm.config import Config
 from tests.docs.pages import ROOT, Block, blocks
 
-# Their code is a program: see test_readme.py, tests/simulation/test_docs.py, tests/client/test_client.py and
+# Their code is a program: see test_readme.py, tests/simulation/test_docs.py, test_guides.py and
 # tests/acceptance/test_sdks.py.
-PROGRAMS = {"README.md", "docs/testing-your-handlers.md", "docs/django-and-flask.md", "docs/wrap-an-sdk.md"}
+PROGRAMS = {
+    "README.md",
+    "docs/testing-your-handlers.md",
+    "docs/django-and-flask.md",
+    "docs/several-clusters.md",
+    "docs/wrap-an-sdk.md",
+}
 PAGES = sorted({block.page for block in blocks("python")} - PROGRAMS)
 SECRETS = {"BILLING_SECRET": "whsec_" + "c2VjcmV0" * 4, "API_KEY": "key", "FEED_KEY": "key"}
 

@@ -11,8 +11,6 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
-
 from pydrm.cli.arguments import make_parser
 from tests.docs.pages import ROOT, blocks
 from tests.docs.terminal import PATIENCE_S, Terminal
@@ -45,29 +43,21 @@ def test_pydrm_takes_each_command_that_a_page_has() -> None:
 def refusal(command: str) -> str:
     """Return what `pydrm` says of arguments that it does not take; "" if it takes them."""
     # In a table: `[--id ID]`, `WEBHOOK ...`, `bash|zsh`.
-    words = shlex.split(re.sub(r"[][]|\.\.\.|\\?\|\S+", "", command))
+    words = shlex.split(re.sub(r"[][]|\.\.\.|\\?\|\S+", "", command.replace("--replicas N", "--replicas 3")))
     said = io.StringIO()
     with contextlib.redirect_stderr(said), contextlib.suppress(SystemExit):
         make_parser(words).parse_args(words)
     return said.getvalue()
 
 
-@pytest.mark.parametrize(
-    ("page", "last", "third_node", "printed"),
-    [
-        ("docs/tutorial.md", "pydrm resources", "--node c", "joined"),
-        ("docs/start.md", "pydrm history", "PYDRM_NODE=c", "btc message"),
-    ],
-)
-def test_a_reader_sees_another_node_take_over(
-    tmp_path: Path, page: str, last: str, third_node: str, printed: str
-) -> None:
-    with Terminal(page, tmp_path) as terminal:
-        terminal.follow(until=last)
+def test_a_reader_of_the_quick_start_sees_another_node_take_over(tmp_path: Path) -> None:
+    with Terminal("docs/start.md", tmp_path) as terminal:
+        terminal.follow()
         wait_for_holders(terminal, {"a", "b", "c"})
-        terminal.wait_for(printed)
+        terminal.wait_for("btc message")
+        terminal.wait_for("sol message")
 
-        terminal.kill(third_node)
+        terminal.kill("PYDRM_NODE=c")
 
         wait_for_holders(terminal, {"a", "b"})
 
