@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import itertools
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -307,6 +308,8 @@ async def a_deploy_rolls(service: Service) -> None:
             assert replica.process.poll() is None, replica.log.read_text()
             replica.process.terminate()
             assert await asyncio.to_thread(replica.process.wait, PATIENCE_S) in (0, -signal.SIGTERM)
+            # The rate-limited account has no connection that could keep it, and the deploy, waiting.
+            assert not re.search(rf"not handed over.*: link-{RATE_LIMITED} node", replica.log.read_text())
             replica.start()
             await service.ready(replica)
     for replica in service.replicas:

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from pydrm import Resource
+from pydrm import Hold, Resource, ResourceManager, Temporary
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.faults import RandomFaults
 from pydrm.testing.simulation.profiles import PROFILES
@@ -195,6 +195,36 @@ def test_what_does_not_fit_into_drain_timeout_is_named(caplog: pytest.LogCapture
 
     [line] = [record.getMessage() for record in caplog.records if "are not handed over" in record.getMessage()]
     assert re.search(r"drain_timeout elapsed, and the rest would take \d+ s more: r\d+, r\d+", line)
+
+
+def test_a_rate_limited_resource_does_not_delay_the_stop_of_its_nodes(caplog: pytest.LogCaptureFixture) -> None:
+    """It has no connection to keep open. The first holder is `retrying`, and the second waits for the cooldown."""
+    attempts = []
+
+    def set_up(manager: ResourceManager, host: object) -> None:
+        @manager.handler("limited")
+        async def limited(hold: Hold) -> None:
+            attempts.append(hold.node)
+            hold.hold_back(3600, "429")
+            raise Temporary("429", delay=3600)
+
+    cluster = SimulatedCluster(1, set_up=set_up)
+    CLUSTERS.append(cluster)
+    cluster.run(2.0)
+    cluster.add(Resource("r", kind="limited", budget=GROUP), via="a")
+    cluster.run(2.0)
+
+    for _ in range(2):
+        [before] = cluster.nodes["a"].manager.assignments()
+        cluster.stop(before.holder)
+        cluster.run(3.0)
+        other = next(node for name, node in cluster.nodes.items() if name != before.holder)
+        assert other.manager.assignments()[0].holder not in (None, before.holder)
+        cluster.start(before.holder)
+        cluster.run(3.0)
+
+    assert len(attempts) == 1
+    assert "are not handed over" not in caplog.text
 
 
 def test_webhooks_of_a_group_are_called_no_more_often_than_its_rate_allows_whoever_is_cut_off() -> None:

@@ -24,9 +24,10 @@ from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates, accepts
 from pydrm.core.decide.placement.loads import Loads, difference, distribute
 from pydrm.core.decide.placement.rebalance_delay import unsteady
+from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.indexes.assignments import Lot, is_movable
-from pydrm.core.state.records.assignments import Assignment, Holder, Phase
+from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.state import State
 
@@ -236,7 +237,10 @@ def begin_move(
     """Tell the holder to release *assignment*. With `overlap` or a budget, *receiver* prepares to take over first."""
     target = None
     record = state.records[assignment.resource]
-    prepares = record.definition.overlap or may_wait_to_connect(state, record.definition.group)
+    # A resource that isn't open gains nothing by staying, and its cooldown could delay a drain for hours.
+    is_open = assignment.holder is not None and assignment.holder.condition is Condition.OPEN
+    may_stay = is_open or not in_force(state.settings, 3)
+    prepares = record.definition.overlap or (may_stay and may_wait_to_connect(state, record.definition.group))
     # Count it on its next node at once. Otherwise that node could exceed its limit, and resources would come back.
     prepares = prepares or assignment.group in state.per_node
     if prepares and receiver is not None and receiver not in candidates.barred(assignment):
