@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from pydrm.core.command_table import COMMANDS
+from pydrm.core.commands.ledger import Publish
 from pydrm.core.commands.nodes import (
     Renew,
 )
@@ -46,6 +47,7 @@ class UnknownCommand(CodecError):
 
 _RENEWAL = bytes((0x93, COMMANDS[Renew].number))
 _CONFIRMATION = bytes((0x93, COMMANDS[ConfirmLog].number))
+_PUBLISH = bytes((0x93, COMMANDS[Publish].number))
 _VOTERS_CHANGES = (bytes((0x93, COMMANDS[AddVoter].number)), bytes((0x93, COMMANDS[RemoveVoter].number)))
 
 _encoder = msgspec.msgpack.Encoder()
@@ -55,6 +57,11 @@ class _Voter(msgspec.Struct):
     name: str
 
 
+class _Event(msgspec.Struct):
+    topic: str
+
+
+_event_decoder = msgspec.msgpack.Decoder(tuple[int, msgspec.Raw, _Event])
 _voter_decoder = msgspec.msgpack.Decoder(_Voter)
 _raw_decoder = msgspec.msgpack.Decoder(list[msgspec.Raw])
 _entry_decoder = msgspec.msgpack.Decoder(list[tuple[int, RequestId | None, msgspec.Raw]])
@@ -147,6 +154,11 @@ def voter_to_change(entry: bytes) -> tuple[str, bool]:
     """Return the name of the voter that *entry* adds or removes, and whether it is a removal."""
     ((number, _, raw),) = _entry_decoder.decode(entry)
     return _voter_decoder.decode(raw).name, bytes((0x93, number)) == _VOTERS_CHANGES[1]
+
+
+def published_topic(request: bytes) -> str | None:
+    """Return the topic of an encoded `Publish`, or None for any other request."""
+    return _event_decoder.decode(request)[2].topic if request[:2] == _PUBLISH else None
 
 
 def split_entry(entry: bytes) -> list[bytes]:

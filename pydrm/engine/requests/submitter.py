@@ -13,13 +13,16 @@ those that other nodes forward to the leader, are submitted once.
              every node a tick, a write and several messages, regardless of its size.
     Rule 6.  Between distant voters a leader change uses up much of each lease. So a new leader does not collect the
              first renewals, and the old one submits those that it has collected before it transfers leadership.
+    Rule 7.  A small request that publishes an event may create thousands of deliveries. The leader ends an entry once
+             it has `_DELIVERIES_AIM` of them. App requests then wait until that entry is applied, and as long again, so
+             that renewals queue behind one such entry at most, and slower nodes keep up.
 """
 
 from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from pydrm.core.codec import (
     encode_entry,
@@ -28,6 +31,7 @@ from pydrm.core.codec import (
     is_confirmation,
     is_renewal,
     is_voters_change,
+    published_topic,
     split_entry,
 )
 from pydrm.core.commands.request import Command, Request
@@ -40,6 +44,8 @@ _ENTRIES_PER_TICK = 4
 _BACKLOG_MAX = 4  # entries that are in the log and not applied
 _GATHER_PER_TTL = 20
 _COLLECT_S = 0.01
+_DELIVERIES_AIM = 1000  # about 20 ms to apply
+_PAUSE_MAX_S = 0.5
 
 
 class Submitter:
@@ -48,7 +54,7 @@ class Submitter:
     def __init__(self, proposals: Proposals, state: State) -> None:
         self._proposals = proposals
         self._state = state
-        self._batches = Batches()
+        self._batches = Batches(self._deliveries_of)
         self._term = 0
         self._term_began_at = -math.inf
 
@@ -84,6 +90,7 @@ class Submitter:
             return
         if raft.term != self._term:
             self._term, self._term_began_at = raft.term, now
+        self._batches.note_applied(raft.applied, now, leads=raft.is_leader)
         self._batches.add(self._proposals.due(now))
         if self._batches.next_at > now and not self._batches.waits:
             return
@@ -93,11 +100,24 @@ class Submitter:
         for entry in self._batches.due(now, leads=raft.is_leader, backlog=raft.backlog, lease_ttl_s=ttl_s, nodes=nodes):
             raft.submit(entry)
 
+    def _deliveries_of(self, request: bytes) -> int:
+        topic = published_topic(request)
+        return 0 if topic is None else self._state.ledger.topics.estimate(topic)
+
 
 class Batches:
-    """Groups encoded requests into entries. Sans I/O."""
+    """
+    Groups encoded requests into entries. Sans I/O.
 
-    def __init__(self) -> None:
+    Args:
+        deliveries_of: Returns about how many deliveries a request creates.
+    """
+
+    def __init__(self, deliveries_of: Callable[[bytes], int] = lambda request: 0) -> None:
+        self._deliveries_of = deliveries_of
+        self._applied = 0
+        self._costly: tuple[int, float] | None = None  # the index and the submission time of an entry under rule 7
+        self._paused_until = -math.inf
         self._urgent: list[bytes] = []
         self._renewals: list[bytes] = []
         self._gathered_at = math.inf  # deadline of the queued renewals
@@ -108,8 +128,10 @@ class Batches:
     @property
     def next_at(self) -> float:
         """When `due` may return more entries; -inf if requests wait only until there is room in the log."""
-        if self._urgent or (self._requests and self._collected_at == math.inf):
+        if self._urgent:
             return -math.inf
+        if self._requests and self._collected_at == math.inf:
+            return min(self._paused_until, self._gathered_at)
         return min(self._gathered_at, self._collected_at)
 
     @property
@@ -121,6 +143,15 @@ class Batches:
     def has_renewals(self) -> bool:
         """Whether renewals are being collected."""
         return bool(self._renewals)
+
+    def note_applied(self, index: int, now: float, *, leads: bool) -> None:
+        """Record that the log is applied up to *index*. Call it before `due`."""
+        self._applied = index
+        if self._costly is not None and index >= self._costly[0]:
+            self._paused_until = now + min(now - self._costly[1], _PAUSE_MAX_S)
+            self._costly = None
+        if not leads:
+            self._costly, self._paused_until = None, -math.inf
 
     def add_urgent(self, request: bytes) -> None:
         """Add a request that a node's lease depends on."""
@@ -153,16 +184,21 @@ class Batches:
         # While another entry is in flight, renewals wait the full delay. More entries would crowd out other requests.
         urgent = self._take_urgent(now, lease_ttl_s if leads else 0.0, math.inf if backlog else nodes)
         entries = [encode_entry(urgent)] if urgent else []
+        if self._costly is not None or now < self._paused_until:
+            return entries
         if leads and 0 < backlog < _BACKLOG_MAX and self._collects(now):
             return entries
         self._collected_at = math.inf
         for _ in range(_ENTRIES_PER_TICK):
             if not self._requests or backlog + len(entries) >= _BACKLOG_MAX:
                 break
-            batch = self._take_batch()
+            batch, deliveries = self._take_batch(leads)
             if self._renewals and not is_voters_change(batch[0]):
                 batch = self._take_renewals() + batch
             entries.append(encode_entry(batch))
+            if deliveries >= _DELIVERIES_AIM:
+                self._costly = (self._applied + backlog + len(entries), now)
+                break
         return entries
 
     def _collects(self, now: float) -> bool:
@@ -189,9 +225,10 @@ class Batches:
         self._gathered_at = math.inf
         return renewals
 
-    def _take_batch(self) -> list[bytes]:
+    def _take_batch(self, leads: bool) -> tuple[list[bytes], int]:
+        """Return the requests of the next entry and, on the leader, the number of deliveries that they create."""
         batch: list[bytes] = []
-        size = 0
+        size = deliveries = 0
         # End the batch before it exceeds the limit, since a single request may fill an entry.
         while self._requests and (not batch or size + len(self._requests[0]) <= _ENTRY_BYTES_AIM):
             alone = is_voters_change(self._requests[0])
@@ -201,6 +238,7 @@ class Batches:
             self._requests_bytes -= len(request)
             batch.append(request)
             size += len(request)
-            if alone:
+            deliveries += self._deliveries_of(request) if leads else 0
+            if alone or deliveries >= _DELIVERIES_AIM:
                 break
-        return batch
+        return batch, deliveries

@@ -8,7 +8,8 @@ import math
 
 import pytest
 
-from pydrm.core.codec import decode_entry, encode_request
+from pydrm.core.codec import decode_entry, encode_request, published_topic
+from pydrm.core.commands.ledger import Publish
 from pydrm.core.commands.nodes import Join, Renew
 from pydrm.core.commands.request import Request, RequestId
 from pydrm.core.commands.resources import RemoveResources
@@ -168,3 +169,36 @@ def test_next_at_is_when_there_are_entries_to_submit():
     assert gathering == pytest.approx(10.1)
     assert full == ([], -math.inf)
     assert given == (1, math.inf)
+
+
+def with_events(*fanouts: int) -> Batches:
+    """Return batches with one event for each of *fanouts*, which is also its topic."""
+    batches = Batches(lambda request: int(published_topic(request) or 0))
+    for sequence, fanout in enumerate(fanouts, 1):
+        event = Publish(f"e{sequence}", str(fanout), b"", "text/plain")
+        batches.add([encode_request(Request(event, RequestId("b", 2, sequence, 1)))])
+    return batches
+
+
+def test_renewals_queue_behind_at_most_one_entry_with_many_deliveries():
+    batches = with_events(1, 5000, 600, 600, 5000)
+    batches.note_applied(10, 0.0, leads=True)
+    assert [len(entry) for entry in entries(batches, 0.0, backlog=0)] == [2]
+
+    batches.add_urgent(encode_request(Request(RENEW)))
+    assert entries(batches, 0.1, backlog=1) == []
+    assert entries(batches, 0.25, backlog=1) == [[Request(RENEW)]]
+
+    # It took 0.25 s until the entry was applied, so the pause is as long.
+    batches.note_applied(11, 0.25, leads=True)
+    assert (entries(batches, 0.4), batches.next_at) == ([], 0.5)
+    assert [len(entry) for entry in entries(batches, 0.5)] == [2]
+
+
+def test_a_node_that_no_longer_leads_forwards_its_events_at_once():
+    batches = with_events(5000, 5000, 5000)
+    entries(batches)
+
+    batches.note_applied(0, 0.1, leads=False)
+
+    assert [len(entry) for entry in entries(batches, 0.1, leads=False)] == [2]

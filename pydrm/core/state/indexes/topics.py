@@ -111,7 +111,11 @@ class TopicIndex:
 
     def exceeds(self, topic: str, most: int) -> bool:
         """Return whether more than *most* subscriptions match *topic*. A wildcard in it counts as an ordinary word."""
-        return sum(map(len, self._matching(topic))) > most and self.match(topic, most) is None
+        return self.estimate(topic) > most and self.match(topic, most) is None
+
+    def estimate(self, topic: str) -> int:
+        """Return how many subscriptions match *topic*, counting each once per matching pattern. Doesn't visit them."""
+        return sum(map(len, self._matching(topic)))
 
     def _matching(self, topic: str) -> Iterator[dict[str, None]]:
         """Yield the subscriptions of each pattern that matches *topic*."""
