@@ -21,7 +21,7 @@ from pydrm.errors import ConfigurationError, InvalidResource
 from pydrm.handlers.built_in import BUILT_IN
 from pydrm.handlers.fields.reader import COMMON_FIELDS
 from pydrm.handlers.fields.table import FieldTable
-from pydrm.handlers.fields.template import names_in
+from pydrm.handlers.fields.template import expansion_warning, names_in
 from pydrm.kinds.described import typed_like
 from pydrm.system.log import event, get_logger
 from pydrm.text.confusables import lookalike_warning
@@ -53,6 +53,9 @@ TYPO_RATIO = 0.8
 URL_TEMPLATE_KINDS = ("websocket", "http_poll", "http_stream")
 
 _SPECIAL_IN_URL = frozenset("&#%+")
+
+# The templates of a smaller definition cannot reach their limit.
+_EXPANDS_BYTES_MIN = 4096
 
 
 class DefinitionBuilder:
@@ -99,7 +102,10 @@ class DefinitionBuilder:
             self._warn_of("ignoring the field `apart`: expected a string", resource)
         topics = interfaces.subscriber.topics(resource) if interfaces.subscriber is not None else ()
         group = _group(resource, interfaces.grouped)
-        return definition_of(resource, topics=topics, group=group)
+        definition = definition_of(resource, topics=topics, group=group)
+        if is_built_in and len(definition.fields) > _EXPANDS_BYTES_MIN:
+            self._warn_of(expansion_warning(resource), resource)
+        return definition
 
     def _check_id(self, resource: Resource, state: State) -> None:
         """Reject an id that older nodes can't add again, and warn if it is easily confused with an existing one."""

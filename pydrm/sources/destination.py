@@ -105,7 +105,7 @@ def _chosen_in(template: Json, resource: Resource, defaults: Mapping[str, Json])
 
 def _pieces(template: str, resource: Resource, defaults: Mapping[str, Json]) -> list[tuple[str, str]]:
     """Return the rendered pieces of *template*, each with the field of the entry that it comes from, or ""."""
-    values = TemplateValues(resource, node="node", token=1)
+    values = TemplateValues(resource, node="node", token=1, validates=True)
     flat = {**resource.fields, "id": resource.id, "kind": resource.kind}
     pieces = []
     for literal, name in template_parts(template):

@@ -8,6 +8,7 @@ matching string is cut at some point, a piece before the cut is repeated thousan
 from __future__ import annotations
 
 import ast
+import asyncio
 import importlib
 import random
 import re
@@ -23,6 +24,7 @@ from pydrm import InvalidResource, Resource, ResourceManager
 from pydrm.agent.reports.truncation import message_of
 from pydrm.cli.output.logs import JsonLines, Lines
 from pydrm.handlers.delivery.decoding import decoded
+from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.fields.template import in_url, render
 from pydrm.handlers.http.retry_after import requested_delay_s, retry_after_s
 from pydrm.handlers.net.urls import as_sent
@@ -31,6 +33,7 @@ from pydrm.system.log import get_logger
 from pydrm.text.escaping import one_line
 from pydrm.text.redaction import redact
 from tests.growth import is_linear
+from tests.waiting import until
 
 PACKAGE = Path(pydrm.__file__).parent
 FUNCTIONS = {"compile", "match", "fullmatch", "search", "findall", "finditer", "sub", "subn", "split"}
@@ -184,9 +187,33 @@ def test_the_size_of_a_definition_is_checked_before_its_fields() -> None:
         validate({"url": "{undefined}" * 30_000})
 
 
-def test_a_small_definition_cannot_expand_without_bound() -> None:
-    with pytest.raises(InvalidResource, match="expand to more than 4 MiB"):
-        validate({"subscribe": ["{a}"] * 5000, "a": "x" * 30_000})
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"url": "ws://127.0.0.1:1/", "subscribe": ["{a}"] * 5000},
+        {"url": "ws://127.0.0.1:1/" + "{a}" * 5000},
+        {"url": "ws://127.0.0.1:1/", "headers": {"A": "{field:a}" * 2000}},
+    ],
+)
+def test_a_definition_that_expands_too_much_is_accepted_with_a_warning_and_fails_to_open(
+    caplog: pytest.LogCaptureFixture, fields: dict[str, Any]
+) -> None:
+    resource = Resource("r", kind="websocket", a="x" * 30_000, **fields)
+
+    async def scene() -> None:
+        async with ResourceManager(cluster="c", node="a") as drm:
+            await drm.add(resource)
+            assert "expand to more than 4 MiB, so the resource will fail to open" in caplog.text
+            await until(lambda: drm.why("r")["state"] == "failed")
+            assert "expand to more than 4 MiB" in drm.why("r")["because"]
+
+    asyncio.run(scene())
+
+
+def test_validation_does_not_expand_a_template_without_bound() -> None:
+    values = FieldReader.of(Resource("r", kind="websocket", a="x" * 30_000)).values
+
+    assert len(render("{a}" * 10_000, values)) < 8 * 2**20
 
 
 def test_a_huge_text_is_truncated_before_it_is_logged(caplog: pytest.LogCaptureFixture) -> None:

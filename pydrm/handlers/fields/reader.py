@@ -84,9 +84,8 @@ class FieldReader:
             InvalidResource: A reference to a secret is malformed.
         """
         found = secrets.values if secrets is not None else _placeholders(resource, may_hold_secrets)
-        return cls(
-            resource, TemplateValues(resource, node=node, token=token, more={**more, **found} if more else found)
-        )
+        more = {**more, **found} if more else found
+        return cls(resource, TemplateValues(resource, node=node, token=token, more=more, validates=secrets is None))
 
     def field(self, name: str, read: Read[T]) -> T:
         """Return the field *name*, converted by *read*. Raises InvalidResource if it is invalid."""

@@ -13,6 +13,7 @@ The attribute, index and format syntax of `str.format` is rejected, because defi
 
 from __future__ import annotations
 
+import contextlib
 import json
 import math
 import re
@@ -38,6 +39,9 @@ _NUMBER = re.compile(r"-?(0|[1-9][0-9]{0,99})(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 
 # A short definition can insert a long field thousands of times.
 INSERTED_CHARACTERS_MAX = 4 * 1024 * 1024
+_TOO_LARGE = f"the templates expand to more than {INSERTED_CHARACTERS_MAX // 2**20} MiB"
+# Enough for a host name.
+_SHORTENED_CHARACTERS = 256
 
 
 class TemplateError(ValueError):
@@ -50,18 +54,29 @@ class TemplateValues(Mapping[str, str]):
 
     If the resource has a field called `node` or `token`, that name is ambiguous and cannot be used. Values are looked
     up lazily, because a template uses few of them.
+
+    Args:
+        validates: Whether the result is only checked, and never sent. Beyond `INSERTED_CHARACTERS_MAX`, long fields are
+            then truncated instead of raising TemplateError, because `add` has always accepted such definitions.
     """
 
-    __slots__ = ("_inserted", "_more", "_node", "_resource", "_token")
+    __slots__ = ("_inserted", "_more", "_node", "_resource", "_token", "_validates")
 
     def __init__(
-        self, resource: Resource, *, node: str, token: int, more: Mapping[str, str] = MappingProxyType({})
+        self,
+        resource: Resource,
+        *,
+        node: str,
+        token: int,
+        more: Mapping[str, str] = MappingProxyType({}),
+        validates: bool = False,
     ) -> None:
         """Values in *more* take precedence over the resource's fields."""
         self._resource = resource
         self._node = node
         self._token = token
         self._more = more
+        self._validates = validates
         self._inserted = 0
 
     def __getitem__(self, name: str) -> str:
@@ -98,9 +113,25 @@ class TemplateValues(Mapping[str, str]):
     def _counted(self, value: str | float) -> str:
         text = _text(value)
         self._inserted += len(text)
-        if self._inserted > INSERTED_CHARACTERS_MAX:
-            raise TemplateError(f"the templates expand to more than {INSERTED_CHARACTERS_MAX // 2**20} MiB")
-        return text
+        if self._inserted <= INSERTED_CHARACTERS_MAX:
+            return text
+        if self._validates:
+            return text[:_SHORTENED_CHARACTERS]
+        raise TemplateError(_TOO_LARGE)
+
+
+def expansion_warning(resource: Resource) -> str:
+    """Return a warning if the strings in *resource*, taken as templates, insert too much; otherwise ""."""
+    inserted, pending = 0, list(resource.fields.values())
+    while pending:
+        value = pending.pop()
+        if isinstance(value, (list, dict)):
+            pending += value.values() if isinstance(value, dict) else value
+        elif isinstance(value, str):
+            with contextlib.suppress(TemplateError):
+                fields = (resource.get(name.removeprefix(FIELD_PREFIX)) for name in names_in(value))
+                inserted += sum(len(field) for field in fields if isinstance(field, str))
+    return f"{_TOO_LARGE}, so the resource will fail to open" if inserted > INSERTED_CHARACTERS_MAX else ""
 
 
 def quoted(value: str) -> str:
