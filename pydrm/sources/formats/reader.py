@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import tomllib
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -17,6 +18,16 @@ from pydrm.text.parsing import as_utf8, parse_problem
 
 # These are the file extensions too.
 FORMATS = ("json", "jsonl", "ndjson", "yaml", "yml", "toml", "csv", "tsv")
+
+# tomllib takes quadratic time and memory for a dotted key, such as a.b.c.
+KEY_PARTS_MAX = 64
+
+# A string, a comment, a dot, or the end of a key. An unterminated string matches too, so that nothing is scanned twice.
+_TOML_TOKEN = re.compile(
+    r'"""(?:[^"\\]++|\\.|"(?!""))*+"{0,5}|"(?:[^"\\\n]++|\\.)*+"?'
+    r"|'''(?:[^']++|'(?!''))*+'{0,5}|'[^'\n]*+'?|#[^\n]*+|(\.)|([\n=,])",
+    re.DOTALL,
+)
 
 
 @attrs.frozen
@@ -67,6 +78,8 @@ def read_list(data: bytes, format: str, path: Sequence[str] | None = None) -> Li
 
 
 def _document(text: str, format: str) -> object:
+    if format == "toml":
+        _reject_long_keys(text)
     try:
         return tomllib.loads(text) if format == "toml" else load_yaml(text.encode())
     except ImportError:
@@ -76,6 +89,15 @@ def _document(text: str, format: str) -> object:
     except Exception as error:  # noqa: BLE001 (PyYAML propagates constructor errors, such as IndexError)
         problem = " ".join(parse_problem(error, text.encode()).split()).replace('in "<byte string>", ', "at ")
         raise ValueError(problem or type(error).__name__) from None
+
+
+def _reject_long_keys(toml: str) -> None:
+    dots = 0
+    for token in _TOML_TOKEN.finditer(toml):
+        dots = 0 if token[2] else dots + bool(token[1])
+        if dots >= KEY_PARTS_MAX:
+            line = toml.count("\n", 0, token.start()) + 1
+            raise ValueError(f"line {line} has a dotted key with more than {KEY_PARTS_MAX} parts")
 
 
 def _has_list(content: Any) -> bool:

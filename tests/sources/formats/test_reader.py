@@ -164,3 +164,21 @@ def test_a_response_that_repeats_an_id_is_not_used_but_other_keys_may_repeat() -
             assert ids(drm) == ["a"]
 
     asyncio.run(scene())
+
+
+@pytest.mark.parametrize("line", ["{key} = 1", "[{key}]", "[[{key}]]", "x = {{{key} = 1}}"])
+@pytest.mark.parametrize("part", ["a.", '"=" . ', "'#'."])
+def test_a_long_dotted_key_in_toml_is_rejected_before_it_is_parsed(line: str, part: str) -> None:
+    text = 'a = """\n\\"""""\n' + line.format(key=part * 100_000 + "z")
+
+    with pytest.raises(ValueError, match="line 3 has a dotted key with more than 64 parts"):
+        read_list(text.encode(), "toml")
+
+
+def test_dots_in_toml_values_and_comments_are_not_limited() -> None:
+    dots = "a." * 100
+    values = [f'"\\"{dots}"', f"'{dots}'", f'"""\n"{dots}\n"""', f"'''\n'{dots}'''", *["1.5"] * 100]
+
+    [entry] = read_list(f"# {dots}\nid = 'r'\nx.y = [{', '.join(values)}]".encode(), "toml").entries
+
+    assert len(entry["x"]["y"]) == len(values)
