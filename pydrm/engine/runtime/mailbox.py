@@ -8,6 +8,7 @@ one change in the cluster can cause thousands of calls.
 from __future__ import annotations
 
 import asyncio
+import contextvars
 from collections import deque
 from collections.abc import Callable
 from threading import Lock
@@ -30,6 +31,9 @@ class Mailbox:
         self._posted: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
         self._woken = False
         self._lock = Lock()
+        # Not the poster's context. A handler's would spread to timers and tasks that serve other resources, and
+        # `guard_ports` would take their connections for that handler's.
+        self._context = contextvars.copy_context()
 
     def post(self, call: Callable[..., object], *arguments: Any) -> None:
         """
@@ -43,7 +47,7 @@ class Mailbox:
                 return
             self._woken = True
         try:
-            self._loop.call_soon_threadsafe(self._run)
+            self._loop.call_soon_threadsafe(self._run, context=self._context)
         except RuntimeError:
             if not self._loop.is_closed():
                 raise

@@ -7,6 +7,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import threading
 from functools import partial
 
@@ -61,7 +62,7 @@ async def test_many_posts_wake_the_loop_once():
     loop, woken, ran = asyncio.get_running_loop(), [], []
 
     class Loop:
-        def call_soon_threadsafe(self, call: object) -> None:
+        def call_soon_threadsafe(self, call: object, context: object) -> None:
             woken.append(call)
             loop.call_soon_threadsafe(call)
 
@@ -182,3 +183,16 @@ async def test_a_caller_without_an_answer_gets_an_error():
     assert not patient.done()
     made.give(given, "at last")
     assert await patient == "at last"
+
+
+@on_a_loop
+async def test_a_call_does_not_inherit_the_context_of_a_poster():
+    """One handler's `guard_ports` would apply to the engine, and to the tasks that it starts for other resources."""
+    poster, seen = contextvars.ContextVar("poster", default="nobody"), []
+    mailbox = Mailbox(asyncio.get_running_loop())
+
+    poster.set("a handler")
+    mailbox.post(lambda: seen.append(poster.get()))
+    await until(lambda: seen)
+
+    assert seen == ["nobody"]
