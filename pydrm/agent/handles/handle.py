@@ -232,8 +232,9 @@ class Handle:
 
     def stalled(self, detail: str) -> None:
         """Set `stall`. It is ignored once the handle is closing."""
-        if self.stage is HandleStage.LIVE:
-            self.stall = shown(detail)
+        # Each report is a Raft log entry, and thousands of callbacks may be retrying during one database outage.
+        if self.stage is HandleStage.LIVE and (stall := shown(detail)) != self.stall:
+            self.stall = stall
             self._on_change(self)
 
     def note_checkpoint(self, value: bytes, patience_s: float, waiter: Waiter | None) -> None:

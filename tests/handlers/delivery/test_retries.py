@@ -17,6 +17,7 @@ from redis.asyncio import Redis
 
 from pydrm import ConfigurationError, Hold, Message, Permanent, Resource, ResourceManager, Temporary
 from pydrm.agent.handles import handle
+from pydrm.agent.reports.reporter import Reporter
 from tests.counterparts import redis_server
 from tests.handlers.http_server import site
 from tests.waiting import until
@@ -337,3 +338,24 @@ def test_an_unknown_on_error_is_rejected() -> None:
 
     with pytest.raises(ConfigurationError, match='on_error: must be "skip" or "retry"'):
         ResourceManager(cluster="orders", node="a").on_message("store", on_error="again")(store)  # type: ignore[call-overload]
+
+
+def test_a_repeated_failure_is_reported_to_the_cluster_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    attempts: list[int] = []
+    details: list[str] = []
+    report = Reporter.report
+    monkeypatch.setattr(Reporter, "report", lambda self, one: (details.append(one.detail), report(self, one)))
+
+    async def store(message: Message) -> None:
+        attempts.append(len(details))
+        raise Temporary("the database is down", delay=0)
+
+    async def scenario() -> None:
+        async with feed("websocket", tmp_path, store) as at:
+            await at.open()
+            await until(lambda: len(attempts) >= 20)
+
+    asyncio.run(scenario())
+
+    # Becoming stable may cause one more report.
+    assert 1 <= sum("is stuck on" in detail for detail in details) <= 2
