@@ -87,6 +87,37 @@ def test_resources_that_are_configured_or_added_during_the_start_get_high_tokens
     assert all(token is not None and 10**9 <= token < 10**9 + 100 for token in tokens)
 
 
+def test_an_event_that_is_published_during_the_start_does_not_use_up_a_low_number() -> None:
+    async def scenario() -> int | None:
+        drm = manager(first_token=10**9)
+        start = asyncio.create_task(drm.start())
+        await asyncio.sleep(0)
+        try:
+            await drm.publish("orders", "early", event_id="first", timeout=60)
+            await start
+            [assignment] = await drm.add(Resource("r", kind="idle"), timeout=60)
+            return assignment.token
+        finally:
+            await drm.stop()
+
+    assert (asyncio.run(scenario()) or 0) > 10**9
+
+
+def test_a_rejected_command_is_proposed_again() -> None:
+    state, rejections = State(), [Refused(Reason.STALE)]
+    for command in (Form("orders", (Voter("a", "id"),), 2000), Join("a", "n", 0, 2000, protocol=3), RaiseProtocol(3)):
+        apply(state, Request(command))
+
+    async def propose(command: StartTokens, timeout: float) -> object:
+        return rejections.pop() if rejections else apply(state, Request(command)).answer
+
+    engine: Any = SimpleNamespace(state=state, propose=propose)
+    config = Config.load(cluster="orders", node="a", first_token=500)
+    asyncio.run(FirstToken(config, engine, UpgradeWait("a"), SystemClock()).apply(60))
+
+    assert state.next_number == 500
+
+
 def test_changes_wait_for_the_last_voter_but_not_for_an_older_one(caplog: pytest.LogCaptureFixture) -> None:
     engine: Any = SimpleNamespace(state=State())
     apply(engine.state, Request(Form("orders", (Voter("a", "id-a"), Voter("b", "id-b")), 2000)))
