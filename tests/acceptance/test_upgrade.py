@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import tarfile
 import time
@@ -12,7 +13,7 @@ import pytest
 
 from pydrm.core.decide.protocol import PROTOCOL
 from tests.acceptance.forks import CODE_AFTER_IMPORTS
-from tests.acceptance.scene import PATIENCE_S, ROOT, Scene, on_stage
+from tests.acceptance.scene import LONG_TTL_S, PATIENCE_S, ROOT, Scene, on_stage
 from tests.archives import unpack
 from tests.released.stored_cluster import RELEASES
 
@@ -103,3 +104,34 @@ def test_a_cluster_of_a_release_is_upgraded_goes_back_and_is_upgraded_for_good(r
         scene.cluster.start("c")
         assert scene.cluster["c"].wait(timeout_s=PATIENCE_S) != 0
         assert "start a newer pydrm here" in scene.cluster["c"].log_tail()
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_refresh_names_an_older_holder_and_works_once_that_node_is_upgraded(release: str, tmp_path: Path) -> None:
+    unpack_release(release, tmp_path)
+    program, listing = (*CODE_AFTER_IMPORTS, LAUNCHER), tmp_path / "list.json"
+    listing.write_text("[]")
+    sources = [{"id": id, "kind": "source.file", "path": str(listing), "poll": 3600} for id in ("one", "two")]
+    with on_stage(tmp_path, "ab", resources=0, lease_ttl_s=LONG_TTL_S, program=program, even_after_s=None) as scene:
+        a, b = scene.cluster["a"], scene.cluster["b"]
+        (tmp_path / "b.old").touch()
+        scene.cluster.start()
+        scene.cluster.wait_ready()
+        assert a.cli("add", "-", stdin=json.dumps(sources)).exit_code == 0
+        held = {row["holder"]: row["id"] for row in scene.resources_at("a")}
+
+        refused = a.cli("refresh", held["b"])
+        assert refused.exit_code == 5
+        assert "is held by b, whose version of pydrm cannot refresh it" in refused.stderr
+        assert a.cli("refresh", held["a"], "--timeout", str(PATIENCE_S)).exit_code == 0
+
+        b.terminate()
+        b.wait(timeout_s=PATIENCE_S)
+        (tmp_path / "b.old").unlink()
+        scene.cluster.start("b")
+        scene.cluster.wait_ready()
+        listing.write_text(json.dumps(scene.witness.resources(1)))
+
+        assert b.cli("refresh", held["b"], "--timeout", str(PATIENCE_S)).exit_code == 0
+        assert len(scene.resources_at("b")) == len(sources) + 1
+        assert b.cli("upgrade").stdout.startswith(f"protocol {RELEASES[release]} is active")

@@ -14,6 +14,7 @@ from pathlib import Path
 from random import Random
 
 import msgspec
+from msgspec.structs import replace
 
 from pydrm.core.commands.budgets import (
     EndHoldback,
@@ -63,24 +64,37 @@ from pydrm.core.commands.nodes import (
 )
 from pydrm.core.commands.request import Command, Request, RequestId
 from pydrm.core.commands.resources import (
+    AddConfigured,
     AddResources,
     EndQuarantine,
     ForceRelease,
     Move,
     PauseResources,
     Place,
+    RemoveConfigured,
     RemoveResources,
     ResumeResources,
+    SetCheckpoint,
 )
-from pydrm.core.commands.settings import AddVoter, ChangeSettings, Form, RaiseProtocol, RemoveVoter
+from pydrm.core.commands.settings import (
+    AddVoter,
+    ChangeSettings,
+    EndRecovery,
+    Form,
+    RaiseProtocol,
+    RemoveVoter,
+    StartTokens,
+)
 from pydrm.core.decide.placement import placement
-from pydrm.core.decide.protocol import PROTOCOL
+from pydrm.core.decide.protocol import PROTOCOL, in_force
 from pydrm.core.machine import Outcome, apply
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.events import Delivery, DeliveryState
 from pydrm.core.state.records.nodes import Node, Role
+from pydrm.core.state.records.requirements import BUILT_IN_MARKERS
 from pydrm.core.state.records.settings import Settings
+from pydrm.core.state.records.traits import REQUEST_HOOK
 from pydrm.core.state.state import State
 from tests.core.build import LEASE_TTL_MS, VOTERS
 
@@ -96,6 +110,8 @@ _FIELDS = [
     {"apart": "y"},
 ]
 FIELDS = [*[b"one", b"two"] * 3, *map(msgspec.msgpack.encode, _FIELDS)]
+# Only protocol 3 reads a requirement from these.
+NEWER = [("http_stream", {"on_message": "books"}), ("webhook", {"on_request": "sign"})]
 STEP_MAX = 7  # So small that steps often stop in the middle of something.
 
 
@@ -122,7 +138,8 @@ class RandomLog:
 
     def _next(self) -> Request:
         if self.state.settings is None:
-            return Request(Form("orders", VOTERS, LEASE_TTL_MS))
+            # Identical replicas start with protocol 3.
+            return Request(Form("orders", VOTERS, LEASE_TTL_MS, self._newest and self.random.random() < 0.25))
         if self.said and self.random.random() < 0.08:
             return self.random.choice(self.said[-200:])
         makers: list[tuple[int, Callable[[], Command]]] = [
@@ -169,6 +186,17 @@ class RandomLog:
             (3, self._uncordon),
             (1, self._change_settings),
         ]
+        if self._newest:
+            makers += [
+                (40 if self.state.next_number == 1 and in_force(self.state.settings, 3) else 1, self._start_tokens),
+                (5, lambda: EndRecovery("orders")),
+                (4, self._set_checkpoint),
+                (4, self._add_configured),
+                (3, self._remove_configured),
+                (2, self._add_newer),
+                (3, self._fail),
+                (6, self._describe_newer),
+            ]
         make = self.random.choices([maker for _, maker in makers], [weight for weight, _ in makers])[0]
         request = Request(make(), self._request_id() if self.random.random() < 0.5 else None)
         self.said.append(request)
@@ -254,6 +282,27 @@ class RandomLog:
     def _remove(self) -> Command:
         return RemoveResources(tuple(self.random.choices(IDS, k=self.random.choice([1, 1, 3]))), self._source())
 
+    def _add_configured(self) -> Command:
+        added = self._add()
+        assert isinstance(added, AddResources)
+        return AddConfigured(self._config(), added.definitions)
+
+    def _remove_configured(self) -> Command:
+        return RemoveConfigured(self._config(), tuple(self.random.sample(IDS, 10)))
+
+    def _config(self) -> str:
+        return self.random.choice(["new"] * 9 + ["old"])
+
+    def _add_newer(self) -> Command:
+        kind, fields = self.random.choice(NEWER)
+        return AddResources((Definition(self.random.choice(IDS), kind, msgspec.msgpack.encode(fields)),))
+
+    def _start_tokens(self) -> Command:
+        return StartTokens(self.random.choice([0, 5000, 2**52]))
+
+    def _set_checkpoint(self) -> Command:
+        return SetCheckpoint(self.random.choice(IDS), self.random.choice([b"", b"set", b"set", b"\xc0"]))
+
     def _add_source(self) -> Command:
         kind = self.random.choice(["source.http"] * 5 + ["websocket"])
         return AddResources((Definition(self.random.choice(SOURCES), kind, self.random.choice([b"", b"", b"new"])),))
@@ -296,6 +345,12 @@ class RandomLog:
             HandleReport(claim.resource, claim.slot, claim.token, condition, "", next_try_ms, proven) for claim in some
         )
         return Report(node.name, node.incarnation, tuple(reports))
+
+    def _fail(self) -> Command:
+        report = self._report()
+        if not isinstance(report, Report):
+            return report
+        return replace(report, reports=tuple(replace(one, condition=Condition.FAILED) for one in report.reports))
 
     def _save(self) -> Command:
         node = self._node()
@@ -472,6 +527,13 @@ class RandomLog:
         capacity = self.random.choice([1000, 1000, 1000, 500, 3000])
         name, incarnation = (node.name, node.incarnation) if node else ("a", 0)
         return Describe(name, incarnation, kinds, callbacks, (), labels, capacity)
+
+    def _describe_newer(self) -> Command:
+        described = self._describe()
+        assert isinstance(described, Describe)
+        kinds = (*described.kinds, "webhook", "http_stream", self.random.choice([*BUILT_IN_MARKERS.values(), "other"]))
+        hooks = self.random.choice([(), (f"{REQUEST_HOOK}sign",)])
+        return replace(described, kinds=kinds, hooks=hooks, config=self._config())
 
     def _uncordon(self) -> Command:
         return Uncordon(self.random.choice([*sorted(self.state.cordons), "a"]))

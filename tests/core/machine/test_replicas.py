@@ -16,10 +16,14 @@ from pathlib import Path
 import pytest
 
 import pydrm
+from pydrm.core.command_table import COMMANDS
+from pydrm.core.commands.settings import StartTokens
 from pydrm.core.decide.placement import placement
 from pydrm.core.decide.protocol import PROTOCOL, in_force
 from pydrm.core.invariants import check
 from pydrm.core.machine import apply
+from pydrm.core.state.answers import Done
+from pydrm.core.state.records import events
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.events import DeliveryState
 from tests.core import random_log
@@ -81,6 +85,34 @@ def test_a_replica_that_began_from_a_snapshot_decides_like_one_that_has_seen_it_
             assert restored.digest == log.state.digest
         assert check(log.state) == []
         assert check(restored) == []
+
+
+@pytest.mark.parametrize(("limit", "value"), [("EVENTS_MAX", 8), ("DELIVERIES_MAX", 60), ("PAYLOADS_BYTES_MAX", 30)])
+def test_so_does_a_replica_whose_event_store_is_full(monkeypatch: pytest.MonkeyPatch, limit: str, value: int):
+    monkeypatch.setattr(events, limit, value)
+    log = RandomLog(seed=value, newest=True)
+    for _ in range(10):
+        restored = through_bytes(log.state)
+        for request, expected in log.go_on(150):
+            assert expected.bug is None
+            assert apply(restored, request) == expected
+        assert restored.digest == log.state.digest
+        assert check(log.state) == []
+
+    assert log.state.ledger.dropped(events.ALL_SUBSCRIPTIONS)
+
+
+def test_random_logs_make_changes_with_each_command_of_protocol_3():
+    wanted = {command for command, row in COMMANDS.items() if row.protocol == 3}
+    for seed in range(100):
+        for request, outcome in RandomLog(seed, newest=True).go_on(1500 if wanted - {StartTokens} else 100):
+            assert outcome.bug is None
+            if outcome.changes and isinstance(outcome.answer, Done):
+                wanted.discard(type(request.command))
+        if not wanted:
+            break
+
+    assert not wanted
 
 
 def test_a_random_log_reaches_every_corner():
