@@ -891,8 +891,13 @@ class ResourceManager:
         """
         if hold is not None:
             return await hold.publish(topic, payload, event_id=event_id, timeout=seconds_of(timeout))
-        publishing = self._running().publishing
-        return await publishing.publish(topic, payload, event_id=event_id, by=None, timeout=seconds_of(timeout))
+        node, left_s = self._running(), seconds_of(timeout)
+        if node.first_token.is_pending:
+            # Events are numbered by the same counter as fencing tokens.
+            deadline = self._clock.now() + left_s
+            await node.first_token.apply(left_s)
+            left_s = deadline - self._clock.now()
+        return await node.publishing.publish(topic, payload, event_id=event_id, by=None, timeout=left_s)
 
     @on_node_loop
     async def send(self, id: str | Resource, data: str | bytes, *, timeout: Timeout = 10) -> Delivered:
