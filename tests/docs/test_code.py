@@ -48,4 +48,6 @@ def test_a_configuration_on_a_page_can_be_used(tmp_path: Path, block: Block) -> 
     # What differs from node to node may come from the environment.
     own = {"cluster": "orders", "node": "a", "bind": "127.0.0.1:7001", "data_dir": "var"}
     missing = own.keys() - settings.get("pydrm", {}).keys()
+    if "discover" in settings.get("pydrm", {}):
+        missing.discard("data_dir")
     Config.load(path, {f"PYDRM_{name.upper()}": own[name] for name in missing})

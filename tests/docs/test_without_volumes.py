@@ -15,9 +15,9 @@ RUN = "pydrm run pydrm.toml"
 
 def test_a_reader_forms_a_cluster_and_recovers_it_from_one_survivor(tmp_path: Path) -> None:
     *_, init, recover = [block.code.strip() for block in blocks("sh") if block.page == PAGE]
-    (tmp_path / "page.md").write_text(on_one_machine((ROOT / PAGE).read_text()))
+    (tmp_path / "guide.md").write_text(on_one_machine((ROOT / PAGE).read_text()))
 
-    with Terminal(str(tmp_path / "page.md"), tmp_path) as terminal:
+    with Terminal(str(tmp_path / "guide.md"), tmp_path) as terminal:
         terminal.follow(until=init)
         wait_until_open(terminal, voters=3)
         terminal.run("pydrm budgets set feeds --connections 7")
