@@ -19,7 +19,7 @@ DEAD_MAX = 10_000
 # The most subscriptions that one event may match, because each gets a record in the same step.
 # Since protocol 3, exceeding the first limit only causes a warning.
 FANOUT_MAX = 1_000
-FANOUT_HARD_MAX = 5_000
+FANOUT_HARD_MAX = 2_000
 PUBLISHED_MAX = 100_000
 
 # The key of the total among the `Overflow` records. No resource has this id.
