@@ -8,7 +8,7 @@ groups:
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is unreachable"
           page: docs/monitoring.md#pydrmnodedown
 
       - alert: PydrmNoMajority
@@ -16,7 +16,7 @@ groups:
         for: 30s
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} has no majority, and holds nothing"
+          summary: "{{ $labels.instance }} has no quorum and has closed its resources"
           page: docs/monitoring.md#pydrmnomajority
 
       - alert: PydrmNoRedundancy
@@ -39,7 +39,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value }} resources have a holder and do not work"
+          summary: "{{ $value }} resources are assigned but failing"
           page: docs/monitoring.md#pydrmfailing
 
       - alert: PydrmHeldBack
@@ -47,7 +47,7 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.third_party }} has refused connections for ten minutes"
+          summary: "{{ $labels.third_party }} has been in a cooldown for ten minutes"
           page: docs/monitoring.md#pydrmheldback
 
       - alert: PydrmUnstable
@@ -62,7 +62,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} renews its lease at the last moment"
+          summary: "{{ $labels.instance }} renews its lease just before it expires"
           page: docs/monitoring.md#pydrmleaseshort
 
       - alert: PydrmLoopBlocked
@@ -85,14 +85,14 @@ groups:
         expr: sum by (job) (increase(pydrm_callback_failures_total[10m])) + sum by (job) (increase(pydrm_lost_messages_total[10m])) > 0
         labels: {severity: ticket}
         annotations:
-          summary: "callbacks failed, or did not get {{ $value | humanize }} messages"
+          summary: "{{ $value | humanize }} messages were dropped or failed in a callback"
           page: docs/monitoring.md#pydrmmessageslost
 
       - alert: PydrmDeliveriesFailed
         expr: max by (job) (pydrm_cluster_failed_deliveries) > 0
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value }} webhook deliveries are not tried any more"
+          summary: "{{ $value }} webhook deliveries became dead letters"
           page: docs/monitoring.md#pydrmdeliveriesfailed
 
       - alert: PydrmEventStoreFull

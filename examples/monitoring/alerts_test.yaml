@@ -54,7 +54,7 @@ tests:
         alertname: PydrmNodeDown
         exp_alerts:
           - exp_labels: {instance: b, job: pydrm, severity: page}
-            exp_annotations: {summary: "b does not answer", page: docs/monitoring.md#pydrmnodedown}
+            exp_annotations: {summary: "b is unreachable", page: docs/monitoring.md#pydrmnodedown}
 
   - name: PydrmNoMajority
     interval: 1m
@@ -68,7 +68,7 @@ tests:
         alertname: PydrmNoMajority
         exp_alerts:
           - exp_labels: {instance: b, job: pydrm, severity: page}
-            exp_annotations: {summary: "b has no majority, and holds nothing", page: docs/monitoring.md#pydrmnomajority}
+            exp_annotations: {summary: "b has no quorum and has closed its resources", page: docs/monitoring.md#pydrmnomajority}
 
   - name: PydrmNoRedundancy
     interval: 1m
@@ -113,7 +113,7 @@ tests:
         alertname: PydrmFailing
         exp_alerts:
           - exp_labels: {job: pydrm, severity: ticket}
-            exp_annotations: {summary: "3 resources have a holder and do not work", page: docs/monitoring.md#pydrmfailing}
+            exp_annotations: {summary: "3 resources are assigned but failing", page: docs/monitoring.md#pydrmfailing}
 
   - name: PydrmHeldBack
     interval: 1m
@@ -125,7 +125,7 @@ tests:
         alertname: PydrmHeldBack
         exp_alerts:
           - exp_labels: {job: pydrm, third_party: api.example.com, severity: ticket}
-            exp_annotations: {summary: "api.example.com has refused connections for ten minutes", page: docs/monitoring.md#pydrmheldback}
+            exp_annotations: {summary: "api.example.com has been in a cooldown for ten minutes", page: docs/monitoring.md#pydrmheldback}
 
   - name: PydrmUnstable
     interval: 1m
@@ -159,7 +159,7 @@ tests:
         alertname: PydrmLeaseShort
         exp_alerts:
           - exp_labels: {instance: b, job: pydrm, severity: ticket}
-            exp_annotations: {summary: "b renews its lease at the last moment", page: docs/monitoring.md#pydrmleaseshort}
+            exp_annotations: {summary: "b renews its lease just before it expires", page: docs/monitoring.md#pydrmleaseshort}
 
   - name: PydrmLoopBlocked
     interval: 1m
@@ -209,7 +209,7 @@ tests:
         alertname: PydrmMessagesLost
         exp_alerts:
           - exp_labels: {job: pydrm, severity: ticket}
-            exp_annotations: {summary: "callbacks failed, or did not get 10 messages", page: docs/monitoring.md#pydrmmessageslost}
+            exp_annotations: {summary: "10 messages were dropped or failed in a callback", page: docs/monitoring.md#pydrmmessageslost}
 
   - name: PydrmDeliveriesFailed
     interval: 1m
@@ -223,7 +223,7 @@ tests:
         alertname: PydrmDeliveriesFailed
         exp_alerts:
           - exp_labels: {job: pydrm, severity: ticket}
-            exp_annotations: {summary: "2 webhook deliveries are not tried any more", page: docs/monitoring.md#pydrmdeliveriesfailed}
+            exp_annotations: {summary: "2 webhook deliveries became dead letters", page: docs/monitoring.md#pydrmdeliveriesfailed}
 
   - name: PydrmEventStoreFull
     interval: 1m
