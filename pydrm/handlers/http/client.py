@@ -36,7 +36,7 @@ from pydrm.errors import Fenced
 from pydrm.handlers.fields.route import DIRECT, Route
 from pydrm.handlers.http.redirects import Request, follow_redirects, is_redirect
 from pydrm.handlers.http.response import BodyTooLong, Decompressor, HttpResponse, RequestFailed, read_head
-from pydrm.handlers.net.abort import stop_sending
+from pydrm.handlers.net.abort import expect_close, stop_sending
 from pydrm.handlers.net.connect import (
     ProxyRefused,
     Target,
@@ -421,6 +421,10 @@ class _Protocol(ResponseHandler):
             body = self._payload
             if body is not None and not body.is_eof() and body.exception() is None:
                 body.set_exception(aiohttp.ClientPayloadError("the body is malformed"), error)
+
+    def eof_received(self) -> None:
+        expect_close(self.transport)
+        super().eof_received()
 
     def close(self) -> None:
         # A request that timed out or was cancelled must not arrive later, after those of the next holder.

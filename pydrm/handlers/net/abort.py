@@ -39,3 +39,14 @@ def stop_sending(transport: asyncio.BaseTransport) -> None:
             shut(cuttable(sock))
         else:
             close_gracefully(sock)  # uvloop bypasses `OwnSocket.close`
+
+
+def expect_close(transport: asyncio.BaseTransport | None) -> None:
+    """
+    Let the connection end with a FIN, unless the kernel has data queued for it.
+
+    Call it when *transport* is about to close itself, and will send no more application data.
+    """
+    with contextlib.suppress(AttributeError, OSError):
+        if transport is not None and not unsent_bytes(transport.get_extra_info("socket").fileno()):
+            stop_sending(transport)

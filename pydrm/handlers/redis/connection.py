@@ -12,7 +12,7 @@ from redis.backoff import NoBackoff
 from redis.exceptions import RedisError
 
 from pydrm.agent.handles.hold import Hold
-from pydrm.handlers.net.abort import abort
+from pydrm.handlers.net.abort import abort, expect_close
 from pydrm.handlers.net.dial import dial
 from pydrm.handlers.net.libraries import require_methods
 from pydrm.handlers.net.tls import TlsContexts
@@ -97,6 +97,14 @@ class _Protocol(asyncio.StreamReaderProtocol):
     def data_received(self, data: bytes) -> None:
         self.last_received = data[:_UNREAD_MAX]
         super().data_received(data)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._connection = transport
+        super().connection_made(transport)
+
+    def eof_received(self) -> bool | None:
+        expect_close(self._connection)
+        return super().eof_received()
 
     def connection_lost(self, exc: Exception | None) -> None:
         with contextlib.suppress(OSError):

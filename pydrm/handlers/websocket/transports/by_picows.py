@@ -30,7 +30,8 @@ from websockets.headers import build_authorization_basic, build_host
 from websockets.http11 import Response
 
 from pydrm.agent.handles.hold import Hold
-from pydrm.handlers.net.abort import stop_sending
+from pydrm.agent.lease.unsent import resets_on_close
+from pydrm.handlers.net.abort import expect_close, stop_sending
 from pydrm.handlers.net.dial import dial
 from pydrm.handlers.websocket.endpoint import Endpoint
 from pydrm.handlers.websocket.transports import by_websockets
@@ -66,6 +67,7 @@ _UNREADABLE_MAX = 1000
 _BUFFER_BYTES = 2048
 
 _PING_BYTES = len(PING)
+_CONTROL_BYTES_MAX = 125  # RFC 6455, section 5.5
 
 
 async def connect(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) -> WebsocketConnection:
@@ -76,10 +78,10 @@ async def connect(hold: Hold, endpoint: Endpoint, tls: ssl.SSLContext | None) ->
     sock = await dial(hold, endpoint.uri.host, endpoint.uri.port, timeout_s=endpoint.options.open_timeout_s)
     subprotocols, headers = split_subprotocols(endpoint)
     _complete(headers, endpoint, subprotocols)
-    uri = endpoint.uri
+    uri, resets = endpoint.uri, resets_on_close(sock)
     try:
         transport, connection = await picows.ws_connect(
-            lambda request, response: _listener(response, endpoint, subprotocols),
+            lambda request, response: _listener(response, endpoint, subprotocols, resets=resets),
             # In ASCII, and without user and password.
             f"{'wss' if uri.secure else 'ws'}://{build_host(uri.host, uri.port, uri.secure)}{uri.resource_name}",
             ssl_context=tls,
@@ -117,7 +119,9 @@ def _complete(headers: dict[str, str], endpoint: Endpoint, subprotocols: Sequenc
         headers["Sec-WebSocket-Protocol"] = ", ".join(subprotocols)
 
 
-def _listener(response: picows.WSUpgradeResponse, endpoint: Endpoint, subprotocols: Sequence[str]) -> _ClientConnection:
+def _listener(
+    response: picows.WSUpgradeResponse, endpoint: Endpoint, subprotocols: Sequence[str], *, resets: bool
+) -> _ClientConnection:
     """Return the connection. Raises WSHandshakeError if the server chose a subprotocol or extension not offered."""
     protocol = response.headers.get("Sec-WebSocket-Protocol")
     if protocol is not None and protocol not in subprotocols:
@@ -143,6 +147,8 @@ def _listener(response: picows.WSUpgradeResponse, endpoint: Endpoint, subprotoco
         logger=_silent,
     )
     connection.ahead_bytes_max = max(AHEAD_BYTES_MAX, endpoint.options.queue * FRAME_BYTES)
+    if resets:
+        connection.close_bytes_max = _CONTROL_BYTES_MAX
     if endpoint.options.text_pongs:
         connection.text_pongs = TextPongs(endpoint.options.text_pongs, connection.send_pong)
     return connection
@@ -157,12 +163,14 @@ class _ClientConnection(ClientConnection):
 
     Attributes:
         ahead_bytes_max: The number of buffered bytes at which reading pauses; see `connection`.
+        close_bytes_max: The size of the largest close frame that this class needs to see.
         is_waiting: Whether `recv` is waiting, which means that no frame is buffered.
         paused: The transport while reading is paused, otherwise None.
     """
 
     ws_transport: picows.WSTransport
     ahead_bytes_max = AHEAD_BYTES_MAX
+    close_bytes_max = 1
     is_waiting = True
     paused: asyncio.Transport | None = None
     pings: Pings | None = None
@@ -172,11 +180,13 @@ class _ClientConnection(ClientConnection):
     def on_ws_frame(self, transport: picows.WSTransport, frame: picows.WSFrame) -> None:
         # Hot path: check the size first, because `msg_type` is slow and most frames are larger.
         size = frame.payload_size
-        if size < 2 and frame.msg_type == picows.WSMsgType.CLOSE:
-            # picows would reply to a close frame without a code with the invalid code 0.
-            transport.send(picows.WSMsgType.CLOSE, b"")
-            transport.disconnect()
-            return
+        if size <= self.close_bytes_max and frame.msg_type == picows.WSMsgType.CLOSE:
+            expect_close(transport.underlying_transport)
+            if size < 2:
+                # picows would reply to a close frame without a code with the invalid code 0.
+                transport.send(picows.WSMsgType.CLOSE, b"")
+                transport.disconnect()
+                return
         if size == _PING_BYTES and frame.msg_type == picows.WSMsgType.PONG:
             if self.pings is not None and frame.get_payload_as_bytes() == PING:
                 self.pings.note_pong()

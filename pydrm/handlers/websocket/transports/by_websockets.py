@@ -18,7 +18,7 @@ from websockets.frames import CloseCode, Frame, Opcode
 from websockets.protocol import State
 
 from pydrm.agent.handles.hold import Hold
-from pydrm.handlers.net.abort import abort
+from pydrm.handlers.net.abort import abort, expect_close
 from pydrm.handlers.net.connect import Target, connect_to, proxy_for
 from pydrm.handlers.websocket.endpoint import Endpoint
 from pydrm.handlers.websocket.transports.connection import (
@@ -185,6 +185,7 @@ class _WebsocketsConnection(asyncio.Protocol):
 
     def eof_received(self) -> None:
         # The transport closes itself now, but not before the third party has read all that is unsent.
+        expect_close(self._transport)
         self._protocol.receive_eof()
         self._flush()
 
