@@ -342,6 +342,8 @@ class Replica:
 
     def _exited(self, name: str, process: str, is_current: bool) -> None:
         self._participant.exited(name, process)
+        if self._vote_keeper is not None:
+            self._vote_keeper.exited(name)
         if is_current and self._member.raft is not None:
             self._member.raft.exited(name)
         self.wake()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from itertools import permutations
 
 import pytest
 
@@ -197,3 +198,17 @@ def test_the_resources_are_opened_before_they_are_reported(monkeypatch: pytest.M
     assert seen.status()["resources"]["open"] == RESOURCES * 2 // 3
     cluster.run(0.5)
     assert seen.status()["resources"]["open"] == RESOURCES
+
+
+def test_a_voter_does_not_keep_yielding_to_one_that_cannot_win():
+    cluster = holding(nodes=5)
+    dead = leader(cluster)
+    first, hub, *others = sorted(name for name in cluster.nodes if name != dead)
+    for one, other in permutations([first, *others], 2):
+        cluster.network.cut(one, other)
+    cluster.run(0.5)
+
+    cluster.kill(dead)
+    cluster.run(3.0)
+
+    assert cluster.nodes[hub].manager.status()["leader"] == hub

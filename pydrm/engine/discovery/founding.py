@@ -76,9 +76,11 @@ def plan_init(survey: Survey, *, replicas: int, voters: int, replaces: str) -> t
     former = survey.members(replaces) if replaces else {}
     if any(one.has_quorum for one in former.values()):
         raise _refused(f"cluster {replaces} has quorum, so it cannot be replaced. Stop its replicas first")
+    _refuse_if_it_can_elect(replaces, former.values())
     listed = {survey.found[address].replica_id for address in survey.listed if address in survey.found}
     founders = {at: one for at, one in survey.replicas.items() if one.replica_id in listed and at not in former}
-    cluster_id = _cluster_id(list(founders.values()), replaces)
+    chosen = _spread([one for one in founders.values() if one.role == "voter"], voters)
+    cluster_id = _cluster_id(list(founders.values()), chosen, replaces)
     for other in survey.cluster_ids:
         if other not in (cluster_id, replaces):
             raise _refused(_already_formed(other, survey.members(other).values()))
@@ -93,7 +95,6 @@ def plan_init(survey: Survey, *, replicas: int, voters: int, replaces: str) -> t
             f"expected {replicas} new replicas, but `discover` lists {len(founders)}: "
             f"{', '.join(sorted(founders)) or 'none'}. It must list all replicas, including those that are not ready"
         )
-    chosen = _spread([one for one in founders.values() if one.role == "voter"], voters)
     if not chosen:
         raise _refused('all replicas have role = "worker", so none can vote')
     return Charter(cluster_id, chosen, (replaces,) if replaces else ()), sorted(founders)
@@ -112,23 +113,34 @@ def plan_recovery(survey: Survey) -> tuple[Charter, str, list[str]]:
     (former,) = survey.cluster_ids
     survivors = survey.members(former)
     names = {one.node for one in survivors.values()}
-    voters = max(survivors.values(), key=lambda one: one.revision).voters
     if any(one.has_quorum for one in survivors.values()):
         raise _refused(f"cluster {former} has quorum and needs no recovery")
-    if 2 * sum(voter.name in names for voter in voters) > len(voters):
-        raise _refused(
-            f"a quorum of the voters of {former} is reachable. If they elect no leader, check the network between them"
-        )
+    _refuse_if_it_can_elect(former, survivors.values())
     able = {at: one for at, one in survivors.items() if one.revision and one.role == "voter" and not one.stopping}
     if not able:
         raise _refused(f"no survivor of {former} can take over. Restart them, then: pydrm init --replicas N")
     address, chosen = max(able.items(), key=lambda item: (item[1].log_end, item[1].node))
-    known = {voter.name: voter.address for voter in voters}
+    known = {voter.name: voter.address for voter in _newest_voters(survivors.values())}
     known |= {name: at for one in survivors.values() for name, at in one.nodes}
     unreachable = [f"{name} ({at})" for name, at in sorted(known.items()) if name not in names]
     unreachable += sorted({*survey.listed} & survey.failed.keys() - {*known.values()})
     replaces = (former, *chosen.replaces)[:_REPLACED_KEPT]
-    return Charter(_cluster_id([chosen], former), (_voter(chosen),), replaces, recovers=True), address, unreachable
+    voters = (_voter(chosen),)
+    return Charter(_cluster_id([chosen], voters, former), voters, replaces, recovers=True), address, unreachable
+
+
+def _newest_voters(members: Collection[Standing]) -> Sequence[Voter]:
+    return max(members, key=lambda one: one.revision).voters if members else ()
+
+
+def _refuse_if_it_can_elect(cluster_id: str, members: Collection[Standing]) -> None:
+    """Raise ClusterRefused if *members* include a quorum. During an election, none of them reports one."""
+    names, voters = {one.node for one in members}, _newest_voters(members)
+    if 2 * sum(voter.name in names for voter in voters) > len(voters):
+        raise _refused(
+            f"a quorum of the voters of {cluster_id} is reachable. If they elect no leader, check the network between "
+            "them"
+        )
 
 
 def _spread(candidates: Sequence[Standing], count: int) -> tuple[Voter, ...]:
@@ -146,8 +158,9 @@ def _voter(replica: Standing) -> Voter:
     return Voter(replica.node, replica.replica_id, replica.address)
 
 
-def _cluster_id(founders: Sequence[Standing], replaces: str) -> str:
-    inputs = repr((sorted(one.replica_id for one in founders), replaces)).encode()
+def _cluster_id(founders: Sequence[Standing], voters: Sequence[Voter], replaces: str) -> str:
+    # The voters depend on the coordinator's setting, and two sets of them must never share an id.
+    inputs = repr((sorted(one.replica_id for one in founders), [voter.name for voter in voters], replaces)).encode()
     return f"{founders[0].cluster}-{blake2b(inputs, digest_size=8).hexdigest()}" if founders else ""
 
 

@@ -27,7 +27,7 @@ from pydrm.core.decide.nodes import decide_forget_node
 from pydrm.core.state.answers import Refused
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.state import State
-from pydrm.engine.discovery.votes import Demote, Peer, Promote, Transfer, next_step
+from pydrm.engine.discovery.votes import DEAD_S, Demote, Peer, Promote, Transfer, next_step
 from pydrm.engine.links.frames import Frame, Hello, NextIndex, SnapshotWant
 from pydrm.engine.links.transport import Transport
 from pydrm.engine.membership.members import Members
@@ -57,6 +57,7 @@ class VoteKeeper:
         self._acknowledged: dict[str, int] = {}
         self._gone_since: dict[str, float] = {}
         self._stopping: set[str] = set()
+        self._exited: set[str] = set()  # the voters for which an exit notice has arrived
         self._transfer_by = math.inf
         self._noticed: set[str] = set()  # the stopping voters
         self._noticed_at, self._noticed_index = -math.inf, 0
@@ -82,6 +83,10 @@ class VoteKeeper:
         self._stopping = {name for name in self._stopping if name in voters}
         if hello.stopping:
             self._stopping.add(hello.node)
+
+    def exited(self, name: str) -> None:
+        """Treat a voter whose process has certainly exited as dead, without waiting for `DEAD_S`."""
+        self._exited = {*self._exited, name} & self._members.voters.keys()
 
     def received(self, peer: str, frame: Frame, raft: Raft, now: float) -> None:
         """Record a response to this leader."""
@@ -148,7 +153,7 @@ class VoteKeeper:
             votes=votes,
             stopping=state is NodeState.DRAINING or (hello.stopping if hello is not None else name in self._stopping),
             linked=name in self._acknowledged,
-            silent_s=now - self._heard_at[name],
+            silent_s=DEAD_S if name in self._exited else now - self._heard_at[name],
             fit=hello is not None and hello.role == "voter" and state is NodeState.ALIVE and is_current,
             zone=self._state.traits.zones.get(name, ""),
             host=hello.host if hello is not None else "",

@@ -145,6 +145,7 @@ class Elections:
         self._pre_votes = PreVotes(len(peers.voters), stickiness_s)
         self._stood_in: int | None = None  # the term of the candidacy; None after a voter change
         self._leaderless_term: int | None = None  # the term whose leader is known to have exited
+        self._yielded_to: set[str] = set()  # in that term
         self._handed_over_at = -math.inf
         self._waits_since = -math.inf
         self._ordered = ("", 0)  # the target and the term of the last transfer
@@ -174,7 +175,7 @@ class Elections:
     def leader_exited(self, leader: str) -> None:
         """Grant pre-votes and request them without waiting for the election timeout. Idempotent within a term."""
         if self._leaderless_term != self._core.term:
-            self._leaderless_term = self._core.term
+            self._leaderless_term, self._yielded_to = self._core.term, set()
             self._pre_votes.note_leader(-math.inf)
             rank = sum(name < self._name for name in self._peers.voters if name != leader)
             self._core.election_due_at = self._clock.now() + rank * _AFTER_EXIT_S
@@ -238,7 +239,8 @@ class Elections:
         # After the leader's exit all voters ask at about the same time, so all but one must yield.
         if self._leaderless_term == term and not vote.granted:
             self._core.election_due_at = min(self._core.election_due_at, now)  # this node has the longer log
-        elif self._leaderless_term == term and peer < self._name:
+        elif self._leaderless_term == term and peer < self._name and peer not in self._yielded_to:
+            self._yielded_to.add(peer)  # only once, because it may be unable to reach a quorum
             self._pre_votes.withdraw()
             self._core.election_due_at = now + self._core.new_election_timeout()
         return replace(vote, committed=self._index_and_term(min(commit_index, request.last_index)))

@@ -11,6 +11,8 @@ create or forward one.
     Rule 3.  The watcher signs and then sends a challenge. The watched process answers with a token once it has signed,
              parked and mapped its end. Only a FIN after that token is a notice; a reset never is.
     Rule 4.  Either end gives a connection up with a reset. There is one connection for each pair of processes.
+    Rule 5.  A fork that is older than the connection does not keep it open. So no token is sent while such a fork may
+             have a valid copy of the lease.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import math
 import mmap
 import os
 import secrets
@@ -25,6 +28,7 @@ import socket
 import struct
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from functools import cache
 from hashlib import blake2b
@@ -47,6 +51,7 @@ _KEEPALIVE_S = 10
 _KEEPALIVE_PROBES = 3
 _CONNECT_TIMEOUT_S = 10.0
 _ACCEPT_AGAIN_S = 0.02
+_AFTER_FORK_S = 0.01  # a timer may fire slightly early
 
 _Callback = Callable[[], None]
 
@@ -58,10 +63,12 @@ class ExitNotices(Protocol):
     Attributes:
         unsupported: Why this host can neither send nor verify notices, or "".
         withdrawn: The reason that was given to `withdraw`, or "".
+        lease_s: Returns how long a copy of this node's lease can stay valid.
     """
 
     unsupported: str
     withdrawn: str
+    lease_s: Callable[[], float]
 
     async def offer(self, address: str, watcher: str, announce: Callable[[str, bytes], None], ready: _Callback) -> None:
         """
@@ -96,8 +103,11 @@ class KernelNotices:
     def __init__(self) -> None:
         self.unsupported = _probe()
         self.withdrawn = ""
+        self.lease_s: Callable[[], float] = lambda: 0.0
 
     async def offer(self, address: str, watcher: str, announce: Callable[[str, bytes], None], ready: _Callback) -> None:
+        if (wait_s := self._forks_act_s()) > 0:
+            await asyncio.sleep(wait_s + _AFTER_FORK_S)
         key = secrets.token_bytes(KEY_BYTES)
         with await _connect(address) as sock:
             _sign(sock, key)
@@ -109,6 +119,9 @@ class KernelNotices:
                 if self.withdrawn or self.unsupported:
                     return
                 _ends[self, watcher] = _WatchedEnd(sock)
+                if self._forks_act_s() > 0:  # checked after the mapping, which every later fork inherits
+                    _ends.pop((self, watcher)).release()
+                    raise OSError("the process has forked within the last lease_ttl")
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _FIN_ON_CLOSE)
                 sock.send(_derived(key, b"token"))
             ready()
@@ -137,6 +150,10 @@ class KernelNotices:
         with _lock:
             self.withdrawn = self.withdrawn or reason
             _release(lambda pair, end: pair[0] is self)
+
+    def _forks_act_s(self) -> float:
+        """Return how much longer the existing forks may believe that they have the lease (rule 5)."""
+        return _forked_at + self.lease_s() - time.monotonic()
 
 
 async def _connect(address: str) -> socket.socket:
@@ -221,6 +238,7 @@ _Pair = tuple[KernelNotices, str]
 # Per process, because a connection outlives a node that fails: its notice is still due when the process exits.
 _ends: dict[_Pair, _WatchedEnd] = {}
 _lock = threading.Lock()
+_forked_at = -math.inf
 
 
 def _release(is_obsolete: Callable[[_Pair, _WatchedEnd], bool]) -> None:
@@ -230,13 +248,19 @@ def _release(is_obsolete: Callable[[_Pair, _WatchedEnd], bool]) -> None:
             end.release()
 
 
+def _note_fork() -> None:
+    global _forked_at
+    _forked_at = time.monotonic()
+
+
 def _forget_parent() -> None:
-    global _lock  # a thread that does not exist in the child may hold it
-    _lock = threading.Lock()
+    global _lock, _forked_at
+    _lock = threading.Lock()  # a thread that does not exist in the child may hold it
+    _forked_at = -math.inf
     _ends.clear()
 
 
-os.register_at_fork(after_in_child=_forget_parent)
+os.register_at_fork(before=_note_fork, after_in_child=_forget_parent)
 
 
 # --- system calls ----------------------------------------------------------------------------------------------------

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pydrm.agent.handles.kind import Kinds
+from pydrm.agent.lease.lease import Lease
 from pydrm.config.config import Config
 from pydrm.core.state.records.definitions import SOURCE_PREFIX
 from pydrm.engine import Host
@@ -12,7 +13,7 @@ from pydrm.system.log import event, get_logger
 logger = get_logger("pydrm.node")
 
 
-def exit_notices(config: Config, kinds: Kinds, host: Host) -> ExitNotices | None:
+def exit_notices(config: Config, kinds: Kinds, host: Host, lease: Lease) -> ExitNotices | None:
     """
     Return the node's exit notices, or None if the setting is off.
 
@@ -22,6 +23,7 @@ def exit_notices(config: Config, kinds: Kinds, host: Host) -> ExitNotices | None
     if not config.fast_takeover:
         return None
     notices = host.exit_notices()
+    notices.lease_s = lambda: lease.length_s
 
     def withdraw(kind: str) -> None:
         if not kind.startswith(SOURCE_PREFIX) and not notices.withdrawn:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 
 import attrs
 
@@ -20,14 +20,16 @@ class Quorum:
         voters: The names of all voters.
         unavailable: The state of each unavailable voter, by name: "down", "stopping" or "unreachable".
         exists: Whether this node has quorum. If not, its state may be out of date.
+        eligible: Among identical replicas, those that can keep or take a vote; None for named voters.
     """
 
     voters: Sequence[str]
     unavailable: Mapping[str, str]
     exists: bool
+    eligible: Set[str] | None = None
 
     @classmethod
-    def seen_by(cls, me: str, state: State, status: EngineStatus) -> Quorum:
+    def seen_by(cls, me: str, state: State, status: EngineStatus, *, identical: bool = False) -> Quorum:
         """Return the view of the node *me*. A lease outlives a crashed node, so connections are checked too."""
         unavailable = {}
         for name in status.voters:
@@ -38,7 +40,12 @@ class Quorum:
                 unavailable[name] = "stopping"
             elif name != me and name not in status.linked:
                 unavailable[name] = "unreachable"
-        return cls(status.voters, unavailable, status.has_majority)
+        if not identical:
+            return cls(status.voters, unavailable, status.has_majority)
+        # Spares are not connected to each other, so only the voters' connections count.
+        alive = (node for node in dict(state.nodes).values() if node.state is NodeState.ALIVE)
+        eligible = {node.name for node in alive if node.role is Role.VOTER} - unavailable.keys()
+        return cls(status.voters, unavailable, status.has_majority, eligible)
 
     @property
     def tolerated_failures(self) -> int:
@@ -56,7 +63,10 @@ class Quorum:
         """Return why there would be no quorum after the node *name* has stopped; "" if there would be one."""
         if not self.exists:
             return "this node has no quorum, so its view of the cluster may be out of date"
-        return self._shortfall(name, len(self.voters))
+        if self.eligible is None:
+            return self._shortfall(name, len(self.voters))
+        # The vote of a stopping replica moves to a spare or is removed, down to a single voter.
+        return "" if self.eligible - {name} else "no other replica can vote, so the cluster's state would be lost"
 
     def problem_of_removing(self, name: str) -> str:
         """Return why the other voters would have no quorum after *name* has lost its vote; "" if they would."""

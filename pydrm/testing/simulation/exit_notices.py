@@ -115,6 +115,7 @@ class SimNotices:
     def __init__(self, name: str, kernels: SimKernels) -> None:
         self.name = name
         self.unsupported = self.withdrawn = ""
+        self.lease_s: Callable[[], float] = lambda: 0.0  # unused: simulated processes do not fork
         self._kernels = kernels
 
     async def offer(

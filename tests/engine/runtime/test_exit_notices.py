@@ -225,6 +225,27 @@ def test_no_token_is_sent_after_a_withdrawal(watch):
     assert (watched.ready.is_set(), watched.exited.is_set()) == (False, False)
 
 
+def test_no_token_is_sent_while_an_earlier_fork_may_have_a_valid_lease(watch):
+    """That fork has not inherited the mapping. Here it is made while the offer is in progress."""
+    fork = "lambda *_: sign(*_) or os.fork() or time.sleep(1000)"
+    setup = f"notices.lease_s = lambda: 1000; sign = exit_notices._sign; exit_notices._sign = {fork}"
+    watched = watch(setup, timeout_s=PATIENCE_S - 1)
+
+    watched.kill()
+
+    watched.watching.join(PATIENCE_S)
+    assert "forked" in watched.outcome
+    assert (watched.ready.is_set(), watched.exited.is_set()) == (False, False)
+
+
+def test_an_offer_waits_until_the_lease_of_an_earlier_fork_has_expired(watch):
+    watched = watch("notices.lease_s = lambda: 0.5; began = time.monotonic(); os.fork() or time.sleep(1000)")
+
+    watched.run("say(str(time.monotonic() - began))")
+
+    assert float(watched.said()) >= 0.5
+
+
 def test_repeated_offers_to_one_watcher_keep_one_connection(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(exit_notices, "TOKEN_TIMEOUT_S", PATIENCE_S)
     notices, exits = KernelNotices(), []

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from pydrm.agent.handles.kind import Kinds
+from pydrm.agent.lease.lease import Lease
 from pydrm.config.config import Config
 from pydrm.errors import ConfigurationError
 from pydrm.manager.lifecycle.fast_takeover import exit_notices
@@ -38,7 +39,7 @@ os.kill(os.getpid(), 9)
 
 def notices_of(setting: object, kinds: Kinds):
     host = SimpleNamespace(exit_notices=lambda: SimNotices("a", SimpleNamespace(connections={})))
-    return exit_notices(Config.load(cluster="orders", node="a", fast_takeover=setting), kinds, host)
+    return exit_notices(Config.load(cluster="orders", node="a", fast_takeover=setting), kinds, host, Lease())
 
 
 @pytest.mark.parametrize("setting", [None, False, "false"])
