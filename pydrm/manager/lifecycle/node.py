@@ -100,7 +100,7 @@ class RunningNode:
         config = self._config
         app = Mailbox(asyncio.get_running_loop())
         process = host.new_id()
-        notices = exit_notices(config, kinds, host)
+        notices = exit_notices(config, kinds, host, self.lease)
         fence = Fence(resets_at_exit=notices is not None and not (notices.unsupported or notices.withdrawn))
         watch = DueDeliveries()
         shares = Shares(config.node)
@@ -204,7 +204,7 @@ class RunningNode:
 
     @property
     def quorum(self) -> Quorum:
-        return Quorum.seen_by(self.name, self.engine.state, self.engine.status())
+        return Quorum.seen_by(self.name, self.engine.state, self.engine.status(), identical=self.is_identical)
 
     async def until_begun(self, timeout: float) -> None:
         """Wait until the engine accepts requests or the node fails, for at most *timeout* seconds."""
