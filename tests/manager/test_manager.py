@@ -361,7 +361,7 @@ def test_status_counts_messages_whose_callback_failed_since_the_node_started() -
 @pytest.mark.parametrize(
     ("wrong", "field", "complaint"),
     [
-        (Resource("r2", kind="mqtt"), "kind", "registered: http_poll, idle, redis_pubsub, redis_stream, source.file"),
+        (Resource("r2", kind="mqtt"), "kind", "registered: http_poll, http_stream, idle, redis_pubsub, redis_stream"),
         (Resource("r2", kind="websocket"), "url", "missing"),
         (Resource("r2", kind="websocket", url="ws://x.example", on_message="trades"), "on_message", "trades"),
         (Resource("r2", kind="idle", small="x", large="x" * 70_000), "large", "bytes"),

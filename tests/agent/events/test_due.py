@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydrm.agent.events.due import DueDeliveries
 from pydrm.core.state.ledger_changes import DeliveryChanged, DeliveryDropped, SubscriptionEnded
-from pydrm.core.state.records.events import Delivery
+from pydrm.core.state.records.events import Delivery, Event
 from pydrm.core.state.state import State
 
 
@@ -38,6 +38,7 @@ def test_known_delays_go_on_when_the_state_comes_from_a_snapshot() -> None:
     """Delays that are new count from then."""
     state = State()
     for change in (DeliveryChanged(waiting(event=1)), DeliveryChanged(waiting(event=2, attempt=3))):
+        state.ledger.keep(Event(change.delivery.event, "id", "topic", b"{}", "application/json"))
         state.ledger.put(change.delivery)
     watch = DueDeliveries()
     watch.note(DeliveryChanged(waiting(event=1)), now=100.0)

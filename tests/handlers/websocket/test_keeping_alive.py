@@ -13,6 +13,7 @@ from websockets.asyncio.server import ServerConnection, serve
 from pydrm.agent.handles.message import Message
 from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.delivery.callbacks import Callbacks
+from pydrm.handlers.delivery.receiver import spread_age_s
 from pydrm.handlers.websocket.endpoint import Endpoint
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.testing.held import Held
@@ -178,9 +179,8 @@ def test_connections_of_the_same_age_are_not_replaced_at_once() -> None:
     """Up to a tenth sooner, and never later."""
     endpoint = Endpoint.of(Resource("r1", kind="websocket", url="ws://x.example", max_age=1000), node="a", token=1)
     dice = random.Random(7)
-    kind = WebsocketKind(Callbacks(), random=dice)
 
-    ages = [kind._age_s(endpoint) or 0 for _ in range(100)]
+    ages = [spread_age_s(endpoint.options.max_age_s, dice) or 0 for _ in range(100)]
 
     assert 900 <= min(ages) < 910
     assert 990 < max(ages) <= 1000
