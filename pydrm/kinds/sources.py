@@ -22,7 +22,7 @@ class SourceFields(TypedDict, total=False):
         on_missing: "remove" or "keep" resources that are no longer in the list. Default: "remove".
         max_shrink: The fraction of the source's resources that one fetch may remove, from 0 to 1. Default: 0.5.
         allow_empty: Whether to accept an empty list. Default: False.
-        allow_secrets: Whether entries may refer to secrets. This lets the author of the list send them anywhere.
+        allow_secrets: Whether entries may refer to secrets and hooks. The list's author can then send them anywhere.
             `defaults` may always refer to secrets, but an entry's own `url` overrides the default one, and then
             receives the secrets in the other fields. Default: False.
         weight, budget, priority, give_up_after, requires, apart: As for every resource.

@@ -6,15 +6,18 @@ Checks whether an entry of a list changes where the secrets in `defaults` are se
     Rule 2.  Any other entry must not change the server: not with `proxy` or a Host header, and not with a value that
              escapes its place in a template, such as "@other.example/" in "wss://feed.example{path}".
     Rule 3.  The key of a client certificate is a secret too, although its path is not written as a reference.
+    Rule 4.  A hook supplies credentials, so it counts as a secret, and an entry must not name one itself. Where 0.1.0
+             accepted the entry, it only gets a warning: for websockets, and if the field may be the app's own data.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from urllib.parse import parse_qsl
 
 from pydrm.core.state.records.resource import Json, Resource
+from pydrm.core.state.records.traits import REQUEST_HOOK, Traits
 from pydrm.errors import InvalidResource
 from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.fields.route import CLIENT_CERTIFICATE, tls_files
@@ -39,16 +42,30 @@ def chosen_server(resource: Resource, defaults: Mapping[str, Json]) -> str:
         InvalidResource: It changes the server in a way that rule 2 forbids.
     """
     inherits = any(names_secret(value) and resource.get(name) == value for name, value in defaults.items())
-    if not inherits and not _client_key(resource):
+    return _changed_server(resource, defaults) if inherits or _client_key(resource) else ""
+
+
+def chosen_for_hook(resource: Resource, defaults: Mapping[str, Json], nodes: Collection[Traits]) -> str:
+    """
+    Return the field with which *resource* chooses a hook, or the server that receives its credentials, or "".
+
+    Raises:
+        InvalidResource: Rule 2 or 4 forbids that choice.
+    """
+    field = "on_connect" if has_field(resource.kind, "on_connect") else "on_request"
+    name = resource.get(field)
+    if not name or not isinstance(name, str) or not has_field(resource.kind, field):
         return ""
-    if resource.get("url") != defaults.get("url"):
-        return "url"
-    if resource.get("proxy") not in (None, defaults.get("proxy")):
-        raise _redirects(resource, "proxy")
-    if _host_headers(resource.get("headers")) not in ([], _host_headers(defaults.get("headers"))):
-        raise _redirects(resource, "headers")
-    chosen = [_chosen_in(resource.get(field), resource, defaults) for field in ("url", "proxy")]
-    return next(filter(None, chosen), "")
+    try:
+        if name != defaults.get(field):
+            raise InvalidResource("names a hook, which requires allow_secrets", resource=resource.id, field=field)
+        return _changed_server(resource, defaults)
+    except InvalidResource as error:
+        registered = name if field == "on_connect" else REQUEST_HOOK + name
+        is_hook = any(registered in node.hooks and not node.has_own(resource.kind) for node in nodes)
+        if is_hook and resource.kind != "websocket":
+            raise
+        return error.field or field
 
 
 def check_client_key(resource: Resource, defaults: Mapping[str, Json]) -> None:
@@ -57,6 +74,18 @@ def check_client_key(resource: Resource, defaults: Mapping[str, Json]) -> None:
     given = (defaults.get("tls_key"), in_query.get("ssl_keyfile", in_query.get("ssl_certfile")))
     if _client_key(resource) not in ("", *given):
         raise InvalidResource("refers to a secret, which requires allow_secrets", resource=resource.id, field="tls_key")
+
+
+def _changed_server(resource: Resource, defaults: Mapping[str, Json]) -> str:
+    """Apply rules 1 and 2 to a resource that has credentials."""
+    if resource.get("url") != defaults.get("url"):
+        return "url"
+    if resource.get("proxy") not in (None, defaults.get("proxy")):
+        raise _redirects(resource, "proxy")
+    if _host_headers(resource.get("headers")) not in ([], _host_headers(defaults.get("headers"))):
+        raise _redirects(resource, "headers")
+    chosen = [_chosen_in(resource.get(field), resource, defaults) for field in ("url", "proxy")]
+    return next(filter(None, chosen), "")
 
 
 def _client_key(resource: Resource) -> str:

@@ -7,7 +7,7 @@ read, no resources are removed, because the entry could belong to any of them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
 
 from msgspec.structs import replace
@@ -15,10 +15,11 @@ from msgspec.structs import replace
 from pydrm.core.codec import check_size
 from pydrm.core.state.records.definitions import SOURCE_PREFIX, Definition
 from pydrm.core.state.records.resource import Json, Resource
+from pydrm.core.state.records.traits import Traits
 from pydrm.errors import InvalidResource
 from pydrm.handlers.fields.reader import InvalidField, Read, Values
 from pydrm.handlers.fields.secrets import Secrets
-from pydrm.sources.destination import check_client_key, chosen_server
+from pydrm.sources.destination import check_client_key, chosen_for_hook, chosen_server
 from pydrm.sources.fetching import NO_SECRETS, printable
 from pydrm.sources.formats.reader import excerpt
 from pydrm.sources.formats.readings import Readings
@@ -35,13 +36,14 @@ class SourceEntries:
         define: Validates a resource against its kind and returns its definition. Raises InvalidResource.
         readings: Chooses how values of a YAML or CSV list are read.
         secrets: Redacted from the error messages.
+        nodes: The traits of the cluster's nodes, which list the registered hooks.
 
     Attributes:
         definitions: The definitions by id.
         rejected: An error message for each invalid entry.
         spared: The ids of the invalid entries. Their resources are left unchanged.
         nameless: Whether there is an entry whose id cannot be read.
-        warning: Names the first entry that chooses where the secrets in `defaults` are sent, or is empty.
+        warning: Names the first entry that chooses where secrets or the credentials of a hook are sent, or is empty.
         readings: The *readings* argument.
     """
 
@@ -52,6 +54,7 @@ class SourceEntries:
         define: Callable[[Resource], Definition],
         readings: Readings | None = None,
         secrets: Secrets = NO_SECRETS,
+        nodes: Collection[Traits] = (),
     ) -> None:
         self.definitions: dict[str, Definition] = {}
         self.rejected: list[str] = []
@@ -59,6 +62,7 @@ class SourceEntries:
         self.nameless = False
         self.warning = ""
         self._secrets = secrets
+        self._nodes = nodes
         self._source = source
         self._options = options
         self._define = define
@@ -105,13 +109,20 @@ class SourceEntries:
         if not self._options.allow_secrets:
             check_client_key(resource, self._options.defaults)
         definition = replace(self._define(resource), source=self._source)
-        field = "" if self._options.allow_secrets else chosen_server(resource, self._options.defaults)
-        if field and not self.warning:
+        if not self._options.allow_secrets:
+            self._check_destination(resource)
+        return definition
+
+    def _check_destination(self, resource: Resource) -> None:
+        """Warn or raise InvalidResource if *resource* chooses where credentials are sent."""
+        for_secrets = chosen_server(resource, self._options.defaults)
+        for_hook = chosen_for_hook(resource, self._options.defaults, self._nodes)
+        if (field := for_secrets or for_hook) and not self.warning:
+            what = "the secrets in `defaults`" if for_secrets else "the credentials from a hook"
             self.warning = self._secrets.redact(
-                f"the list chooses where the secrets in `defaults` are sent, with {field!r} of {resource.id!r}; "
+                f"the list chooses where {what} are sent, with {field!r} of {resource.id!r}; "
                 "set allow_secrets if you trust it"
             )
-        return definition
 
     def _reject(self, id: str, why: str) -> None:
         self.definitions.pop(id, None)

@@ -201,7 +201,8 @@ class SourceSync:
 
     async def _read(self, list: Sequence[Any], secrets: Secrets = NO_SECRETS) -> SourceEntries:
         readings = Readings(list, self._held)
-        entries = SourceEntries(self._hold.resource.id, self._options, self._intake.definition, readings, secrets)
+        define, nodes = self._intake.definition, [*self._cluster.state.traits.values()]
+        entries = SourceEntries(self._hold.resource.id, self._options, define, readings, secrets, nodes)
         for number, entry in enumerate(list, 1):
             entries.add(entry)
             # Ten thousand entries take tenths of a second, so let other handlers run in between.

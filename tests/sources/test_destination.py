@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from pydrm import Resource
+from pydrm.core.state.records.traits import Traits
+from pydrm.engine import definition_of
 from pydrm.sources.entries import SourceEntries
-from tests.sources.test_entries import read
+from tests.sources.build import detail, manager
+from tests.sources.test_entries import options, read
+from tests.waiting import until
 
 KEY = {"kind": "idle", "headers": {"X-Key": "{env:KEY}"}}
 
@@ -92,3 +100,76 @@ def test_a_value_in_the_proxy_of_defaults_cannot_change_it_either() -> None:
     made = read({"id": "a", "zone": "eu"}, {"id": "b", "zone": "other.example/"}, defaults=defaults)
 
     assert (list(made.definitions), list(made.spared)) == (["a"], ["b"])
+
+
+# --- hooks -----------------------------------------------------------------------------------------------------------
+
+HOOKS = ("login", "admin", "on_request:login", "on_request:admin")
+NODE = Traits("a", 1, ("http_stream", "http_stream (built-in)"), hooks=HOOKS)
+HOOKED = {"websocket": "on_connect", "http_stream": "on_connect", "http_poll": "on_request", "webhook": "on_request"}
+
+
+def hooked(kind: str, entry: dict[str, Any], node: Traits = NODE, **fields: Any) -> SourceEntries:
+    defaults = {"kind": kind, "url": "http://feed.example{path}", "path": "/", HOOKED.get(kind, "on_connect"): "login"}
+    made = SourceEntries("feed", options(defaults=defaults, **fields), definition_of, nodes=[node])
+    made.add({"id": "r", **entry})
+    return made
+
+
+@pytest.mark.parametrize("kind", HOOKED)
+@pytest.mark.parametrize("field", ["url", "proxy", "path", "hook"])
+def test_a_hook_counts_as_a_secret_but_a_websocket_only_gets_a_warning(kind: str, field: str) -> None:
+    value = {"path": "@other.example/", "hook": "admin"}.get(field, "http://other.example")
+    field = HOOKED[kind] if field == "hook" else field
+
+    made, allowed = hooked(kind, {field: value}), hooked(kind, {field: value}, allow_secrets=True)
+
+    if kind == "websocket" or field == "url":
+        assert list(made.definitions) == ["r"]
+        assert f"the credentials from a hook are sent, with {field!r} of 'r'" in made.warning
+    else:
+        [why] = made.rejected
+        assert f"field {field!r}" in why
+        assert "requires allow_secrets" in why
+    assert (list(allowed.definitions), allowed.warning) == (["r"], "")
+
+
+@pytest.mark.parametrize(
+    ("kind", "entry"),
+    [
+        ("websocket", {"path": "/btc"}),
+        ("http_poll", {"on_request": "login"}),
+        ("http_poll", {"on_request": None, "url": "http://other.example"}),
+        ("idle", {"on_connect": "admin", "url": "http://other.example"}),
+    ],
+)
+def test_an_entry_that_sends_no_credentials_of_a_hook_elsewhere_is_accepted(kind: str, entry: Any) -> None:
+    made = hooked(kind, entry)
+
+    assert (list(made.definitions), made.warning) == (["r"], "")
+
+
+@pytest.mark.parametrize("kind", ["http_poll", "http_stream"])
+def test_an_older_app_may_use_the_field_of_a_hook_for_its_own_data(kind: str) -> None:
+    older = Traits("a", 1, ("http_poll", "http_stream"), hooks=("admin",))
+
+    assert list(hooked(kind, {HOOKED[kind]: "admin"}, older).definitions) == ["r"]
+
+
+def test_a_running_source_skips_an_entry_that_names_a_registered_hook(tmp_path: Path) -> None:
+    listed = tmp_path / "list.json"
+    poll = {"id": "r", "kind": "http_poll", "url": "http://127.0.0.1:1/", "interval": 60, "on_request": "login"}
+    listed.write_text(json.dumps([poll, {"id": "other", "kind": "idle"}]))
+    drm = manager()
+
+    @drm.on_request
+    async def login(request: Any) -> None:
+        await asyncio.Event().wait()
+
+    async def run() -> None:
+        async with drm:
+            await drm.add(Resource("feed", kind="source.file", path=str(listed)))
+            await until(lambda: "names a hook, which requires allow_secrets" in detail(drm, "feed"))
+            assert {row["id"] for row in drm.resources()} == {"feed", "other"}
+
+    asyncio.run(run())
