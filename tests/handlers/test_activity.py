@@ -3,13 +3,29 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
+import pytest
 from aiohttp import web
+from redis import Redis
 
-from pydrm import Client, HttpPoll, HttpStream, Message, Resource, ResourceManager, Webhook, Websocket
+from pydrm import (
+    Client,
+    HttpPoll,
+    HttpStream,
+    Message,
+    RedisPubsub,
+    RedisStream,
+    Resource,
+    ResourceManager,
+    Webhook,
+    Websocket,
+)
 from pydrm.admin import AdminServer
 from pydrm.testing.third_party import ThirdParty
+from tests.counterparts import redis_server
 from tests.handlers.http_server import site
 from tests.waiting import PATIENCE_S, until
 
@@ -26,7 +42,7 @@ async def respond(request: web.Request) -> web.StreamResponse:
     return response
 
 
-def test_each_message_is_counted_once_whatever_its_callbacks_do() -> None:
+def node_with_callbacks() -> ResourceManager:
     drm = ResourceManager(cluster="orders", node="a")
     attempts: list[str] = []
 
@@ -43,6 +59,22 @@ def test_each_message_is_counted_once_whatever_its_callbacks_do() -> None:
     @drm.on_message
     async def works(message: Message) -> None:
         pass
+
+    return drm
+
+
+async def until_counted(admin: AdminServer, expected: Mapping[str, object]) -> Any:
+    """Wait until the resources have the *expected* messages, callback errors and backlog. Return the activity."""
+    while True:
+        seen = await asyncio.to_thread(Client(admin.url).activity)
+        rows = seen["resources"]
+        if {row["id"]: (row["messages"], row["callback_errors"], row["backlog"]) for row in rows} == expected:
+            return seen
+        await asyncio.sleep(0.05)
+
+
+def test_each_message_is_counted_once_whatever_its_callbacks_do() -> None:
+    drm = node_with_callbacks()
 
     @drm.source("table")
     class Table:
@@ -85,13 +117,33 @@ def test_each_message_is_counted_once_whatever_its_callbacks_do() -> None:
             for id in ("plain", "failing", "retried") * 2:
                 feed.send(id, "tick")
 
-            counted: dict[str, object] = {}
-            while counted != expected:
-                seen = await asyncio.to_thread(Client(admin.url).activity)
-                counted = {
-                    row["id"]: (row["messages"], row["callback_errors"], row["backlog"]) for row in seen["resources"]
-                }
-                await asyncio.sleep(0.05)
+            seen = await until_counted(admin, expected)
             assert seen["messages"]["callback_failures"] == 5
 
     asyncio.run(run())
+
+
+@pytest.mark.parametrize("kind", ["redis_stream", "redis_pubsub"])
+def test_each_redis_message_is_counted_once_whatever_its_callbacks_do(kind: str, tmp_path: Path) -> None:
+    drm = node_with_callbacks()
+    expected = {"plain": (3, 0, None), "works": (3, 0, None), "fails": (3, 3, None), "flaky": (3, 1, None)}
+
+    async def run(url: str, writer: Redis) -> None:
+        admin = AdminServer(drm, "127.0.0.1:0")
+        async with asyncio.timeout(PATIENCE_S), drm, admin:
+            for id in expected:
+                fields: Any = {"url": url} if id == "plain" else {"url": url, "on_message": id}
+                if kind == "redis_stream":
+                    await drm.add(RedisStream(id, streams="news", **fields))
+                else:
+                    await drm.add(RedisPubsub(id, channels="news", **fields))
+            await until(lambda: [row["state"] for row in drm.resources()] == ["open"] * 4)
+            for number in range(3):
+                writer.xadd("news", {"n": number})
+                writer.publish("news", number)
+
+            seen = await until_counted(admin, expected)
+            assert seen["messages"]["callback_failures"] == 4
+
+    with redis_server(tmp_path) as server, Redis(port=server.port) as writer:
+        asyncio.run(run(f"redis://127.0.0.1:{server.port}", writer))

@@ -15,24 +15,21 @@ import attrs
 from redis.exceptions import AskError, AuthenticationError, MovedError, RedisError, ResponseError
 
 from pydrm.agent.handles.hold import Hold
-from pydrm.errors import Fenced
 from pydrm.handlers.net.abort import abort
 from pydrm.handlers.redis.connection import GuardedConnection
-from pydrm.handlers.redis.sentinel import find_primary
-from pydrm.handlers.redis.server import CommandRefused, ConnectionLost, Moved, RedisAddress, Sentinels
-
-# How often the Sentinels are asked whether the primary has changed.
-FOLLOW_S = 5.0
+from pydrm.handlers.redis.sentinel import Follower, find_primary
+from pydrm.handlers.redis.server import CommandRefused, ConnectionLost, Moved, RedisAddress
 
 # Part of the error that a server sends when it has reached `maxclients`.
 _FULL = "max number of clients"
 
 
 class RedisLink:
-    def __init__(self, connection: GuardedConnection, address: RedisAddress) -> None:
+    def __init__(self, connection: GuardedConnection, address: RedisAddress, node: str) -> None:
         self._connection = connection
         self._address = address
-        self._following: asyncio.Task[None] | None = None
+        self._node = node
+        self._follower: Follower | None = None
         self._aborted = ""
 
     @classmethod
@@ -67,7 +64,7 @@ class RedisLink:
                     lost.delay = hold.refused(str(lost))
                 raise lost from error
             raise
-        return cls(connection, address)
+        return cls(connection, address, hold.node)
 
     def follow_primary(self, current_hold: Callable[[], Hold | None]) -> None:
         """
@@ -79,8 +76,7 @@ class RedisLink:
             current_hold: Returns a hold that uses this connection, to guard the connections to the Sentinels.
         """
         if self._address.sentinels is not None:
-            following = self._follow(self._address.sentinels, current_hold)
-            self._following = asyncio.create_task(following, name=f"pydrm sentinel {self._address}")
+            self._follower = Follower(self._address, self._node, current_hold, self._leave_former_primary)
 
     def send(self, *words: str | bytes | int) -> None:
         """Send one command, without waiting until the server has read it."""
@@ -117,25 +113,14 @@ class RedisLink:
 
     async def close(self) -> None:
         """Close the connection immediately. Idempotent."""
-        if self._following is not None:
-            self._following.cancel()
-        await self._connection.abort()
-        if self._following is not None:
-            await asyncio.wait([self._following])
+        follower, self._follower = self._follower, None
+        try:
+            await self._connection.abort()
+        finally:
+            if follower is not None:
+                await follower.stop()
 
-    async def _follow(self, sentinels: Sentinels, current_hold: Callable[[], Hold | None]) -> None:
-        primary = ours = (self._address.host, self._address.port)
-        while primary == ours:
-            await asyncio.sleep(FOLLOW_S)
-            if (hold := current_hold()) is None:
-                continue
-            try:
-                primary = await find_primary(self._address, sentinels, hold, shared=False)
-            except (ConnectionLost, Fenced):
-                pass  # the primary works without its Sentinels
-            finally:
-                # An unreachable Sentinel does not mean that this node cannot reach the resource.
-                hold.probe = None
-        self._aborted = f"the primary of {sentinels.service!r} is now {primary[0]}:{primary[1]}"
+    def _leave_former_primary(self, why: str) -> None:
+        self._aborted = why
         assert self._connection.writer is not None
         abort(self._connection.writer.transport)

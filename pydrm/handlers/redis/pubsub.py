@@ -185,6 +185,8 @@ class RedisPubsubKind:
                     counted = self._count_overrun(subscription, hold, counted)
                 if callback is not None:
                     await self._deliver(callback, heard, hold, decode)
+                else:
+                    hold.note_message()
         finally:
             # The queue may have overflowed during the last callback, or during its retries.
             self._count_overrun(subscription, hold, counted)

@@ -1,5 +1,5 @@
 """
-`find_primary`: asks Redis Sentinel for the current primary of a service.
+`find_primary`: asks Redis Sentinel for the current primary of a service. `Follower` reports when it changes.
 
 redis-py sends the query and checks the primary's state, over connections that a hold guards. All Sentinels are asked at
 once, so that an unreachable one causes no delay, and one that has missed a failover is outvoted.
@@ -8,7 +8,9 @@ once, so that an unreachable one causes no delay, and one that has missed a fail
 from __future__ import annotations
 
 import asyncio
+import contextvars
 from collections import Counter
+from collections.abc import Callable
 from typing import Any
 
 import attrs
@@ -22,6 +24,9 @@ from pydrm.handlers.redis.connection import GuardedConnection
 from pydrm.handlers.redis.server import ConnectionLost, RedisAddress, Sentinels
 
 TIMEOUT_S = 3.0
+
+# How often the Sentinels are asked whether the primary has changed.
+FOLLOW_S = 5.0
 
 
 async def find_primary(address: RedisAddress, sentinels: Sentinels, hold: Hold, *, shared: bool) -> tuple[str, int]:
@@ -57,6 +62,78 @@ async def find_primary(address: RedisAddress, sentinels: Sentinels, hold: Hold, 
         raise ConnectionLost(f"no primary of {sentinels.service!r} was found: {'; '.join(sorted(failures))}")
     # A tie must not depend on who replies first, or connections would keep switching.
     return max(votes, key=lambda primary: (votes[primary], primary))
+
+
+class Follower:
+    """
+    Calls *on_change* with the reason once the server at *address* is no longer the primary. Always call `stop`.
+
+    The followers of one service on a node share one periodic check, whatever their databases and Redis credentials.
+
+    Args:
+        current_hold: Returns a hold that uses the server, to guard the connections to the Sentinels.
+    """
+
+    def __init__(
+        self,
+        address: RedisAddress,
+        node: str,
+        current_hold: Callable[[], Hold | None],
+        on_change: Callable[[str], None],
+    ) -> None:
+        self.primary = (address.host, address.port)
+        self.current_hold = current_hold
+        self.on_change = on_change
+        group = attrs.evolve(
+            address, host="", port=0, database=0, username="", password="", client_name="", reply_timeout_s=0.0
+        )
+        self._key = (asyncio.get_running_loop(), node, group)
+        if self._key not in _checks:
+            _checks[self._key] = _Check(group)
+        _checks[self._key].followers.add(self)
+
+    async def stop(self) -> None:
+        """Stop following; the last follower ends the check. Call it once."""
+        check = _checks[self._key]
+        check.followers.remove(self)
+        if not check.followers:
+            del _checks[self._key]
+            check.task.cancel()
+            await asyncio.wait([check.task])
+
+
+class _Check:
+    """The task that asks one group of Sentinels for its primary, for all its followers on a node."""
+
+    def __init__(self, group: RedisAddress) -> None:
+        self.followers: set[Follower] = set()
+        # The task outlives the handler that starts it, so it must not inherit that handler's context.
+        self.task = asyncio.create_task(self._run(group), name="pydrm sentinel", context=contextvars.Context())
+
+    async def _run(self, group: RedisAddress) -> None:
+        assert group.sentinels is not None
+        while True:
+            await asyncio.sleep(FOLLOW_S)
+            # A follower that connects during the query may know a newer primary than the reply.
+            followers = set(self.followers)
+            holds = (follower.current_hold() for follower in followers)
+            hold = next((one for one in holds if one is not None and one.valid), None)
+            if hold is None:
+                continue
+            try:
+                primary = await find_primary(group, group.sentinels, hold, shared=True)
+            except (ConnectionLost, Fenced):
+                continue  # the primary works without its Sentinels
+            finally:
+                # An unreachable Sentinel does not mean that this node cannot reach the resource.
+                hold.probe = None
+            for follower in followers & self.followers:
+                if follower.primary != primary:
+                    follower.on_change(f"the primary of {group.sentinels.service!r} is now {primary[0]}:{primary[1]}")
+
+
+# By event loop, node and Sentinel group. An entry only exists while it has followers.
+_checks: dict[tuple[asyncio.AbstractEventLoop, str, RedisAddress], _Check] = {}
 
 
 async def _ask(sentinel: RedisAddress, service: str, hold: Hold, shared: bool) -> tuple[str, int]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import json
+from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 import attrs
@@ -197,8 +198,10 @@ class _Reader:
         await self._look()
         if self._saved.definition != self._plan.digest or self._saved.marks.keys() != self._marks.keys():
             self._warn_of_dropped()
+            self._warn_of_kept()
             # Save the position before reporting the resource as open, so that no later entry can be missed.
             await self._hold.checkpoint(self._position())
+            self._saved = StreamPosition(self._plan.digest, dict(self._marks))
         self._hold.answered()
         self._hold.ready(self._warning)
         while True:
@@ -215,6 +218,22 @@ class _Reader:
             if stream not in self._marks:
                 text = "the stream %r is no longer in the definition; dropping its position %s"
                 logger.warning(text, stream, mark.id, extra=extra)
+
+    def _warn_of_kept(self) -> None:
+        """Warn about positions from another definition. An unrelated stream with newer ids cannot be detected."""
+        if self._saved.definition in ("", self._plan.digest):
+            return
+        for stream, saved in self._saved.marks.items():
+            if stream in self._marks and self._marks[stream].id == saved.id != NONE:
+                logger.warning(
+                    "the address or the list of streams has changed; resuming the stream %r after %s. If it is now an "
+                    "unrelated stream, its earlier entries are skipped; to restart at `start`: pydrm checkpoint %s "
+                    "--clear",
+                    stream,
+                    saved.id,
+                    quote(self._hold.resource.id),
+                    extra=event("stream.position_kept", log_fields(self._hold)),
+                )
 
     async def _look(self, *, reports: bool = True) -> None:
         """
@@ -293,6 +312,8 @@ class _Reader:
     async def _deliver(self, stream: str, entry_id: str, pairs: list[bytes]) -> None:
         if self._callback is not None:
             await self._call(self._callback, stream, entry_id, pairs)
+        else:
+            self._hold.note_message()
         mark = self._marks[stream]
         self._marks[stream] = Mark(entry_id, mark.number + 1 if mark.number or mark.id == NONE else 0)
         if self._hold.valid:

@@ -16,7 +16,7 @@ from redis import Redis
 
 from pydrm import RedisPubsub, RedisStream, ResourceManager
 from pydrm.agent.handles.hold import Hold
-from pydrm.handlers.redis import link
+from pydrm.handlers.redis import sentinel as discovery
 from tests.counterparts import Server, redis_sentinel, redis_server
 from tests.handlers.self_signed import SelfSigned
 from tests.sources.build import detail, manager
@@ -125,7 +125,50 @@ def test_a_former_primary_that_still_replies_is_left(tmp_path: Path, monkeypatch
 
             await app.receives(new, 2)
 
-    monkeypatch.setattr(link, "FOLLOW_S", 0.05)
+    monkeypatch.setattr(discovery, "FOLLOW_S", 0.05)
+    with (
+        redis_server(tmp_path / "a") as a,
+        redis_server(tmp_path / "b") as b,
+        redis_sentinel(tmp_path / "s", a) as one,
+        Redis(port=a.port) as old,
+        Redis(port=b.port) as new,
+        Redis(port=one.port) as sentinel,
+    ):
+        asyncio.run(scene(old, new, sentinel, one.port, b.port))
+
+
+def test_a_node_checks_a_sentinel_group_once_for_all_its_resources(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    checkers: list[object] = []
+    find_primary = discovery.find_primary
+
+    async def checking(*arguments: Any, **options: Any) -> tuple[str, int]:
+        checkers.append(asyncio.current_task())
+        return await find_primary(*arguments, **options)
+
+    def readers(server: Redis) -> int:
+        return sum(client["cmd"] == "xread" for client in server.client_list())
+
+    async def scene(old: Redis, new: Redis, sentinel: Redis, port: int, new_port: int) -> None:
+        url = f"redis+sentinel://127.0.0.1:{port}/Main"
+        async with App().reading(url) as app:
+            await app.receives(old, 1)
+            await app.drm.add(*[RedisStream(f"db{db}", url=f"{url}/{db}", streams="orders") for db in range(5)])
+            await until(lambda: readers(old) == 6)
+            # The check outlives the resources that started it.
+            await app.drm.remove("s", "p")
+            await until(lambda: readers(old) == 5 and len(checkers) >= 3)
+            assert len(set(checkers)) == 1
+
+            sentinel.sentinel_remove("Main")
+            sentinel.sentinel_monitor("Main", "127.0.0.1", new_port, 1)
+            await until(lambda: (readers(old), readers(new)) == (0, 5))
+
+        assert not discovery._checks
+
+    monkeypatch.setattr(discovery, "FOLLOW_S", 0.05)
+    monkeypatch.setattr(discovery, "find_primary", checking)
     with (
         redis_server(tmp_path / "a") as a,
         redis_server(tmp_path / "b") as b,
@@ -204,6 +247,33 @@ def test_a_changed_definition_keeps_its_backlog(tmp_path: Path, caplog: pytest.L
         asyncio.run(scene(server.port, writer))
 
     assert caplog.text.count("the stream 'b' is no longer in the definition") == 1
+
+
+def test_a_position_that_is_kept_at_another_address_gets_one_warning(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def scene(url: str, first: Redis, unrelated: Redis) -> None:
+        first.xadd("orders", {"n": 1}, id="5-0")
+        unrelated.xadd("orders", {"n": 2}, id="4-0")
+        unrelated.xadd("orders", {"n": 3}, id="6-0")
+        app = App()
+        async with app.drm as drm:
+            await drm.add(RedisStream("s", url=url, streams="orders", start="0", on_message="entry"))
+            await until(lambda: app.entries == [1])
+            assert "has changed" not in caplog.text
+
+            await drm.add(RedisStream("s", url=f"{url}/1", streams="orders", start="0", on_message="entry"))
+            await until(lambda: app.entries == [1, 3])
+            await drm.pause("s")
+            await until(lambda: drm.why("s")["state"] == "paused")
+            unrelated.xadd("orders", {"n": 4})
+            await drm.resume("s")
+            await until(lambda: app.entries == [1, 3, 4])
+
+    with redis_server(tmp_path) as server, Redis(port=server.port) as first, Redis(port=server.port, db=1) as other:
+        asyncio.run(scene(url_of(server), first, other))
+
+    assert caplog.text.count("has changed; resuming the stream 'orders' after 5-0") == 1
 
 
 @pytest.mark.parametrize(("queue", "yields"), [(1000, 0), (1, 3)])
