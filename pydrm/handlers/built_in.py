@@ -19,8 +19,8 @@ from pydrm.core.state.records.traits import REQUEST_HOOK
 from pydrm.core.state.state import State
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.delivery.counters import Counts
+from pydrm.handlers.http.connect_hook import ConnectHooks
 from pydrm.handlers.installed import installed_names
-from pydrm.handlers.websocket.connect_hook import ConnectHooks
 from pydrm.system.clock import Clock, Random
 
 if TYPE_CHECKING:

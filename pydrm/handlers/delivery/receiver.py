@@ -19,9 +19,11 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, ClassVar, Generic, NoReturn, Protocol, TypeVar
 
 from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.message import Message
 from pydrm.core.state.records.resource import Json
-from pydrm.errors import InvalidResource
+from pydrm.errors import InvalidResource, Reconnect
 from pydrm.handlers.delivery.bursts import make_room
+from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, call
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.log_fields import log_fields
 from pydrm.system.clock import Random
@@ -32,9 +34,12 @@ INTEGER_MIN, INTEGER_MAX = -(2**63), 2**64 - 1
 
 AGE_SPREAD = 0.1
 
+_RECONNECT = (Reconnect,)
+
 Receiving = Callable[["IdleTimer | None"], Coroutine[Any, Any, NoReturn]]
 
 T = TypeVar("T")
+M = TypeVar("M", bound=Message)
 
 
 class ReceiverOptions(Protocol):
@@ -50,9 +55,9 @@ class ReceiverOptions(Protocol):
     def idle_timeout_s(self) -> float | None: ...
 
 
-class Receiver(ABC, Generic[T]):
+class Receiver(ABC, Generic[T, M]):
     """
-    A subclass reads messages of type *T* from its connection, and delivers them.
+    A subclass reads data of type *T* from its connection, and decodes it to messages of type *M*.
 
     Attributes:
         CLOSED: The error that means that the connection has ended.
@@ -60,16 +65,17 @@ class Receiver(ABC, Generic[T]):
         given_up: Why a reconnect was requested, or None.
     """
 
-    __slots__ = ("_counts", "_hold", "_idle", "_options", "_warned", "broken", "given_up")
+    __slots__ = ("_callback", "_counts", "_hold", "_idle", "_options", "_warned", "broken", "given_up")
 
     LOGGER: ClassVar[logging.Logger]
     CLOSED: ClassVar[type[Exception]]
 
-    def __init__(self, hold: Hold, options: ReceiverOptions, counts: Counts) -> None:
+    def __init__(self, hold: Hold, options: ReceiverOptions, callback: Callback | None, counts: Counts) -> None:
         self.broken = ""
         self.given_up: str | None = None
         self._hold = hold
         self._options = options
+        self._callback = callback
         self._counts = counts
         self._idle: IdleTimer | None = None
         self._warned = False
@@ -97,8 +103,16 @@ class Receiver(ABC, Generic[T]):
         """Wait for the next message. Raises `CLOSED` when there are no more."""
 
     @abstractmethod
-    async def _deliver(self, data: T) -> None:
-        """Decode *data*, call the callback and note the checkpoint. Raises Fenced if the hold has ended."""
+    def _message(self, data: T) -> M | None:
+        """Decode *data*; return None if it has nothing for the callback. Raises ValueError or RecursionError."""
+
+    @abstractmethod
+    def _advance(self, data: T, message: M | None) -> None:
+        """Note the checkpoint after *data*. *message* is None if there was nothing to deliver."""
+
+    @abstractmethod
+    def _describe(self, message: M) -> str:
+        """Return how to refer to *message* in a log record."""
 
     @abstractmethod
     def _abort(self) -> None:
@@ -179,6 +193,26 @@ class Receiver(ABC, Generic[T]):
             await self._deliver(await queue.take())
             queue.done()
 
+    async def _deliver(self, data: T) -> None:
+        """Call the callback with *data*, and note the checkpoint unless it fails. Raises Fenced if the hold ended."""
+        try:
+            message = self._message(data)
+        except (ValueError, RecursionError) as error:
+            message = None
+            self._counts.undecodable_messages += 1
+            self._warn("a message that is not JSON is dropped: %s", error)
+        if message is not None:
+            try:
+                await call(
+                    self._callback, message, self._counts, self.LOGGER, describe=self._describe, let_through=_RECONNECT
+                )
+            except CallbackFailed:
+                return
+            except Reconnect as request:
+                self.reconnect(str(request))
+                raise self._closed() from None
+        self._advance(data, message)
+
     def _note(self, position: Json) -> None:
         if position is None:
             return
@@ -189,10 +223,6 @@ class Receiver(ABC, Generic[T]):
             self._hold.note_checkpoint(position)
         except InvalidResource as error:
             self._warn("the position of a message cannot be saved: %s", error)
-
-    def _undecodable(self, error: Exception) -> None:
-        self._counts.undecodable_messages += 1
-        self._warn("a message that is not JSON is dropped: %s", error)
 
     def _warn(self, text: str, error: object) -> None:
         """Log a warning once per connection, then at DEBUG level, because the problem often affects every message."""

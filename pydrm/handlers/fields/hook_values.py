@@ -11,6 +11,7 @@ import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from math import inf
+from typing import TypeVar
 from urllib.parse import unquote, urlsplit
 
 import attrs
@@ -18,7 +19,7 @@ import attrs
 from pydrm.errors import Temporary
 from pydrm.handlers.fields.reader import InvalidField, plain_headers
 from pydrm.handlers.fields.secrets import Secrets
-from pydrm.handlers.websocket.connect_hook import Connect
+from pydrm.handlers.http.connect_hook import Connect, HookRun
 from pydrm.text.redaction import REDACTED_CHARACTERS_MAX, redact
 
 # Shorter strings, such as "1", would match too much unrelated text.
@@ -30,6 +31,8 @@ _PURPOSES = frozenset({"op", "type", "event", "method", "action", "cmd", "comman
 
 # Matches a URL query in an error message. HTTP clients show the requested URL, including its signature.
 _QUERY = re.compile(r"(https?://[^\s?'\"]*)(\?[^\s'\"]+)?")
+
+T = TypeVar("T")
 
 
 def checked_headers(value: object, field: str) -> dict[str, str]:
@@ -51,12 +54,25 @@ def checked_max_age(value: object) -> float | None:
     return value
 
 
-def connect_secrets(secrets: Secrets, connect: Connect) -> Secrets:
-    """Extend *secrets*, also for the hold, by whatever an `on_connect` hook is going to set in *connect*."""
+async def run_connect_hook(
+    hook: HookRun, connect: Connect, secrets: Secrets, timeout_s: float, apply: Callable[[Connect], T]
+) -> tuple[T, Secrets]:
+    """
+    Let *hook* change *connect*. Always call `hook.leave` afterwards.
+
+    Return the result of *apply*, and *secrets* extended by the values that the hook set. The hold redacts them too.
+
+    Raises:
+        HandlerError: The hook or *apply* failed, or a cooldown began meanwhile.
+    """
     known = (*connect.headers.values(), *connect.subscribe)
     secrets = HookSecrets.of(secrets, "on_connect", lambda: (connect.url, [connect.headers, connect.subscribe]), known)
     connect.hold.redact_with("on_connect", secrets.redact)
-    return secrets
+    with secrets.redacted():
+        await hook.enter(connect, timeout_s)
+        applied = apply(connect)
+    hook.check_cooldown()
+    return applied, secrets
 
 
 @attrs.frozen(repr=False, kw_only=True)

@@ -23,7 +23,7 @@ from pydrm.handlers.fields.hook_values import HookSecrets, checked_headers
 from pydrm.handlers.fields.reader import FieldReader, callback_name
 from pydrm.handlers.fields.secrets import Secrets
 from pydrm.handlers.fields.table import Field, FieldTable
-from pydrm.handlers.websocket.connect_hook import ConnectHooks
+from pydrm.handlers.http.connect_hook import ConnectHooks, HookArgument
 
 if TYPE_CHECKING:
     from pydrm.handlers.http.client import HttpClient
@@ -34,7 +34,7 @@ _FIELDS = FieldTable(on_request=ON_REQUEST)
 
 
 @attrs.define
-class OutgoingRequest:
+class OutgoingRequest(HookArgument):
     """
     A request that a poll or a webhook is about to send. An `on_request` hook may change it.
 
@@ -53,16 +53,6 @@ class OutgoingRequest:
     hold: Hold = attrs.field(repr=False)
     secret: str | Sequence[str] | None = attrs.field(default=None, repr=False)
     rejected: bool = False
-
-    @property
-    def resource(self) -> Resource:
-        """The definition of the resource."""
-        return self.hold.resource
-
-    @property
-    def token(self) -> int:
-        """The fencing token under which the request is sent."""
-        return self.hold.token
 
 
 class _Response(Protocol):

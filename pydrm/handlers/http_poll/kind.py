@@ -22,11 +22,11 @@ from pydrm.handlers.fields.rate_limit_key import group_of, held_back_as
 from pydrm.handlers.fields.reader import FieldReader, callback_name, read_held
 from pydrm.handlers.fields.route import Route, route_fields
 from pydrm.handlers.fields.secrets import Secrets
+from pydrm.handlers.http.connect_hook import ConnectHooks
 from pydrm.handlers.http.request_hook import HookedClient, RequestHook, check_hook, hook_warnings
 from pydrm.handlers.http_poll.circuit_breakers import CircuitBreakers
 from pydrm.handlers.http_poll.plan import FIELDS, MAY_HOLD_SECRETS, PollPlan
 from pydrm.handlers.http_poll.poller import Poller
-from pydrm.handlers.websocket.connect_hook import ConnectHooks
 from pydrm.system.clock import Clock, Random
 
 if TYPE_CHECKING:

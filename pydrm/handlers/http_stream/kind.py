@@ -19,16 +19,16 @@ from pydrm.handlers.delivery.callbacks import Callback, Callbacks
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.receiver import spread_age_s
 from pydrm.handlers.fields.checkpoint import checkpoint_text
-from pydrm.handlers.fields.hook_values import connect_secrets
+from pydrm.handlers.fields.hook_values import run_connect_hook
 from pydrm.handlers.fields.rate_limit_key import group_of, held_back_as
 from pydrm.handlers.fields.reader import FieldReader, callback_name, read_held
 from pydrm.handlers.fields.secrets import Secrets
+from pydrm.handlers.http.connect_hook import Connect, ConnectHooks, HookRun
 from pydrm.handlers.http.rejection import rejection, reported, temporary
 from pydrm.handlers.http.response import RequestFailed, ResponseHead
 from pydrm.handlers.http.retry_after import RETRY_AFTER_S_MAX
 from pydrm.handlers.http_stream.plan import FIELDS, MAY_HOLD_SECRETS, SSE_TYPE, StreamPlan
 from pydrm.handlers.http_stream.session import StreamEnded, StreamSession
-from pydrm.handlers.websocket.connect_hook import Connect, ConnectHooks, HookRun
 from pydrm.system.clock import Clock, Random
 
 if TYPE_CHECKING:
@@ -102,10 +102,7 @@ class HttpStreamKind:
         try:
             if hook is not None:
                 connect = Connect(plan.request.url, dict(plan.request.headers), [], hold, None, hold.rejected)
-                with connect_secrets(secrets, connect).redacted():
-                    await hook.enter(connect, plan.open_timeout_s)
-                    plan = plan.changed_by(connect)
-                hook.check_cooldown()
+                plan, _ = await run_connect_hook(hook, connect, secrets, plan.open_timeout_s, plan.changed_by)
             client = self._client_class(owner=hold, route=plan.route)
             try:
                 failure = await self._stream(client, plan, hold, callback, hook)

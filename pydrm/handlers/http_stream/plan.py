@@ -27,8 +27,8 @@ from pydrm.handlers.fields.reader import (
 from pydrm.handlers.fields.request import body, request_of
 from pydrm.handlers.fields.route import ROUTE_FIELDS, Route
 from pydrm.handlers.fields.table import FieldTable, strict
+from pydrm.handlers.http.connect_hook import Connect
 from pydrm.handlers.http.redirects import Request
-from pydrm.handlers.websocket.connect_hook import Connect
 
 MAY_HOLD_SECRETS = ("url", "headers", "body", "proxy")
 

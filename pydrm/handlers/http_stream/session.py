@@ -9,8 +9,7 @@ from collections import deque
 from typing import TYPE_CHECKING, NoReturn
 
 from pydrm.agent.handles.hold import Hold
-from pydrm.errors import Reconnect
-from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, call
+from pydrm.handlers.delivery.callbacks import Callback
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.decoding import json_message
 from pydrm.handlers.delivery.receiver import IdleTimer, Receiver
@@ -33,7 +32,7 @@ class StreamEnded(Exception):
     """There are no more events. The end was clean unless the session is `broken` or `given_up`."""
 
 
-class StreamSession(Receiver[Parsed]):
+class StreamSession(Receiver[Parsed, StreamEvent]):
     """
     The message loop of one response. `receive` ends with StreamEnded.
 
@@ -48,12 +47,11 @@ class StreamSession(Receiver[Parsed]):
     def __init__(
         self, response: StreamedResponse, plan: StreamPlan, hold: Hold, callback: Callback | None, counts: Counts
     ) -> None:
-        super().__init__(hold, plan, counts)
+        super().__init__(hold, plan, callback, counts)
         self.parser = SseParser(plan.max_size, plan.last_id) if plan.format == "sse" else NdjsonParser(plan.max_size)
         self.has_events = False
         self._response = response
         self._plan = plan
-        self._callback = callback
         self._noted_id = plan.last_id
         self._parsed: deque[Parsed] = deque()
         self._has_ended = False
@@ -109,35 +107,26 @@ class StreamSession(Receiver[Parsed]):
         self._has_ended = True
         return self.parser.end()
 
-    async def _deliver(self, data: Parsed) -> None:
+    def _message(self, data: Parsed) -> StreamEvent | None:
         content, event_type, event_id = data
-        plan = self._plan
         self.has_events = True
-        if content is not None:
-            try:
-                decoded = json_message(content) if plan.decode == "json" else content.decode("utf-8", "replace")
-            except (ValueError, RecursionError) as error:
-                self._undecodable(error)
-            else:
-                event = StreamEvent(decoded, self._hold, event_type, event_id, connection=self)
-                try:
-                    await call(
-                        self._callback, event, self._counts, logger, describe=self._describe, let_through=(Reconnect,)
-                    )
-                except CallbackFailed:
-                    pass
-                except Reconnect as wish:
-                    self.reconnect(str(wish))
-                    raise StreamEnded from None
-                if plan.position is not None:
-                    self._note(plan.position.of(decoded))
-        if event_id != self._noted_id and plan.position is None:
+        if content is None:
+            return None
+        decoded = json_message(content) if self._plan.decode == "json" else content.decode("utf-8", "replace")
+        return StreamEvent(decoded, self._hold, event_type, event_id, connection=self)
+
+    def _advance(self, data: Parsed, message: StreamEvent | None) -> None:
+        field, event_id = self._plan.position, data[2]
+        if field is not None:
+            if message is not None:
+                self._note(field.of(message.data))
+        elif event_id != self._noted_id:
             self._noted_id = event_id
             if event_id.isprintable() or not _NOT_IN_HEADER.search(event_id):
                 self._note(event_id)
             else:
                 self._warn("the position of a message cannot be saved: %s", "its id contains a control character")
 
-    def _describe(self, event: StreamEvent) -> str:
-        position = self._plan.position.of(event.data) if self._plan.position is not None else event.id or None
+    def _describe(self, message: StreamEvent) -> str:
+        position = self._plan.position.of(message.data) if self._plan.position is not None else message.id or None
         return "the event" if position is None else f"the event at {position!r:.60}"

@@ -18,6 +18,7 @@ from pydrm.handlers.fields.rate_limit_key import held_back_as
 from pydrm.handlers.fields.reader import FieldReader, read_held
 from pydrm.handlers.fields.route import Route, route_fields
 from pydrm.handlers.fields.secrets import Secrets
+from pydrm.handlers.http.connect_hook import ConnectHooks
 from pydrm.handlers.http.request_hook import RequestHook, check_hook, hook_warnings
 from pydrm.handlers.webhook.dispatcher import Dispatcher, Envelope
 from pydrm.handlers.webhook.poster import Poster
@@ -29,7 +30,6 @@ from pydrm.handlers.webhook.subscription import (
     read_secret,
     url_references,
 )
-from pydrm.handlers.websocket.connect_hook import ConnectHooks
 from pydrm.system.clock import Clock, Random
 
 # The maximum number of concurrent requests per node, across all subscriptions.

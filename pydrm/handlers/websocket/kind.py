@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+from functools import partial
 from random import SystemRandom
 
 from websockets.exceptions import WebSocketException
@@ -19,14 +20,14 @@ from pydrm.errors import HandlerError, InvalidResource, Reconnect, Temporary
 from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.receiver import spread_age_s
-from pydrm.handlers.fields.hook_values import connect_secrets
+from pydrm.handlers.fields.hook_values import run_connect_hook
 from pydrm.handlers.fields.rate_limit_key import group_of, held_back_as
 from pydrm.handlers.fields.reader import FieldReader, callback_name
 from pydrm.handlers.fields.route import CLIENT_CERTIFICATE, tls_files
 from pydrm.handlers.fields.secrets import Secrets
+from pydrm.handlers.http.connect_hook import ConnectHooks
 from pydrm.handlers.http.rejection import reported
 from pydrm.handlers.net.tls import TlsContexts
-from pydrm.handlers.websocket.connect_hook import ConnectHooks
 from pydrm.handlers.websocket.endpoint import FIELDS, MAY_HOLD_SECRETS, Endpoint
 from pydrm.handlers.websocket.hook_overrides import apply_overrides, connect_of
 from pydrm.handlers.websocket.retry_policy import is_expiry, is_unauthorized, refusal
@@ -105,12 +106,9 @@ class WebsocketKind:
         opened_at: float | None = None
         try:
             if hook is not None:
-                connect = connect_of(endpoint, hold)
-                secrets = connect_secrets(secrets, connect)
-                with secrets.redacted():
-                    await hook.enter(connect, endpoint.options.open_timeout_s)
-                    endpoint = apply_overrides(endpoint, connect)
-                hook.check_cooldown()
+                connect, apply = connect_of(endpoint, hold), partial(apply_overrides, endpoint)
+                timeout_s = endpoint.options.open_timeout_s
+                endpoint, secrets = await run_connect_hook(hook, connect, secrets, timeout_s, apply)
             async with asyncio.timeout(endpoint.options.open_timeout_s):
                 tls = await self._tls_context(hold, endpoint) if endpoint.uri.secure else None
                 connection = await self._connect(hold, endpoint, tls)

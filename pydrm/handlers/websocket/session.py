@@ -11,8 +11,8 @@ from websockets.exceptions import ConnectionClosed, ConnectionClosedError
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.message import Message
-from pydrm.errors import Reconnect, Temporary
-from pydrm.handlers.delivery.callbacks import Callback, CallbackFailed, call
+from pydrm.errors import Temporary
+from pydrm.handlers.delivery.callbacks import Callback
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.decoding import json_message
 from pydrm.handlers.delivery.receiver import Receiver
@@ -23,10 +23,10 @@ from pydrm.system.log import get_logger
 logger = get_logger(__name__)
 
 
-class Session(Receiver[str | bytes]):
+class Session(Receiver[str | bytes, Message]):
     """The message loop of one open connection. `receive` ends with ConnectionClosed."""
 
-    __slots__ = ("_callback", "_closing", "_connection", "_endpoint")
+    __slots__ = ("_closing", "_connection", "_endpoint")
 
     LOGGER = logger
     CLOSED = ConnectionClosed
@@ -34,11 +34,10 @@ class Session(Receiver[str | bytes]):
     def __init__(
         self, connection: WebsocketConnection, endpoint: Endpoint, hold: Hold, callback: Callback | None, counts: Counts
     ) -> None:
-        super().__init__(hold, endpoint.options, counts)
+        super().__init__(hold, endpoint.options, callback, counts)
         self._closing: asyncio.Task[None] | None = None
         self._connection = connection
         self._endpoint = endpoint
-        self._callback = callback
 
     @property
     def is_open(self) -> bool:
@@ -81,25 +80,13 @@ class Session(Receiver[str | bytes]):
     def _closed(self) -> Exception:
         return ConnectionClosedError(None, None)
 
-    async def _deliver(self, data: str | bytes) -> None:
-        """Decode *data* and call the callback. Raises Fenced if the hold has ended."""
-        message: object = data
-        if self._endpoint.options.decodes:
-            try:
-                message = json_message(data)
-            except (ValueError, RecursionError) as error:
-                self._undecodable(error)
-                return
-        try:
-            wrapped = Message(message, self._hold, connection=self)
-            await call(self._callback, wrapped, self._counts, logger, describe=self._describe, let_through=(Reconnect,))
-        except CallbackFailed:
-            return
-        except Reconnect as wish:
-            self.reconnect(str(wish))
-            raise ConnectionClosedError(None, None) from None
-        if self._endpoint.options.position is not None:
-            self._note(self._endpoint.options.position.of(message))
+    def _message(self, data: str | bytes) -> Message:
+        return Message(json_message(data) if self._endpoint.options.decodes else data, self._hold, connection=self)
+
+    def _advance(self, data: str | bytes, message: Message | None) -> None:
+        field = self._endpoint.options.position
+        if field is not None and message is not None:
+            self._note(field.of(message.data))
 
     def _describe(self, message: Message) -> str:
         field = self._endpoint.options.position

@@ -129,6 +129,23 @@ async def test_a_clean_end_is_no_failure_and_the_stream_resumes_after_the_last_c
     assert Condition.RETRYING not in app.held.conditions
 
 
+@pytest.mark.parametrize("fields", [{}, {"checkpoint_field": "n"}])
+@in_loop
+async def test_a_failed_callback_does_not_advance_the_checkpoint(fields: dict[str, str]) -> None:
+    async def fail_if_even(event: StreamEvent) -> None:
+        if event.data["n"] % 2 == 0:
+            raise ValueError
+
+    events = b"".join(b'id: %d\ndata: {"n": %d}\n\n: a comment\n\n' % (n, n) for n in (1, 2, 3, 4))
+    async with serving(streams(b"retry: 100\n" + events, then="ends"), streams()) as app:
+        app.react = fail_if_even
+        app.hold("?after={checkpoint}", decode="json", checkpoint_start="0", **fields)
+        await until(lambda: len(app.site.asked) == 2)
+
+    assert [asked.query for asked in app.site.asked] == ["after=0", "after=3"]
+    assert app.kind.counts.callback_failures == 2
+
+
 @in_loop
 async def test_the_reconnection_time_also_applies_after_failures() -> None:
     async with serving(streams(b"retry: 200\ndata: a\n\n", then="breaks"), says(b"", 500), streams()) as app:

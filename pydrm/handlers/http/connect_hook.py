@@ -1,0 +1,292 @@
+"""
+`ConnectHooks`: the registry of the application's `on_connect` hooks. `HookRun` runs a hook around a connection.
+Both also serve the `on_request` hooks of polls and webhooks; see `request_hook`.
+
+    @drm.on_connect("account")
+    async def account(connect):
+        key = await listen_key()
+        connect.url = f"wss://feed.example/{key}"
+        async with renewing(key):
+            yield  # for as long as the connection lives
+
+A hook is an async function, or an async generator with one `yield`. It runs after any backoff, cooldown and budget
+wait, right before connecting, because credentials may expire. A generator finishes before the next connection's hook
+starts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from traceback import extract_tb
+from typing import Any, TypeVar
+
+import attrs
+import msgspec
+
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.reports.truncation import message_of
+from pydrm.core.state.records.resource import Resource
+from pydrm.errors import ConfigurationError, Elsewhere, HandlerError, InvalidResource, Temporary
+from pydrm.handlers.delivery.log_fields import log_fields
+from pydrm.system.log import event, get_logger
+
+# Applications configure this logger by its released name.
+logger = get_logger("pydrm.handlers.websocket.connect_hook")
+
+HELD_BACK_S = 0.1
+
+# An async function, or an async generator, which may be decorated as a context manager.
+ConnectHook = Callable[["Connect"], Awaitable[object] | AsyncIterable[object] | AbstractAsyncContextManager[object]]
+
+H = TypeVar("H", bound=Callable[..., Any])
+
+
+class HookArgument:
+    """The base class of the objects that hooks receive."""
+
+    __slots__ = ()
+
+    hold: Hold
+
+    @property
+    def resource(self) -> Resource:
+        """The definition of the resource."""
+        return self.hold.resource
+
+    @property
+    def token(self) -> int:
+        """The fencing token under which the connection or request is made."""
+        return self.hold.token
+
+
+@attrs.define
+class Connect(HookArgument):
+    """
+    A connection that is about to be made. A hook may change it.
+
+    Values set by a hook may be secret, so pydrm never shows them in logs, details or errors.
+
+    Attributes:
+        url: The URL, initially the rendered URL of the definition.
+        headers: The request headers.
+        subscribe: A websocket's first messages: a string, bytes, an object (sent as JSON), or a list of them.
+        hold: The hold for which the connection is made.
+        max_age: Seconds after which this connection is replaced, minus up to 10% jitter; initially as in the
+            definition. Set it to the remaining lifetime of the access token.
+        rejected: Whether the server rejected the previous credentials, or closed the connection because they expired.
+            If so, refresh a cached access token.
+    """
+
+    url: str = attrs.field(repr=False)
+    headers: dict[str, str] = attrs.field(repr=False)
+    subscribe: Any = attrs.field(repr=False)
+    hold: Hold = attrs.field(repr=False)
+    max_age: float | None = None
+    rejected: bool = False
+
+
+class _Hook(msgspec.Struct, frozen=True):
+    """
+    A registered hook.
+
+    Attributes:
+        function: An async function, or one that returns an async context manager.
+        encloses: Whether it is the latter.
+    """
+
+    function: Callable[[Any], Any]
+    encloses: bool
+    file: str
+
+
+class ConnectHooks:
+    """
+    Args:
+        field: The field that names these hooks. Only `on_connect` hooks may be generators.
+    """
+
+    def __init__(self, field: str = "on_connect") -> None:
+        self._field = field
+        self._hooks: dict[str, _Hook] = {}
+
+    def register(self, name: str, hook: Callable[[Any], object]) -> None:
+        """
+        Register *hook* as *name*.
+
+        Raises:
+            ConfigurationError: *hook* is neither an async function nor an async generator, or *name* is taken.
+        """
+        if not isinstance(name, str) or not name:
+            raise ConfigurationError(f"must be a non-empty name, not {name!r}", field=self._field)
+        # Unwrap a generator that is already decorated as a context manager, as lifespan functions are.
+        plain: Any = getattr(hook, "__wrapped__", hook)
+        may_enclose = self._field == "on_connect"
+        encloses = may_enclose and inspect.isasyncgenfunction(plain)
+        if not encloses and not inspect.iscoroutinefunction(hook):
+            generator = ", or an async generator with one yield" if may_enclose else ""
+            raise ConfigurationError(f"{name!r} must be an async function{generator}", field=self._field)
+        if name in self._hooks:
+            raise ConfigurationError(f"{name!r} is already registered", field=self._field)
+        file = getattr(getattr(plain, "__code__", None), "co_filename", "")
+        self._hooks[name] = _Hook(asynccontextmanager(plain) if encloses else hook, encloses, file)
+
+    def enclosing(self, hold: Hold, name: str) -> HookRun | None:
+        """
+        Prepare the hook *name* for one connection of *hold*. Return None if *name* is empty.
+
+        Raises:
+            Elsewhere: This node has no such hook. Another version of the app, on another node, may have it.
+        """
+        if not name:
+            return None
+        hook = self._hooks.get(name)
+        if hook is None:
+            raise Elsewhere(f"no {self._field} {name!r} is registered on node {hold.node!r}")
+        return HookRun(f"{self._field} {name!r}", hook, hold)
+
+    def missing(self, name: str) -> str:
+        """Return the message for a resource that names the unregistered hook *name*."""
+        return f"no {self._field} {name!r} is registered on this node (registered: {', '.join(self) or 'none'})"
+
+    def check(self, resource: Resource, name: str) -> None:
+        """Raise InvalidResource if *resource* names the hook *name*, which is missing although others exist."""
+        # An application without any hooks may predate them and use this name for a free field, so accept it.
+        if name and name not in self and self._hooks:
+            raise InvalidResource(self.missing(name), resource=resource.id, field=self._field)
+
+    def warnings(self, name: str) -> list[str]:
+        """Return a warning if the hook *name*, which may be empty, is missing."""
+        return [f"{self.missing(name)}, so another node has to hold the resource"] if name and name not in self else []
+
+    def __contains__(self, name: object) -> bool:
+        return name in self._hooks
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(sorted(self._hooks))
+
+
+class HookRun:
+    """
+    Runs a hook for one connection. Call `enter` before connecting, and always call `leave` afterwards.
+
+    A generator runs in its own task, so it can keep a task group or a timeout open across its `yield`. If those fail,
+    only the connection is affected.
+    """
+
+    def __init__(self, label: str, hook: _Hook, hold: Hold) -> None:
+        self._label = label
+        self._hook = hook
+        self._hold = hold
+        self._entered: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._over = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+        self._failure = ""
+        self._cut: Callable[[str], None] | None = None
+
+    async def enter(self, connect: object, timeout_s: float) -> None:
+        """
+        Run the hook; if it is a generator, run it up to its `yield`.
+
+        Raises:
+            HandlerError: The hook failed, or took longer than *timeout_s*. The message may contain secrets.
+            Fenced: The hold has ended; the hook was not called.
+        """
+        self._hold.may_call()
+        try:
+            async with asyncio.timeout(timeout_s) as limit:
+                if self._hook.encloses:
+                    self._task = asyncio.create_task(
+                        self._enclose(connect), name=f"pydrm {self._hold.resource.id} hook"
+                    )
+                    self._task.add_done_callback(self._ended)
+                    await self._entered
+                else:
+                    await self._hook.function(connect)
+        except HandlerError:
+            raise
+        except Exception as error:  # noqa: BLE001 (application code may raise anything)
+            if isinstance(error, TimeoutError) and limit.expired():
+                raise Temporary(f"{self._label} timed out after {timeout_s:g} s") from None
+            raise Temporary(self._failed(error)) from None
+        finally:
+            self._hold.call_ends()
+
+    def check_cooldown(self) -> None:
+        """Raise Temporary if a cooldown began while the hook ran. The agent waits for it to end before retrying."""
+        if self._hold.held_back:
+            raise Temporary("a rate limit cooldown began while on_connect was running", delay=HELD_BACK_S)
+
+    def cuts(self, cut: Callable[[str], None]) -> None:
+        """Call *cut* with the reason if the hook ends while the connection is open."""
+        self._cut = cut
+        if self._failure:
+            cut(self._failure)
+
+    async def leave(self, timeout_s: float) -> None:
+        """
+        Resume the generator after its `yield`, and wait until it finishes.
+
+        The generator is cancelled after *timeout_s*, if this call is cancelled, or if the hold has ended.
+        """
+        task = self._task
+        if task is None:
+            return
+        self._cut = None
+        self._over.set()
+        if not self._entered.done() or not self._hold.valid:
+            task.cancel()
+        cancelled: asyncio.CancelledError | None = None
+        self._hold.call_begins()
+        while not task.done():
+            try:
+                await asyncio.wait({task}, timeout=timeout_s)
+            except asyncio.CancelledError as error:
+                cancelled = error
+            if not task.done():
+                task.cancel()
+        self._hold.call_ends()
+        if cancelled is not None:
+            raise cancelled
+
+    async def _enclose(self, connect: object) -> None:
+        manager: AbstractAsyncContextManager[None] = self._hook.function(connect)
+        async with manager:
+            self._entered.set_result(None)
+            await self._over.wait()
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        error = None if task.cancelled() else task.exception()
+        if not self._entered.done():
+            self._entered.set_exception(error or RuntimeError("it was cancelled"))
+            # Mark the exception as retrieved, because the waiter may be gone.
+            self._entered.exception()
+            return
+        if error is None and self._over.is_set():
+            return
+        self._failure = self._failed(error or RuntimeError("it ended while the connection was open"))
+        if self._cut is not None:
+            self._cut(self._failure)
+        elif self._over.is_set():
+            # Omit the exception message, which may contain secrets from the hook.
+            logger.warning(
+                "%s failed when the connection was closed: %s%s",
+                self._label,
+                type(error).__name__,
+                self._place(error),
+                extra=event("callback.failed", log_fields(self._hold)),
+            )
+
+    def _failed(self, error: BaseException) -> str:
+        while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+            error = error.exceptions[0]
+        return f"{self._label} failed: {type(error).__name__}: {message_of(error)}{self._place(error)}"
+
+    def _place(self, error: BaseException | None) -> str:
+        """Return where in the hook's file *error* was raised. It replaces a traceback, which cannot be redacted."""
+        if error is None:
+            return ""
+        lines = [frame.lineno for frame in extract_tb(error.__traceback__) if frame.filename == self._hook.file]
+        return f" (line {lines[-1]} of {self._hook.file.rpartition('/')[2]})" if lines else ""
