@@ -44,7 +44,7 @@ _HIDDEN = "[details hidden]"
 _FAILURES = ("detail", "reason")
 _SENTENCES = ("because", "here", "text", "why")
 
-_SENTENCE = re.compile(r"((?:it is paused: |paused(?: at \S+)?: )?+.*?: )(.*)", re.DOTALL)
+_SENTENCE = re.compile(r"((?:it is paused: |paused(?: via \S+)?: )?+.*?: )(.*)", re.DOTALL)
 _HARMLESS = re.compile(r"pydrm balance|pydrm uncordon [\w.-]+|[\w.-]+ is opening it")
 _PHRASE = re.compile(
     r"\b(?:(?:HTTP )?status [1-5]\d\d|cannot connect|cannot be (?:reached|fetched|read|parsed)|timed out|budget"

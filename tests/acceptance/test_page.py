@@ -210,7 +210,7 @@ def test_the_details_tell_why_a_resource_is_as_it_is_and_what_has_happened(
     manager.given = [("btc", "a"), ("eth", "b"), ("btc", "c")]
     page.goto(url)
     page.get_by_role("row", name="btc").click()
-    page.get_by_text("it fails at a: 503").wait_for()
+    page.get_by_text("it failed on a: 503").wait_for()
     assert [
         item.split("given")[1] for item in page.get_by_role("listitem").filter(has_text="given").all_text_contents()
     ] == [" to c", " to a"]

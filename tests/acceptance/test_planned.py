@@ -117,7 +117,7 @@ def test_a_resource_goes_to_the_named_node(tmp_path: Path):
             )
 
         assert is_there("b")
-        assert "moved by hand" in told(scene, "why", mine.resource)
+        assert "moved manually" in told(scene, "why", mine.resource)
         refused = scene.cluster["a"].cli("move", mine.resource, "x")
         assert (refused.exit_code, "there are a, b, c" in refused.stderr) == (Exit.CONFLICT, True)
         scene.verify()

@@ -72,6 +72,8 @@ def test_no_route_changes_anything_or_shows_a_secret(tokens: dict[str, Path]) ->
             assert [path for path, body in limited.items() if SECRET in body] == []
             rows = json.JSONDecoder().raw_decode(limited["/v1/resources"])[0]
             assert [row["detail"] for row in rows] == [*["HTTP status 401 [details hidden]"] * 2, "maintenance"]
+            history = await client.get("/v1/history", headers={"Authorization": "Bearer read"})
+            assert "paused via a: maintenance" in await history.text()
             for path in paths("POST"):
                 response = await client.post(path, json={}, headers={"Authorization": "Bearer read"})
                 assert (response.status, (await response.json())["reason"]) == (403, "read-only")

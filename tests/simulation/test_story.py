@@ -101,8 +101,8 @@ def test_the_history_tells_how_often_a_node_failed_and_with_which_errors():
     first = next(entry for entry in history if entry["happened"] == "moves")
     parked = next(entry for entry in history if entry["happened"] == "parked")
     refusal = "ConnectionRefusedError: [Errno 111] the third party refused the connection"
-    assert first["text"] == f"leaves {first['node']}, which could not open it: 3 failures: {refusal}"
-    assert parked["text"] == f"in quarantine: 3 failures: {refusal}"
+    assert first["text"] == f"moving from {first['node']}, which could not open it: 3 failures: {refusal}"
+    assert parked["text"] == f"quarantined: 3 failures: {refusal}"
     assert cluster.nodes["a"].manager.resources()[0]["detail"] == refusal
 
 

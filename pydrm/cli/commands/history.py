@@ -36,12 +36,12 @@ def run_why(arguments: argparse.Namespace) -> Exit:
     if arguments.json:
         print_json(seen)
         return Exit.OK
-    at = f" at {seen['holder']}" if seen["holder"] else ""
+    at = f" on {seen['holder']}" if seen["holder"] else ""
     since = ""
     if seen["since"]:
         since = f", since {datetime.fromtimestamp(seen['since'], UTC).astimezone():%Y-%m-%d %H:%M:%S}"
     lines = [f"{seen['id']} is {seen['state']}{at}{since}"]
-    for label, text in (("why there", seen["here"]), ("why not open", seen["because"]), ("remedy", seen["remedy"])):
+    for label, text in (("placement", seen["here"]), ("why not open", seen["because"]), ("remedy", seen["remedy"])):
         if text:
             lines.append(f"{label + ':':<14}{text}")
     if seen["holder"] and (traffic := _traffic(client, arguments.id)):

@@ -79,29 +79,34 @@ def _missing(first: int, last: int) -> HistoryEntry:
 
 
 def _describe(row: HistoryRow) -> str:
-    at = f" at {row.by}" if row.by else ""
+    via = _via(row)
     match row.happened:
         case Happened.ADDED:
-            return f"added{at}, and given to {row.node}" if row.node else f"added{at}"
+            return f"added{via} and assigned to {row.node}" if row.node else f"added{via}"
         case Happened.CHANGED:
-            return f"changed{at}: {row.node} reopens it"
+            return f"updated{via}, reopening on {row.node}"
         case Happened.MOVES:
-            return f"leaves {row.node}{_reason(row)}"
+            return f"moving from {row.node}{_reason(row)}"
         case Happened.ASSIGNED:
-            return f"given to {row.node}{_reason(row)}"
+            return f"assigned to {row.node}{_reason(row)}"
         case Happened.WAITS:
-            return f"held by no node{_reason(row)}"
+            return f"unassigned{_reason(row)}"
         case Happened.OPEN:
-            return f"open at {row.node}"
+            return f"opened on {row.node}"
         case Happened.FAILS:
-            return f"fails at {row.node}: {row.detail}"
+            return f"failed on {row.node}: {row.detail}"
         case Happened.PARKED:
-            parked = f"paused{at}" if row.by else "in quarantine"
+            parked = f"paused{via}" if row.by else "quarantined"
             return f"{parked}: {row.detail}" if row.detail else parked
         case Happened.REMOVED:
-            return f"removed{at}"
+            return f"removed{via}"
         case Happened.DROPPED:
-            return f"its oldest deliveries were dropped because the event store is full ({row.detail} so far)"
+            return f"oldest deliveries dropped, because the event store is full ({row.detail} so far)"
+
+
+def _via(row: HistoryRow) -> str:
+    """Return a phrase that names the node which received the request, if it is known."""
+    return f" via {row.by}" if row.by else ""
 
 
 def _reason(row: HistoryRow) -> str:
@@ -112,13 +117,13 @@ def _reason(row: HistoryRow) -> str:
                 return f", because {row.by} had not renewed its lease for {row.detail}"
             return f", because the lease of {row.by} expired" if row.by else ", because a lease expired"
         case Cause.STOPPED:
-            return f", because {row.by or row.node} stops"
+            return f", because {row.by or row.node} is shutting down"
         case Cause.MOVED:
-            return f", because it was moved by hand{f' at {row.by}' if row.by else ''}"
+            return f", because it was moved manually{_via(row)}"
         case Cause.DRAINED:
-            return f", because {row.by or row.node} is drained"
+            return f", because {row.by or row.node} is being drained"
         case Cause.BALANCED:
-            return f", because {row.by} has joined" if row.by else ", to rebalance the load"
+            return f", because {row.by} joined the cluster" if row.by else ", to rebalance the load"
         case Cause.TRIAL:
             return ", to test whether a node that could not open resources has recovered"
         case Cause.UNFIT:
@@ -128,10 +133,10 @@ def _reason(row: HistoryRow) -> str:
         case Cause.GIVEN_UP:
             return f", which could not open it{f': {row.detail}' if row.detail else ''}"
         case Cause.FORCED:
-            return f", because it was released by force{f' at {row.by}' if row.by else ''}"
+            return f", because it was force-released{_via(row)}"
         case Cause.CHECKPOINT:
-            return f", because its checkpoint was replaced{f' at {row.by}' if row.by else ''}"
+            return f", because its checkpoint was replaced{_via(row)}"
         case Cause.RESUMED:
-            return f", because it was resumed{f' at {row.by}' if row.by else ''}"
+            return f", because it was resumed{_via(row)}"
         case _:
             return ""

@@ -16,7 +16,7 @@ from pydrm.manager.views.rows import CLOSED, UNKNOWN, assignment_views
 from pydrm.manager.views.unassigned import Unassigned
 from pydrm.results import Explanation, HistoryEntry
 
-_GIVEN = ("added", "assigned")
+_ASSIGNED = ("added", "assigned")
 _FAILING = ("retrying", "failed", "stuck", "quarantined")
 
 
@@ -35,7 +35,7 @@ def why_of(state: State, resource: str, *, fenced: str = "") -> Explanation:
         raise ClusterRefused(f"there is no resource {resource!r}", reason="not-found")
     [view] = assignment_views(state, [assignment.key], fenced=fenced)
     history = history_of(state, resource)
-    assigned, here = _given(history) if view.holder else (None, "")
+    assigned, here = _assigned(history) if view.holder else (None, "")
     since = _failed_at(history, view.state) if view.state in _FAILING else assigned
     because, remedy = (view.detail, "") if view.state in (CLOSED, UNKNOWN) else _state_of(state, record, assignment)
     return {
@@ -50,9 +50,9 @@ def why_of(state: State, resource: str, *, fenced: str = "") -> Explanation:
     }
 
 
-def _given(history: Sequence[HistoryEntry]) -> tuple[float | None, str]:
+def _assigned(history: Sequence[HistoryEntry]) -> tuple[float | None, str]:
     """Return when and why the resource was assigned to its current holder."""
-    number = max([number for number, entry in enumerate(history) if entry["happened"] in _GIVEN], default=None)
+    number = max([number for number, entry in enumerate(history) if entry["happened"] in _ASSIGNED], default=None)
     if number is None:
         return None, "it was assigned before the oldest history entry"
     # The preceding entry says why the resource left its previous holder.
@@ -77,13 +77,13 @@ def _state_of(state: State, record: Record, assignment: Assignment) -> tuple[str
     if record.parked is not None:
         return _parked(record)
     if assignment.phase is Phase.REMOVING:
-        return "it is being removed, and its holder has to close it first", ""
+        return "it is being removed, and is waiting for its holder to close it", ""
     if holder is None:
         return _without_holder(state, assignment)
     if assignment.phase in (Phase.RELEASING, Phase.OPENING) and assignment.target is None:
-        return f"{holder.node} has to close it, so that another node can open it", ""
+        return f"waiting for {holder.node} to close it before another node opens it", ""
     if assignment.phase in (Phase.RELEASING, Phase.OPENING) and assignment.target is not None:
-        return f"{assignment.target.node} will open it next, and {holder.node} keeps it until then", ""
+        return f"it is moving to {assignment.target.node}, and stays on {holder.node} until then", ""
     return _held(state, assignment, holder)
 
 
@@ -93,7 +93,7 @@ def _parked(record: Record) -> tuple[str, str]:
     remedy = f"pydrm resume {quote(record.definition.id)}"
     if parked.cause is ParkedCause.PAUSED:
         return f"it is paused{f': {parked.reason}' if parked.reason else ''}", remedy
-    ends = f"; it is tried again after {parked.duration_ms / 1000:g} s"
+    ends = f"; it will be retried after {parked.duration_ms / 1000:g} s"
     return f"it failed on every node, most recently with: {parked.reason or 'no reason'}{ends}", remedy
 
 
@@ -103,15 +103,16 @@ def _without_holder(state: State, assignment: Assignment) -> tuple[str, str]:
     if state.settings is not None and state.settings.recovering:
         return "the cluster was recovered, and no resources are assigned for one lease_ttl", ""
     if not candidates.nodes:
-        return "no node can take it: none has joined, or all are stopping", "start a node"
+        return "no node is available: none has joined, or all are shutting down", "start a node"
     if unfit := Unassigned(state).why(assignment.resource):
         labels = ", ".join(f'{label} = "{value}"' for label, value in state.needs(assignment.resource).labels)
-        remedy = f"start a node with labels = {{{labels}}}" if labels else "register it on a node, before its start"
-        return unfit, remedy
+        if labels:
+            return unfit, f"start a node with labels = {{{labels}}}"
+        return unfit, "register the missing kind, callback or hook before starting a node"
     if set(barred) == set(candidates.nodes):
         names = ", ".join(barred)
-        return f"it was taken by force from {names}, which may still have it open", f"stop {names}, or start a node"
-    return "it is about to get a holder", ""
+        return f"it was force-released from {names}, which may still have it open", f"stop {names}, or start a node"
+    return "it is waiting to be assigned", ""
 
 
 def _held(state: State, assignment: Assignment, holder: Holder) -> tuple[str, str]:
@@ -121,13 +122,13 @@ def _held(state: State, assignment: Assignment, holder: Holder) -> tuple[str, st
         case Condition.OPENING | Condition.READY:
             return holder.detail or f"{holder.node} is opening it", _budget(state, assignment.group, holder)
         case Condition.RETRYING:
-            because = f"it fails at {holder.node}, which tries again: {holder.detail}"
+            because = f"it failed on {holder.node} and will be retried: {holder.detail}"
             return because, _budget(state, assignment.group, holder)
         case Condition.FAILED:
             remedy = _redefine(state, assignment.resource)
             if in_force(state.settings, 3):
-                remedy += f"; or, to retry it as it is: pydrm resume {quote(assignment.resource)}"
-            return f"it has failed permanently at {holder.node}: {holder.detail}", remedy
+                remedy += f"; or, to retry it unchanged: pydrm resume {quote(assignment.resource)}"
+            return f"it failed permanently on {holder.node}: {holder.detail}", remedy
         case Condition.STUCK:
             return f"{holder.node} cannot close it: {holder.detail}", f"stop {holder.node}"
 
@@ -136,7 +137,7 @@ def _redefine(state: State, resource: str) -> str:
     """Return how to change the definition of *resource*. `add` would take it away from its source."""
     record = state.records.get(resource)
     if record is None or not record.owner:
-        return "add it with another definition"
+        return "add it again with a corrected definition"
     if record.owner == APPLIED:
         return "change its definition, then: pydrm apply CONFIG"
     return f"change its entry in the list of {record.owner}, then: pydrm refresh {quote(record.owner)}"
@@ -152,11 +153,12 @@ def _budget(state: State, group: str, holder: Holder) -> str:
         return f"{group} is rate limited for up to {longest_s:g} s; to retry now: pydrm budgets resume {quote(group)}"
     if holder.permit:
         return ""
+    remedy = f"pydrm budgets set {quote(group)}"
     if not budget.sessions_left:
-        return f"the sessions_per_day of {group} are used up: pydrm budgets set {quote(group)}"
+        return f"the sessions_per_day limit of {group} has been reached: {remedy}"
     if budget.connections and state.index.permits.get(group, 0) >= budget.connections:
-        return f"all {budget.connections} connections of {group} are in use: pydrm budgets set {quote(group)}"
+        return f"the connection limit of {group} ({budget.connections}) has been reached: {remedy}"
     per_node = state.per_node.get(group)
     if per_node and state.index.permits_at.get((group, holder.node), 0) >= per_node:
-        return f"all {per_node} connections of {group} for each node are in use: pydrm budgets set {quote(group)}"
+        return f"the limit of {group} on connections per node ({per_node}) has been reached: {remedy}"
     return ""

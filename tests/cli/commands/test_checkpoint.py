@@ -68,7 +68,9 @@ def test_a_busy_resource_continues_from_the_checkpoint_that_is_set_or_cleared() 
             await until(lambda: len(at.cursors) == 3)
 
             assert at.cursors == ["0", "500000", "0"]
-            assert "leaves a, because its checkpoint was replaced at a" in [row["text"] for row in at.drm.history()]
+            assert "moving from a, because its checkpoint was replaced via a" in [
+                row["text"] for row in at.drm.history()
+            ]
 
     asyncio.run(scenario())
 

@@ -128,10 +128,10 @@ def test_history_and_why_are_told_in_words(capsys: pytest.CaptureFixture[str]) -
         assert main(["why", "r2", "--admin", url]) == Exit.CONFLICT
 
     table, _, rest = capsys.readouterr().out.partition("[")
-    assert re.search(r"^r1 +20\d\d-.* given to a$", table, re.MULTILINE)
+    assert re.search(r"^r1 +20\d\d-.* assigned to a$", table, re.MULTILINE)
     assert "\x1b" not in table
-    assert "r1 is retrying at a, since " in rest
-    assert "why not open: it fails at a: 503" in rest
+    assert "r1 is retrying on a, since " in rest
+    assert "why not open: it failed on a: 503" in rest
     assert "traffic:      0 messages/s, last message: 1 min ago, connected for 2 h" in rest
 
 

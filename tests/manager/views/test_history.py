@@ -43,13 +43,13 @@ def test_a_failover_and_a_deploy_can_be_read():
     texts = [entry["text"] for entry in history_of(house.state, lost)]
 
     assert texts[:4] == [
-        "added, and given to b",
-        "open at b",
-        "given to a, because b had not renewed its lease for 2 s",
-        "fails at a: refused with 503",
+        "added and assigned to b",
+        "opened on b",
+        "assigned to a, because b had not renewed its lease for 2 s",
+        "failed on a: refused with 503",
     ]
     moved = [entry["text"] for entry in history_of(house.state) if entry["cause"] == "balanced"]
-    assert moved == ["leaves a, because c has joined"]
+    assert moved == ["moving from a, because c joined the cluster"]
 
 
 def test_a_reader_goes_on_at_another_node_with_nothing_missing_and_nothing_twice(monkeypatch: pytest.MonkeyPatch):
@@ -87,10 +87,10 @@ def test_why_a_resource_is_not_open_and_what_would_change_that():
     house = cluster("a", resources=["r"])
     report(house, "r", Condition.OPEN)
     assert why_of(house.state, "r")["because"] == ""
-    assert why_of(house.state, "r")["here"] == "added, and given to a"
+    assert why_of(house.state, "r")["here"] == "added and assigned to a"
 
     report(house, "r", Condition.RETRYING, "refused with 503")
-    assert why_of(house.state, "r")["because"] == "it fails at a, which tries again: refused with 503"
+    assert why_of(house.state, "r")["because"] == "it failed on a and will be retried: refused with 503"
 
     without_lease = why_of(house.state, "r", fenced="a")
     assert (without_lease["state"], without_lease["because"]) == (
@@ -120,7 +120,7 @@ def test_what_helps_a_resource_that_waits_for_its_budget():
     built.apply(add("r1", "r2", group="g"))
     assert built.do(SetBudget("g", connections_per_node=1)) == Done(updated=1)
     assert built.take("r1") == ["r1"]
-    full = "all 1 connections of g for each node are in use: pydrm budgets set g"
+    full = "the limit of g on connections per node (1) has been reached: pydrm budgets set g"
     assert [why_of(built.state, id)["remedy"] for id in ("r1", "r2")] == ["", full]
 
     built.hold_back("g", 30_000)
