@@ -31,12 +31,12 @@ if TYPE_CHECKING:
     from pydrm.agent.handles.message import Message
     from pydrm.client.client import Client
     from pydrm.core.state.records.resource import Resource
+    from pydrm.handlers.http.connect_hook import Connect
     from pydrm.handlers.http.request_hook import OutgoingRequest
     from pydrm.handlers.http_poll.response import Response
     from pydrm.handlers.http_stream.event import StreamEvent
     from pydrm.handlers.redis.pubsub import ChannelMessage
     from pydrm.handlers.redis.stream import Entry
-    from pydrm.handlers.websocket.connect_hook import Connect
     from pydrm.kinds.http_poll import HttpPoll
     from pydrm.kinds.http_stream import HttpStream
     from pydrm.kinds.redis import RedisPubsub, RedisStream
@@ -145,7 +145,7 @@ _HOMES = {
     "ChannelMessage": "pydrm.handlers.redis.pubsub",
     "Client": "pydrm.client.client",
     "ClusterStatus": "pydrm.results",
-    "Connect": "pydrm.handlers.websocket.connect_hook",
+    "Connect": "pydrm.handlers.http.connect_hook",
     "Delivered": "pydrm.results",
     "Entry": "pydrm.handlers.redis.stream",
     "EventStoreRow": "pydrm.results",

@@ -76,8 +76,8 @@ from pydrm.system.incremental_free import free_in_parts
 
 if TYPE_CHECKING:
     from pydrm.admin.local_server import LocalServer
+    from pydrm.handlers.http.connect_hook import ConnectHook
     from pydrm.handlers.http.request_hook import OutgoingRequest
-    from pydrm.handlers.websocket.connect_hook import ConnectHook
     from pydrm.manager.lifecycle.admin_port import AdminPort
     from pydrm.manager.web.remote_node import RemoteNode
     from pydrm.manager.web.workers import Workers

@@ -265,7 +265,7 @@ class FakeManager:
         self, id: str | None = None, *, after: int | None = None, since: float | None = None
     ) -> list[dict[str, Any]]:
         return [
-            {"number": number, "at": 1_900_000_000.0, "id": name, "text": f"given to {node}"}
+            {"number": number, "at": 1_900_000_000.0, "id": name, "text": f"assigned to {node}"}
             for number, (name, node) in enumerate(self.given, 1)
             if number > (after or 0) and id in (None, name)
         ]
@@ -274,7 +274,7 @@ class FakeManager:
         if id not in self.kept:
             raise ClusterRefused(f"there is no resource {id!r}", reason="not-found")
         known = {"id": id, "state": "retrying", "holder": "a", "since": 1_800_000_000.0}
-        return known | {"here": "given to a", "because": "it fails at a: 503", "remedy": ""}
+        return known | {"here": "assigned to a", "because": "it failed on a: 503", "remedy": ""}
 
     async def activity(self, ids: Sequence[str] | None, *, timeout: float) -> dict[str, Any]:
         rows = []
