@@ -21,7 +21,7 @@ from pydrm.agent.cluster import Cluster
 from pydrm.agent.handles.handle import CUT_TIMEOUT_S, Handle
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.hooks import HoldHooks
-from pydrm.agent.handles.kind import Kinds
+from pydrm.agent.handles.kind import Kinds, only_requests
 from pydrm.agent.handles.leftovers import Leftovers
 from pydrm.agent.handles.reconcile import ActionType, Desired, HandleStage, desired, reconcile
 from pydrm.agent.handles.secret_policy import Guarded, SecretPolicy
@@ -445,7 +445,7 @@ class Agent:
             waits=follows and not resource.overlap,
         )
         if gate is not None and follows:
-            gate.follow(overlaps=resource.overlap)
+            gate.follow(overlaps=resource.overlap, only_requests=only_requests(kind))
         handle = Handle(
             key,
             token,

@@ -227,6 +227,48 @@ def test_a_rate_limited_resource_does_not_delay_the_stop_of_its_nodes(caplog: py
     assert "are not handed over" not in caplog.text
 
 
+@pytest.mark.parametrize("overlap", [False, True])
+def test_an_open_webhook_in_a_cooldown_does_not_delay_the_stop_of_its_node(overlap: bool) -> None:
+    """It has no connection to keep open either. Its next holder still observes the cooldown."""
+    cooldowns = [3600]
+
+    async def limited(hold: Hold) -> None:
+        if cooldowns:
+            hold.hold_back(cooldowns.pop(), "429")
+        raise Temporary("429", delay=3600)
+
+    def hook_seen_by(node: str) -> tuple[str, str]:
+        [hook] = [one for one in cluster.nodes[node].manager.assignments() if one.resource == "hook"]
+        return hook.holder, hook.state
+
+    cluster = SimulatedCluster(1)
+    CLUSTERS.append(cluster)
+    cluster.run(2.0)
+    for node in cluster.nodes.values():
+        node.manager.handler("limited")(limited)
+    fields = cluster.webhook("hook", once=False).fields
+    cluster.add(Resource("hook", kind="webhook", budget=GROUP, overlap=overlap, **fields), via="a")
+    cluster.run(1.0)
+    cluster.add(Resource("r", kind="limited", budget=GROUP), via="a")
+    cluster.run(1.0)
+    cluster.publish("event", via="a")
+    cluster.run(1.0)
+    before, state = hook_seen_by("a")
+    assert state == "open"
+
+    cluster.stop(before)
+    cluster.run(3.0)
+
+    other = next(name for name in cluster.nodes if name != before)
+    assert hook_seen_by(other)[0] not in (None, before)
+    assert not cluster.receiver.arrived
+
+    node = cluster.nodes[other]
+    node.host.app.call_soon(lambda: node.host.app.create_task(node.manager.budgets.resume(GROUP)))
+    cluster.run(3.0)
+    assert cluster.receiver.arrived == {("hook", "event"): 1}
+
+
 def test_webhooks_of_a_group_are_called_no_more_often_than_its_rate_allows_whoever_is_cut_off() -> None:
     """By what leaves the nodes, all together."""
     cluster, _ = budgeted(1, requests_per_second=REQUESTS_PER_S)

@@ -13,7 +13,8 @@ Keeps the connections and requests of this node's handlers within the budgets of
              (see `Gate.held_back_as`). The limits of a group with the same name don't apply to them.
     Rule 6.  A handle that takes over from another holder waits for the rate first. It then reports that it is ready,
              and takes its permit once the other holder has closed the resource. With overlap, it takes the permit
-             immediately if one is free.
+             immediately if one is free. If the other holder has no connection to keep open, a cooldown is waited for
+             only after the handoff, so that it doesn't delay a drain.
     Rule 7.  A rate-limit response starts a cooldown for the narrowest known scope: the group that the resource names,
              or else the webhook itself, or else the third party. See `widening` for limits that affect all scopes.
 """
@@ -84,6 +85,7 @@ class Gate(msgspec.Struct, eq=False):
         inside: Whether the handle may have an open connection.
         gives_back: Whether the next attempt is too far off for the handle to keep its permit.
         overlaps: Whether the handle may connect while the previous holder is still connected.
+        only_requests: Whether the resource only sends requests, so that a cooldown stops the previous holder too.
         former: Completes when the previous holder has closed the resource; None if there is no need to wait.
         notice: Shows why requests are waiting; None if none is.
     """
@@ -103,12 +105,13 @@ class Gate(msgspec.Struct, eq=False):
     inside: bool = False
     gives_back: bool = False
     overlaps: bool = False
+    only_requests: bool = False
     former: asyncio.Future[None] | None = None
     notice: WaitNotice | None = None
 
-    def follow(self, *, overlaps: bool) -> None:
+    def follow(self, *, overlaps: bool, only_requests: bool = False) -> None:
         """Also wait for the previous holder. Call `is_holder` once it has closed the resource."""
-        self.overlaps = overlaps
+        self.overlaps, self.only_requests = overlaps, only_requests
         self.former = asyncio.get_running_loop().create_future()
 
     def is_holder(self) -> None:
@@ -338,20 +341,26 @@ class Limiter:
 
     async def enter(self, gate: Gate, on_wait: Callable[[str], None], on_ready: Callable[[], None]) -> None:
         """See `Gate.enter`."""
-        if gate.former is not None:
+        if gate.former is not None and gate.only_requests and gate.held_back:
+            await self._until_holder(gate, on_ready)
+        elif gate.former is not None:
             await self._until_turn(gate, on_wait, takes_permit=False)
             if gate.overlaps and await self._take_permit(gate):
                 return
-            if gate.former is not None:
-                on_ready()
-                had_slot = self._on_wait(gate.token)
-                await gate.former
-                if had_slot:
-                    self._on_resume(gate.token)
+            await self._until_holder(gate, on_ready)
             if await self._take_permit(gate):
                 return
         if self._may_wait_for(gate.group) or self._may_wait_for(gate.held_back_as):
             await self._until_turn(gate, on_wait, takes_permit=True)
+
+    async def _until_holder(self, gate: Gate, on_ready: Callable[[], None]) -> None:
+        """Report that *gate* is ready, and wait until the previous holder has closed the resource."""
+        if gate.former is not None:
+            on_ready()
+            had_slot = self._on_wait(gate.token)
+            await gate.former
+            if had_slot:
+                self._on_resume(gate.token)
 
     def _may_wait_for(self, group: str) -> bool:
         """Return whether *group* has a budget, a cooldown or a queue. Most groups have none."""
