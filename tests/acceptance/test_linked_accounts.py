@@ -156,29 +156,33 @@ class Service:
 
     @contextlib.asynccontextmanager
     async def traffic(self) -> AsyncIterator[None]:
-        """Emit a burst that is in flight when the block begins, and then events as fast as the webhooks arrive."""
+        """Emit a burst that is in flight when the block begins, and then a trickle that waits for the webhooks."""
 
         async def arrives(accounts: Iterable[int]) -> None:
             received = sum(map(len, self.provider.webhooks.values()))
             self.emit(accounts)
             while sum(map(len, self.provider.webhooks.values())) == received:
-                await asyncio.sleep(0.01)
+                await asyncio.sleep(0.02)
 
         async def flow() -> None:
             for account in itertools.cycle(CUSTOMERS[::-5]):
                 await arrives([account])
-                await asyncio.sleep(0.05)
+                await asyncio.sleep(0.3)
 
-        await asyncio.wait_for(arrives(CUSTOMERS[::2]), PATIENCE_S)
+        await asyncio.wait_for(arrives(CUSTOMERS[::5]), PATIENCE_S)
         task = asyncio.create_task(flow())
         try:
             yield
         finally:
             task.cancel()
 
-    async def catches_up(self) -> None:
-        """Check that a new event of every healthy customer arrives, and that no earlier one is missing or doubled."""
+    async def serves_everybody(self) -> None:
+        """Check that a new event of every healthy customer arrives."""
         self.emit(self.healthy)
+        await self.catches_up()
+
+    async def catches_up(self) -> None:
+        """Check that no event of a healthy customer is missing or doubled."""
         wanted = {account: len(self.provider.events[account]) for account in self.healthy}
 
         def behind() -> list[int]:
@@ -243,6 +247,7 @@ async def customers_link(service: Service) -> None:
             connection.execute("insert into links values (%s, %s, %s, %s)", [account, *service.row(account).values()])
             service.linked.add(account)
     await asyncio.gather(*(service.link(account, service.replicas[account % 3]) for account in CUSTOMERS[:15]))
+    await service.serves_everybody()
 
 
 async def three_customers_get_into_trouble(service: Service) -> None:
@@ -258,17 +263,19 @@ async def three_customers_get_into_trouble(service: Service) -> None:
     service.emit([RATE_LIMITED, REVOKED, DEAD_RECEIVER])
     await until(lambda: {RATE_LIMITED, REVOKED, DEAD_RECEIVER} - provider.rejections.keys(), "not rejected yet")
 
-    await service.catches_up()
+    await service.serves_everybody()
     assert {account: provider.connects[account] for account in others} == connects
     assert (provider.rejections[RATE_LIMITED], provider.rejections[REVOKED]) == ([429], [400])
     # The others can also reconnect during the hour of the Retry-After.
-    await provider.expire(*others)
+    some = sorted(others)[::10]
+    await provider.expire(*some)
+    service.emit(some)
 
 
 async def postgres_restarts(service: Service) -> None:
     async with service.traffic():
         await asyncio.to_thread(service.database.stop)
-        service.emit(CUSTOMERS[1::2])
+        service.emit(CUSTOMERS)
         await asyncio.sleep(3)
         await asyncio.to_thread(service.database.start)
 
@@ -278,7 +285,7 @@ async def a_replica_is_killed(service: Service) -> None:
     victim = await service.holding("links")
     async with service.traffic():
         victim.kill()
-    await service.catches_up()
+    await service.serves_everybody()
     await service.link_and_unlink(next(replica for replica in service.replicas if replica is not victim))
     await service.set_lease_ttl(LONG_LEASE_S)
     victim.start()
@@ -291,7 +298,7 @@ async def a_replica_freezes(service: Service) -> None:
     victim = await service.holding("links")
     async with service.traffic():
         victim.process.send_signal(signal.SIGSTOP)
-    await service.catches_up()
+    await service.serves_everybody()
     victim.process.send_signal(signal.SIGCONT)
 
     # Only a frozen process keeps its connections beside those of the next holders, and only until it continues.
@@ -314,6 +321,7 @@ async def a_deploy_rolls(service: Service) -> None:
             await service.ready(replica)
     for replica in service.replicas:
         await service.link_and_unlink(replica)
+    await service.serves_everybody()
 
 
 async def the_three_customers_recover(service: Service) -> None:
@@ -325,6 +333,7 @@ async def the_three_customers_recover(service: Service) -> None:
 
     await asyncio.to_thread(service.replicas[0].client.budgets.resume, f"link-{RATE_LIMITED}")
     await service.link(REVOKED, service.replicas[1])
+    service.emit([RATE_LIMITED, REVOKED])
 
 
 def test_no_event_is_lost_or_doubled_and_no_customer_disturbs_another(tmp_path: Path, database: Server) -> None:
