@@ -47,6 +47,7 @@ class HttpPollKind:
 
     # The handler only uses guarded connections.
     only_guarded_sockets = True
+    _only_requests = True
 
     table = FIELDS
     fields = FIELDS.strict

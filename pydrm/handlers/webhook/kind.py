@@ -45,6 +45,7 @@ class WebhookKind:
 
     # The handler only uses guarded connections.
     only_guarded_sockets = True
+    _only_requests = True
 
     table = FIELDS
     fields = FIELDS.strict
