@@ -6,13 +6,13 @@ from __future__ import annotations
 
 import logging
 import random
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 import pytest
 
 from pydrm.engine import Security
-from pydrm.engine.links.frames import Frame, Vote
+from pydrm.engine.links.frames import Frame, Probe, ProbeAnswer, Vote
 from pydrm.engine.links.transport import Transport
 from pydrm.system.clock import SystemClock
 from tests.engine.strangers import Addresses, hello
@@ -28,7 +28,14 @@ class Peer:
     """
 
     def __init__(
-        self, name: str, addresses: Addresses, dials: str, *, security: Security | None = None, **fields: object
+        self,
+        name: str,
+        addresses: Addresses,
+        dials: str,
+        *,
+        security: Security | None = None,
+        probed: Callable[[Probe], ProbeAnswer] | None = None,
+        **fields: object,
     ) -> None:
         self.hello = hello(name, address=addresses[name], **fields)
         self.events: list[str] = []
@@ -40,6 +47,7 @@ class Peer:
             linked=lambda peer, theirs: self.events.append(f"+{peer}"),
             unlinked=lambda peer: self.events.append(f"-{peer}"),
             receive=self._receive,
+            probed=probed,
             clock=SystemClock(),
             random=random.Random(0),
             security=security or Security(),

@@ -57,6 +57,7 @@ class Dialler:
         self._configured = dict(addresses)
         self._stored: dict[str, str] = {}
         self._noted: dict[str, str] = {}
+        self._successors: dict[str, str] = {}
         self._links = links
         self._pending = pending
         self._problems = problems
@@ -88,11 +89,21 @@ class Dialler:
         """Stop dialling the nodes from `expect` that are not in *names*. Their links stay open."""
         for name in [name for name in self._stored if name not in names]:
             del self._stored[name]
+            self._successors.pop(name, None)
             self._tasks.pop(name).cancel()
 
     def note_address(self, name: str, address: str) -> None:
         """Record the address that *name* has in its Hello. It is tried first."""
         self._noted[name] = address
+
+    def note_successor(self, name: str, successor: str) -> None:
+        """
+        Record that *successor* responds at the address of *name*.
+
+        *name* is not dialled while the successor is linked, because each attempt could replace that link.
+        """
+        if name in self._stored:
+            self._successors[name] = successor
 
     async def stop(self) -> None:
         for task in self._tasks.values():
@@ -111,7 +122,7 @@ class Dialler:
             if name in self._links:
                 await asyncio.wait([self._links[name].closed])
                 backoff_s = 0.0
-            if self._is_urgent() and name not in self._problems:
+            if self._is_urgent() and not self._was_refused(name):
                 await self._clock.sleep(_URGENT_S)
             else:
                 await self._clock.sleep(backoff_s * (0.5 + self._random.random()) + (_YIELD_S if yields else 0.0))
@@ -122,10 +133,16 @@ class Dialler:
                 if name in self._links:
                     break
             backoff_s = min(max(2 * backoff_s, _BACKOFF_LEAST_S), _BACKOFF_MOST_S)
-            if name in self._problems:
+            if self._was_refused(name):
                 backoff_s = _REFUSED_BACKOFF_S
 
+    def _was_refused(self, name: str) -> bool:
+        return name in self._problems or name in self._successors
+
     def _candidates(self, name: str) -> list[str]:
+        successor = self._successors.get(name)
+        if successor == self._node or successor in self._links:
+            return []
         known = (addresses.get(name) for addresses in (self._noted, self._stored, self._configured, self.suggested))
         return list(dict.fromkeys(address for address in known if address))
 

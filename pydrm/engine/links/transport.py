@@ -333,6 +333,13 @@ class Transport:
         if link.hello is not None and link.hello.node != theirs.node:
             raise CodecError(f"{link.hello.node!r} changed its name to {theirs.node!r}")
         mine = self._hello()
+        if self._is_meant_for_predecessor(link, mine, theirs):
+            if link.dialled:
+                self._dialler.note_successor(link.dialled, theirs.node)
+                message = f"{link.dialled} is gone: the replica {theirs.node} has its address now"
+                self._problems.log((link.dialled, theirs.node), message)
+            link.refuse("")
+            return
         if self._knows_voters():
             reason = self._rejection_reason(theirs) or rejection_reason(
                 mine, theirs, self._newest_boot.get(theirs.replica_id)
@@ -343,7 +350,7 @@ class Transport:
             link.refuse("")
             return
         if link.dialled and link.dialled != theirs.node:
-            reason = f"{link.dialled!r} was expected there"
+            reason = f"the address of {link.dialled!r} leads to node {theirs.node!r}"
         if (certificate := _certificate(link)) is not None and certificate.node not in (theirs.node, ANY_REPLICA):
             reason = f"it claims to be {theirs.node!r}, but its certificate is for node {certificate.node!r}"
             self._refuse(link, theirs.node, reason)
@@ -379,6 +386,12 @@ class Transport:
             if certificate is not None:
                 self._log_certificate(certificate)
         self._linked(theirs.node, theirs)
+
+    def _is_meant_for_predecessor(self, link: Link, mine: Hello, theirs: Hello) -> bool:
+        """Return whether *link* was dialled for an identical replica whose address has passed to a new one."""
+        if self._probed is None or not mine.cluster_id or theirs.cluster_id != mine.cluster_id:
+            return False
+        return link.dialled != theirs.node if link.dialled else theirs.nonce == mine.nonce
 
     def _prefer(self, link: Link, mine: Hello, theirs: Hello) -> bool:
         """Return whether *link* should replace any existing link to the same node."""

@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from collections.abc import Iterator
 from itertools import combinations
@@ -326,8 +327,35 @@ async def test_a_node_that_answers_at_anothers_address_is_refused(addresses: Add
     async with running(a, c):
         await until(lambda: a.transport.problem)
 
-        assert a.transport.problem == "cannot connect to b: 'b' was expected there"
+        assert a.transport.problem == "cannot connect to b: the address of 'b' leads to node 'c'"
         assert a.links == []
+
+
+@on_a_loop
+async def test_a_replica_that_restarts_at_the_same_address_keeps_its_links(
+    addresses: Addresses, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+):
+    """A restarted container keeps its IP address: b was killed and is still a voter, and c has its address."""
+    monkeypatch.setattr(dialler, "_REFUSED_BACKOFF_S", 0.1)
+    monkeypatch.setattr(dialler, "_YIELD_S", 0.0)
+    addresses["b"] = addresses["c"]
+    a, c = (Peer(name, addresses, "", probed=pytest.fail, cluster_id="orders-1") for name in "ac")
+    async with running(a, c):
+        c.transport.expect({"a": addresses["a"]})
+        await until(lambda: a.links and c.links)
+        c.transport.expect({"a": addresses["a"], "b": addresses["b"]})
+        a.transport.expect({"b": addresses["b"]})
+        await until(lambda: len(warnings(caplog)) >= 2)
+        # A connection that was meant for b may replace the link, but that must not go on.
+        async with asyncio.timeout(20):
+            before = None
+            while c.events != before or not c.links:
+                before = list(c.events)
+                await asyncio.sleep(0.5)
+
+        assert (a.links, c.links) == (["c"], ["a"])
+        assert set(warnings(caplog)) == {"b is gone: the replica c has its address now"}
+        assert a.transport.problem == c.transport.problem == ""
 
 
 @on_a_loop
