@@ -25,7 +25,7 @@ class Webhook(DescribedResource):
             dead letter does not. Default: False.
         timeout: Seconds for one request, from connecting to the end of the response; up to 120. Default: 15.
         disable_after: Seconds of continuous failure before the webhook is paused; up to 30 days. Default: 5 days.
-        allow: Non-public networks that may be connected to, such as "10.1.0.0/16". Default: none.
+        allow: A list of non-public networks that may be connected to, such as `["10.1.0.0/16"]`. Default: none.
         headers: Additional headers. A value may be a secret reference.
         on_request: The name of the hook that supplies the credentials of each request.
         tls_ca: A PEM file of the CAs to trust instead of the system's; an absolute path on the holder.

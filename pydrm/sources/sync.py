@@ -43,6 +43,7 @@ from pydrm.sources.refresh import PendingRefreshes
 from pydrm.system.clock import Clock, Random
 from pydrm.system.incremental_free import free_in_parts
 from pydrm.system.log import event, get_logger
+from pydrm.text.plural import counted
 
 logger = get_logger("pydrm.sources.holding")
 
@@ -304,8 +305,8 @@ class SourceSync:
     def _log(self, plan: Comparison, entries: SourceEntries) -> None:
         if plan.put or plan.remove:
             logger.info(
-                "the list has %d entries: %d are new or changed, %d were removed",
-                len(entries.definitions) + len(entries.rejected),
+                "the list has %s: %d new or changed, %d removed",
+                counted(len(entries.definitions) + len(entries.rejected), "entry", "entries"),
                 len(plan.put),
                 len(plan.remove),
                 extra=event("source.read", log_fields(self._hold)),
@@ -361,7 +362,8 @@ def _warnings(source: str, plan: Comparison, entries: SourceEntries, foreign: Se
             f"{', '.join(kept[:3])}{more}, as parsed by older versions; quote the value to use it as written"
         )
     if entries.rejected:
-        warnings.append(f"{len(entries.rejected)} entries were skipped: {entries.rejected[0]}")
+        skipped = counted(len(entries.rejected), "entry was", "entries were")
+        warnings.append(f"{skipped} skipped: {entries.rejected[0]}")
     if entries.warning:
         warnings.append(entries.warning)
     if foreign:

@@ -45,5 +45,16 @@ def text_of(page: str) -> str | None:
     return (_directory() / f"{page}.md").read_text("utf-8") if page in names() else None
 
 
+def mentioning(words: str) -> list[str]:
+    """Return the names of the pages that contain *words*, those with the most matching headings and lines first."""
+    words = words.lower().replace("-", " ")
+    ranks = {}
+    for name in names():
+        lines = [line for line in (text_of(name) or "").lower().replace("-", " ").splitlines() if words in line]
+        if lines:
+            ranks[name] = (sum(line.startswith("#") for line in lines), len(lines))
+    return sorted(ranks, key=ranks.__getitem__, reverse=True)
+
+
 def _directory() -> Path:
     return next((place for place in _PLACES if place.is_dir()), _PLACES[0])

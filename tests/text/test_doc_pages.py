@@ -39,3 +39,22 @@ def test_the_page_names_of_earlier_releases_keep_working() -> None:
     """
 
     assert [name for name in released.split() if not pages.text_of(name)] == []
+
+
+@pytest.mark.parametrize(
+    ("words", "page"),
+    [
+        ("quorum", "concepts"),
+        ("backoff", "callbacks"),
+        ("idempotent", "webhooks"),
+        ("dead-letter", "webhooks"),
+        ("rate limit", "rate-limits"),
+        ("oauth", "expiring-credentials"),
+        ("tenant", "sync-from-your-database"),
+    ],
+)
+def test_a_search_for_a_common_term_leads_to_its_page(words: str, page: str, capsys: pytest.CaptureFixture[str]):
+    """`pydrm docs WORD` suggests pages if there is none of that name."""
+    assert main(["docs", words]) == Exit.CONFLICT
+
+    assert page in capsys.readouterr().err.partition("mention it: ")[2].strip().split(", ")[:3]

@@ -30,7 +30,9 @@ def run_docs(arguments: argparse.Namespace) -> Exit:
         return Exit.OK
     text = pages.text_of(arguments.page)
     if text is None:
-        raise Failed(f"unknown page {arguments.page!r}; `pydrm docs` lists them", exit=Exit.CONFLICT)
+        found = ", ".join(pages.mentioning(arguments.page)[:5])
+        hint = f"these pages mention it: {found}" if found else "`pydrm docs` lists them"
+        raise Failed(f"unknown page {arguments.page!r}; {hint}", exit=Exit.CONFLICT)
     if arguments.json:
         print(json.dumps({"page": arguments.page, "text": text}, ensure_ascii=False))
     elif not (sys.stdout.isatty() and _print_rich(text)):

@@ -187,7 +187,7 @@ def _networks(value: Json, values: Values) -> tuple[Network, ...]:
     if value is None:
         return ()
     if not isinstance(value, list) or not all(isinstance(network, str) for network in value):
-        raise InvalidField('must be a list of networks, such as "10.1.0.0/16"')
+        raise InvalidField('must be a list of networks, such as ["10.1.0.0/16"]')
     try:
         return tuple(network_of(str(network)) for network in value)
     except ValueError as error:

@@ -326,7 +326,7 @@ def test_an_entry_that_cannot_be_used_costs_itself_only() -> None:
                 nginx.put({"data": [entry("r1"), entry("r2", color=7), entry("r3")]})
 
                 await until(lambda: ids(drm) == ["r1", "r2", "r3"])
-                await until(lambda: "1 entries were skipped" in detail(drm))
+                await until(lambda: "1 entry was skipped" in detail(drm))
                 assert "resource 'r2', field 'color': must be a string" in detail(drm)
                 assert (drm.get("r2") or {})["color"] == "red"
                 assert state(drm) == "open"
