@@ -18,7 +18,8 @@ SEQ = {"decode": "json", "checkpoint_field": "seq", "checkpoint_start": "0"}  # 
 ALLOW = os.environ.get("WEBHOOK_NETWORKS", "").split()  # private networks that webhooks may reach
 
 pool = AsyncConnectionPool(os.environ["DATABASE_URL"], kwargs={"autocommit": True}, open=False)
-drm = ResourceManager.load(sources=[{"id": "links", "kind": "links"}], apply_on_deploy=True, first_token="clock")
+LINKS = {"id": "links", "kind": "links", "allow_secrets": True}  # its entries name hooks
+drm = ResourceManager.load(sources=[LINKS], apply_on_deploy=True, first_token="clock")
 
 
 async def sql(query, **values):
