@@ -5,10 +5,13 @@ Webhooks with a crash at every point of the ledger: at most once never posts twi
 from __future__ import annotations
 
 import itertools
+import socket
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
+from pydrm import Resource
 from pydrm.core.state.records.events import DeliveryState
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.faults import live
@@ -187,3 +190,21 @@ def test_webhooks_keep_their_promises_through_everything() -> None:
     life = live(0, profile="webhooks")
 
     assert life.violations == [], "python -m pydrm.testing.simulate --seeds 0 --profile webhooks --trace"
+
+
+def test_with_handlers_of_its_own_a_simulation_still_sends_no_real_request() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as real, SimulatedCluster(1, set_up=lambda drm, host: None) as cluster:
+        real.setblocking(False)
+        url = f"http://127.0.0.1:{real.getsockname()[1]}/hook"
+        cluster.run(2.0)
+        hook = cluster.webhook("hook", once=False).to_dict() | {"url": url, "allow": ["127.0.0.1/32"]}
+        cluster.add(Resource.from_dict(hook), via="a")
+        cluster.run(1.0)
+
+        with patch.object(cluster.receiver, "sent", wraps=cluster.receiver.sent) as sent:
+            cluster.publish("e1", via="a")
+            cluster.run(1.0)
+
+        assert (sent.call_count, cluster.published, cluster.verify()) == (1, ["e1"], [])
+        with pytest.raises(BlockingIOError):
+            real.accept()

@@ -76,7 +76,7 @@ class Stage:
         self._lease_ttl = lease_ttl
         self._settings = {"fast_takeover": "always"} if fast_takeover else {}
         self._even_after = even_after
-        self._set_up = set_up or self._set_up_held
+        self._set_up_handlers = set_up or self._set_up_held
         voters = [chr(ord("a") + number) for number in range(nodes)]
         names = voters + [f"w{number + 1}" for number in range(workers)]
         self._addresses = {name: f"127.0.1.{number + 1}:{_PORT}" for number, name in enumerate(names)}
@@ -117,13 +117,17 @@ class Stage:
         node.asked = 0
         self.third_party.host_gone(node.host)
 
+    def _set_up(self, manager: ResourceManager, host: SimHost) -> None:
+        # Whatever the handlers are, webhooks must not reach the real network.
+        manager._built_in.webhook.use(lambda: SimPoster(self.receiver, host, self.third_party))
+        self._set_up_handlers(manager, host)
+
     def _set_up_held(self, manager: ResourceManager, host: SimHost) -> None:
         held = held_by(host, self.third_party, host.random, host.clock)
         # An unguarded handler is closed early, which could hide a lease that ends too late. So half the runs guard it.
         manager.handler("held", held, guarded=self.seed % 2 == 1)
         if not self.nodes[host.name].lacks_kind:
             manager.handler("rare", held)
-        manager._built_in.webhook.use(lambda: SimPoster(self.receiver, host, self.third_party))
         manager._sources.install("listed", SimOrigin(self.listing, self.third_party, host))
 
     def _note(self, what: str) -> None:
