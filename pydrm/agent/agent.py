@@ -352,6 +352,10 @@ class Agent:
             # Skipped for a handle that is being released, since the release returns its permit.
             self._limiter.permits.give_back_unused(assignment)
             self._limiter.note_holder(assignment)
+        for handle in handles.values():
+            if handle.stall and handle.stage is HandleStage.LIVE:
+                # Its status depends on the assignment; see `_status_of`.
+                self._changed(handle)
         for action in reconcile(wanted, had):
             match action.type:
                 case ActionType.OPEN:
