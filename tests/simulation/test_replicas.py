@@ -443,6 +443,26 @@ def test_init_can_discard_a_cluster_without_quorum():
     assert (list(cluster.third_party.held()), cluster.verify()) == (["again"], [])
 
 
+def test_init_waits_for_the_longer_lease_of_the_cluster_that_it_discards():
+    cluster = formed(3, lease_ttl=8.0)
+    (old,) = cluster.cluster_ids
+    cluster.kill("p1")
+    cluster.kill("p2")
+    until(cluster, lambda: not cluster.third_party.held())
+    cluster._lease_ttl = 2.0
+    new = [cluster.start_pod() for _ in range(2)]
+    cluster.run(0.5)
+
+    began = cluster.scheduler.now
+    outcome(cluster, lambda: cluster.init(via=new[0], replicas=2, replaces=old))
+    until(cluster, lambda: not any(map(cluster.unready, new)))
+    cluster.add(Resource("again", kind="held"), via=new[0])
+    until(cluster, cluster.third_party.held)
+
+    assert cluster.scheduler.now - began > 8.0
+    assert cluster.verify() == []
+
+
 # --- planted faults --------------------------------------------------------------------------------------------------
 
 

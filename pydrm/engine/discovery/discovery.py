@@ -237,6 +237,7 @@ class Discovery:
             revision=self._members.revision,
             log_end=(journal[-1][2], journal[-1][1]) if len(journal) else (0, 0),
             nodes=tuple((node.name, node.address) for node in nodes if node.lives)[:_NODES_MAX],
+            lease_ttl_ms=hello.lease_ttl_ms,
         )
 
     def _promise(self) -> Charter | None:
@@ -277,6 +278,7 @@ class Discovery:
         elif self._cluster_id:
             return f"it has joined cluster {self._cluster_id}"
         else:
+            self._transport.other_clusters.replaced_lease_ms = charter.replaced_lease_ms
             self._join(charter.cluster_id, charter.voters, 1, charter.replaces)
         return ""
 

@@ -97,7 +97,8 @@ def plan_init(survey: Survey, *, replicas: int, voters: int, replaces: str) -> t
         )
     if not chosen:
         raise _refused('all replicas have role = "worker", so none can vote')
-    return Charter(cluster_id, chosen, (replaces,) if replaces else ()), sorted(founders)
+    lease_ms = max((one.lease_ttl_ms for one in former.values()), default=0)
+    return Charter(cluster_id, chosen, (replaces,) if replaces else (), replaced_lease_ms=lease_ms), sorted(founders)
 
 
 def plan_recovery(survey: Survey) -> tuple[Charter, str, list[str]]:

@@ -220,6 +220,7 @@ class Standing(msgspec.Struct, frozen=True):
         voters, revision: The voter list that it has applied. The revision is 0 if it has no state yet.
         log_end: The term and index of its last entry.
         nodes: The name and address of each node with a lease. Only in a response, and only without quorum.
+        lease_ttl_ms: The longest lease that may be active in its cluster; 0 if unknown.
     """
 
     cluster: str
@@ -237,6 +238,7 @@ class Standing(msgspec.Struct, frozen=True):
     revision: int = 0
     log_end: tuple[int, int] = (0, 0)
     nodes: tuple[tuple[str, str], ...] = ()
+    lease_ttl_ms: int = 0
 
 
 class Charter(msgspec.Struct, frozen=True):
@@ -246,12 +248,14 @@ class Charter(msgspec.Struct, frozen=True):
     Attributes:
         replaces: The ids of the clusters whose replicas must exit, newest first.
         recovers: Whether its only voter continues with the state of the first of them.
+        replaced_lease_ms: The longest lease of a cluster that `init` discards; 0 if unknown.
     """
 
     cluster_id: str
     voters: tuple[Voter, ...]
     replaces: tuple[str, ...] = ()
     recovers: bool = False
+    replaced_lease_ms: int = 0
 
 
 class Probe(msgspec.Struct, frozen=True, array_like=True, tag=40):

@@ -34,10 +34,12 @@ class OtherClusters:
     """
     Attributes:
         former_lease_ms: The longest lease of a former cluster that this node met before its own started; 0 if none.
+        replaced_lease_ms: The longest lease of the cluster that `init --replaces` discarded; 0 if unknown.
     """
 
     def __init__(self, clock: Clock) -> None:
         self.former_lease_ms = 0
+        self.replaced_lease_ms = 0
         self._clock = clock
         self._dialled_at: dict[str, float] = {}
         self._problem = ""
@@ -79,6 +81,9 @@ class OtherClusters:
             lease_ttl_ms: The lease TTL of the new cluster.
         """
         former_ms = max([self.former_lease_ms, *(hello.former_lease_ms for hello in hellos.values())])
+        # After `init`, the new cluster assigns nothing for its own lease_ttl anyway.
+        if self.replaced_lease_ms > lease_ttl_ms:
+            former_ms = max(former_ms, self.replaced_lease_ms)
         now = self._clock.now()
         if not former_ms:
             return now < self._listens_since + _LISTEN_S
