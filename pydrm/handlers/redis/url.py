@@ -30,15 +30,15 @@ _SENTINEL_URL = re.compile(r"(rediss?\+sentinel://(?:[^/?#]*@)?)([^/?#]*)(.*)", 
 _read_plain = url("redis", "rediss")
 
 # For each supported option, the pattern of its values and their description.
-_DATABASE = (r"[0-9]{1,5}", "a database number")
-_SECONDS = (r"(?=.*[1-9])[0-9]{1,4}(\.[0-9]*)?", "a positive number of seconds")
-_TEXT = (r"(?s).+", "a value")
-_PATH = (r"[^\x00-\x1f]+", "a path")
+_DATABASE = (re.compile(r"[0-9]{1,5}"), "a database number")
+_SECONDS = (re.compile(r"^(?=.*[1-9])[0-9]{1,4}(\.[0-9]*)?"), "a positive number of seconds")
+_TEXT = (re.compile(r"(?s).+"), "a value")
+_PATH = (re.compile(r"[^\x00-\x1f]+"), "a path")
 _OPTIONS = {
     "db": _DATABASE,
     "username": _TEXT,
     "password": _TEXT,
-    "client_name": (r"[!-~]+", "printable ASCII without spaces"),
+    "client_name": (re.compile(r"[!-~]+"), "printable ASCII without spaces"),
     "socket_timeout": _SECONDS,
     "socket_connect_timeout": _SECONDS,
 }
@@ -46,8 +46,11 @@ _TLS_OPTIONS = {
     "ssl_ca_certs": _PATH,
     "ssl_certfile": _PATH,
     "ssl_keyfile": _PATH,
-    "ssl_cert_reqs": (r"(?i)(cert_)?required", '"required", because certificates are always verified; set tls_ca'),
-    "ssl_check_hostname": (r"(?i)true|yes|y|1", '"true", because the hostname is always verified'),
+    "ssl_cert_reqs": (
+        re.compile(r"(?i)(cert_)?required"),
+        '"required", because certificates are always verified; set tls_ca',
+    ),
+    "ssl_check_hostname": (re.compile(r"(?i)true|yes|y|1"), '"true", because the hostname is always verified'),
 }
 _SENTINEL_OPTIONS = {"sentinel_username": _TEXT, "sentinel_password": _TEXT}
 
@@ -87,7 +90,7 @@ def redis_url(value: Json, values: Values) -> RedisUrl:
         service, _, database = database.partition("/")
         if not service:
             raise InvalidField("must name the Sentinel service, as in redis+sentinel://a:26379,b:26379/mymaster")
-    if database and not re.fullmatch(_DATABASE[0], database):
+    if database and not _DATABASE[0].fullmatch(database):
         raise InvalidField("must have a database number as its path, or no path; percent-encode any / in a password")
     supported = _OPTIONS | (_TLS_OPTIONS if secure else {}) | (_SENTINEL_OPTIONS if service else {})
     options, warnings = _read_query(parts.query, supported)
@@ -111,12 +114,12 @@ def _host(parts: SplitResult) -> str:
         raise InvalidField("has an invalid host") from None
 
 
-def _read_query(query: str, supported: Mapping[str, tuple[str, str]]) -> tuple[dict[str, str], list[str]]:
+def _read_query(query: str, supported: Mapping[str, tuple[re.Pattern[str], str]]) -> tuple[dict[str, str], list[str]]:
     """Return the valid options, and warnings about the others. If an option is repeated, the first one counts."""
     options: dict[str, str] = {}
     problems: dict[str, str] = {}
     for name, text in parse_qsl(query, keep_blank_values=True):
-        if name in supported and re.fullmatch(supported[name][0], text):
+        if name in supported and supported[name][0].fullmatch(text):
             options.setdefault(name, text)
         elif name in supported:
             problems[name] = f"expected {supported[name][1]}"
