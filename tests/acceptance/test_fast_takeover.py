@@ -93,7 +93,8 @@ def kill_and_check(scene: Scene, name: str, names: Sequence[str] = "abc") -> Non
     scene.settle([other for other in names if other != name], scene.cluster[name].kill())
 
     wait_until(lambda: logged(scene, f"{name}'s process exited") > before)
-    assert logged(scene, "expired") == 0
+    # A node that stops may leave the cluster while its last release is still in flight.
+    assert logged(scene, "expired") == logged(scene, "Release was rejected: expired")
     scene.verify()
 
 

@@ -212,7 +212,8 @@ def test_the_details_tell_why_a_resource_is_as_it_is_and_what_has_happened(
     page.get_by_role("row", name="btc").click()
     page.get_by_text("it failed on a: 503").wait_for()
     assert [
-        item.split("given")[1] for item in page.get_by_role("listitem").filter(has_text="given").all_text_contents()
+        item.split("assigned")[1]
+        for item in page.get_by_role("listitem").filter(has_text="assigned").all_text_contents()
     ] == [" to c", " to a"]
     assert page.get_by_text("2030-03-1").count() == 2, "the time of day alone does not say when that was"
 

@@ -86,8 +86,8 @@ def test_one_sort_that_fails_makes_the_run_fail(capsys: pytest.CaptureFixture[st
 
 
 def test_nodes_that_end_themselves_are_in_the_trace_and_print_nothing(capfd: pytest.CaptureFixture[str]):
-    """Seed 1 has some whose handlers cannot be cut when the lease is over."""
-    assert simulate.main(["--seeds", "1", "--profile", "frozen", "--trace"]) == 0
+    """Seed 2 has some whose handlers cannot be cut when the lease is over."""
+    assert simulate.main(["--seeds", "2", "--profile", "frozen", "--trace"]) == 0
 
     printed = capfd.readouterr()
     assert "this process exits with 70" in printed.out

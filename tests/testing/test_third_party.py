@@ -14,7 +14,7 @@ from websockets.exceptions import ConnectionClosed, InvalidStatus
 
 from pydrm.testing.diary import Diary, What
 from pydrm.testing.third_party import ThirdParty
-from tests.waiting import until
+from tests.waiting import PATIENCE_S, until
 
 
 def run(scene: Callable[[ThirdParty], Awaitable[None]]) -> None:
@@ -27,7 +27,7 @@ def run(scene: Callable[[ThirdParty], Awaitable[None]]) -> None:
 
 async def join(third_party: ThirdParty, resource: str, node: str = "a", token: int = 1) -> ClientConnection:
     url = third_party.url.format(id=resource, node=node, token=token)
-    return await connect(url, compression=None, proxy=None, ping_interval=None)
+    return await connect(url, compression=None, proxy=None, ping_interval=None, open_timeout=PATIENCE_S)
 
 
 def raw_client(third_party: ThirdParty) -> socket.socket:

@@ -164,7 +164,7 @@ def test_an_empty_list_changes_nothing_and_is_reported() -> None:
                 nginx.put({"data": []})
                 await until(lambda: state(drm) == "retrying")
 
-                assert "the list is empty, but the source owns 2 resources" in detail(drm)
+                assert "removals withheld: the list is empty, and allow_empty is not set" in detail(drm)
                 assert ids(drm) == ["r1", "r2"]
                 nginx.put({"data": [entry("r1"), entry("r3")]})
                 await until(lambda: ids(drm) == ["r1", "r3"])

@@ -40,7 +40,12 @@ def request(**fields: Any) -> HttpRequest:
         ("http", {"max_shrnk": 1}, "max_shrnk", "is unknown; did you mean 'max_shrink'?"),
         ("http", {"path": "/x"}, "path", "is unknown"),
         ("file", {"path": "list.json"}, "path", "must be absolute"),
-        ("file", {"path": "/list.txt"}, "format", "must be 'json', 'toml', 'yaml', 'yml', not 'txt'"),
+        (
+            "file",
+            {"path": "/list.txt"},
+            "format",
+            "must be 'json', 'jsonl', 'ndjson', 'yaml', 'yml', 'toml', 'csv', 'tsv', not 'txt'",
+        ),
         ("file", {"path": "/list.json", "poll": 0}, "poll", "must be above 0"),
         ("file", {"path": "/list.json", "url": URL}, "url", "is unknown"),
     ],
