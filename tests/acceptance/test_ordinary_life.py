@@ -107,7 +107,7 @@ def test_a_node_that_stands_still_has_let_go_when_others_hold_what_it_held(
     monkeypatch.setenv("ORDINARY_THREAD", thread)
     monkeypatch.setenv("ORDINARY_LOOP", loop)
     monkeypatch.setenv("ORDINARY_BLOCKED", str(blocked))
-    with one_of_each_kind(tmp_path) as (scene, ports):
+    with one_of_each_kind(tmp_path, {"kind": "source.free"}) as (scene, ports):
         node = scene.cluster["b"]
         had = open_on(scene, "b")
         assert connected(node.pid) & ports == ports
@@ -121,13 +121,10 @@ def test_a_node_that_stands_still_has_let_go_when_others_hold_what_it_held(
         assert node.running
 
 
-@pytest.mark.parametrize("kind", ["free", "source.free"])
-def test_a_handler_or_source_of_the_app_that_cannot_be_cut_ends_the_process(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
-):
+def test_a_handler_of_the_app_that_cannot_be_cut_ends_the_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     """The third row."""
     monkeypatch.setenv("ORDINARY_BLOCKED", str(tmp_path))
-    with one_of_each_kind(tmp_path, {"kind": kind}) as (scene, _):
+    with one_of_each_kind(tmp_path, {"kind": "free"}) as (scene, _):
         os.kill(scene.cluster["b"].pid, signal.SIGUSR1)
 
         assert scene.cluster["b"].wait(timeout_s=PATIENCE_S) == 70

@@ -211,10 +211,7 @@ def test_the_details_tell_why_a_resource_is_as_it_is_and_what_has_happened(
     page.goto(url)
     page.get_by_role("row", name="btc").click()
     page.get_by_text("it failed on a: 503").wait_for()
-    assert [
-        item.split("assigned")[1]
-        for item in page.get_by_role("listitem").filter(has_text="assigned").all_text_contents()
-    ] == [" to c", " to a"]
+    assert page.locator(".history li span").all_text_contents() == ["assigned to c", "assigned to a"]
     assert page.get_by_text("2030-03-1").count() == 2, "the time of day alone does not say when that was"
 
 
