@@ -104,10 +104,12 @@ from pydrm.core.state.records.settings import Voter
 from pydrm.engine.links.frames import (
     Append,
     Charter,
+    Exited,
     Forward,
     Frame,
     Hello,
     NextIndex,
+    NoticeOffer,
     Ping,
     PreVote,
     PreVoteAnswer,
@@ -124,6 +126,7 @@ from pydrm.engine.links.frames import (
     StateDigest,
     TimeoutNow,
     Vote,
+    WatchStatus,
     decode_frame,
     encode_frame,
 )
@@ -271,6 +274,9 @@ FRAMES: list[Frame] = [
     TimeoutNow(4),
     StateDigest(256, "0f"),
     RpcChunk("a", "b", 7, True, 4, 0, b"\x00abc", "no way"),
+    NoticeOffer("10.0.0.1:40000", bytes(32)),
+    WatchStatus(True, False, {"a": "active"}),
+    Exited("a", "nonce"),
 ]
 
 hostile = [
@@ -453,7 +459,7 @@ def test_a_hello_without_members_is_read():
 def test_a_hello_of_a_later_wire_format_is_read():
     """It has fields that are unknown here. Only a node whose Hello was read can be told why it is refused."""
     fields = [1, 8, "orders", "a", "voter", "replica-a", "", 1, "nonce", "a:7000", ["a"], [], 0, 7]
-    fields += [5, 0, 0, 0, "", False, "new", {"newer": 1}]
+    fields += [5, 0, 0, 0, "", False, False, "new", {"newer": 1}]
 
     assert decode_frame(msgspec.msgpack.encode(fields)) == Hello(
         8, "orders", "a", "voter", "replica-a", "", 1, "nonce", "a:7000", ("a",), oldest_version=7, log_end=5

@@ -87,7 +87,7 @@ def test_each_poll_of_a_node_that_drops_packets_is_less_than_a_minute_late(polls
     polled: defaultdict[str, list[float]] = defaultdict(list)
 
     def set_up(drm: ResourceManager, host: SimHost) -> None:
-        async def send(hold: Hold, *request: object, timeout_s: float, bytes_max: int) -> HttpResponse:
+        async def send(hold: Hold, *request: object, timeout_s: float, **options: object) -> HttpResponse:
             try:
                 await cluster.third_party.leave(host, timeout_s)
             except ConnectionError as error:
