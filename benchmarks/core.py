@@ -3,7 +3,7 @@ Measures the state machine alone, at a given size: no disk, no network, one proc
 
     python benchmarks/core.py [--size 1000000]    (with pydrm installed)
 
-The requests are decoded from entries of a log, as in a node; the times are those of apply alone. They are processor
+The requests are decoded from entries of a log, as in a node; the times are those of apply alone. They are CPU
 times of this process, so other processes on the machine do not count.
 """
 
@@ -22,12 +22,13 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 import msgspec
 
 from pydrm.core.codec import decode_entry, encode_entry, encode_request
-from pydrm.core.commands.handles import HandleRef, Release
+from pydrm.core.commands.handles import HandleRef, Release, Save, SaveCheckpoints
 from pydrm.core.commands.nodes import Expire, Join, Renew
 from pydrm.core.commands.request import Command, Request
 from pydrm.core.commands.resources import AddResources, Place
-from pydrm.core.commands.settings import Form
+from pydrm.core.commands.settings import Form, RaiseProtocol
 from pydrm.core.decide.placement.placement import unfinished
+from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.machine import apply
 from pydrm.core.sections import Section
 from pydrm.core.snapshot import Head, Restoring, take
@@ -55,6 +56,7 @@ class Bench:
         self.apply(Form("bench", tuple(Voter(name, f"replica-{name}") for name in NAMES), LEASE_TTL_MS))
         for name in NAMES:
             self._join(name)
+        self.apply(RaiseProtocol(PROTOCOL))
         batches = (range(start, min(start + BATCH, self.size)) for start in range(0, self.size, BATCH))
         times = [self.apply(AddResources(tuple(map(definition, batch)))) for batch in batches]
         show_rate("adds, 500 in a command", self.size, times)
@@ -71,13 +73,21 @@ class Bench:
         times = [self.apply(Renew(node.name, node.incarnation, count, LEASE_TTL_MS)) for count in renewals]
         show_rate("renewals", len(times), times)
 
+    def save(self) -> None:
+        node = self.state.nodes["node-1"]
+        held = [each for each in self.state.assignments.values() if each.holder and each.holder.node == node.name]
+        saves = [Save(each.resource, each.slot, each.holder.token, b"a cursor") for each in held if each.holder]
+        batches = (tuple(saves[start : start + BATCH]) for start in range(0, len(saves), BATCH))
+        times = [self.apply(SaveCheckpoints(node.name, node.incarnation, batch)) for batch in batches]
+        show_rate("checkpoints, 500 in a command", len(saves), times)
+
     def add_singly(self) -> None:
         times = [self.apply(AddResources((definition(number),))) for number in self._new(3000)]
         show_pauses("one resource added", times)
 
     def picture(self) -> None:
         """Measure a snapshot, without file and network."""
-        show_pauses("a picture taken", [took(lambda: take(self.state)) for _ in range(9)])
+        show_pauses("a snapshot taken", [took(lambda: take(self.state)) for _ in range(9)])
         picture = take(self.state)
         added = [self.apply(AddResources(tuple(map(definition, self._new(BATCH))))) for _ in range(9)]
         show_pauses("  the first commands that add 500 after it", added)
@@ -135,7 +145,7 @@ class Bench:
     def _join(self, name: str) -> None:
         old = self.state.nodes.get(name)
         self._nonce += 1
-        self.apply(Join(name, str(self._nonce), old.incarnation if old else 0, LEASE_TTL_MS))
+        self.apply(Join(name, str(self._nonce), old.incarnation if old else 0, LEASE_TTL_MS, protocol=PROTOCOL))
 
     def _go_on_placing(self) -> list[float]:
         times = []
@@ -213,6 +223,7 @@ def main() -> int:
         bench.build,
         bench.collect,
         bench.renew,
+        bench.save,
         bench.add_singly,
         bench.picture,
         bench.expire,
