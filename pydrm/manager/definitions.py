@@ -129,7 +129,7 @@ class DefinitionBuilder:
         url = resource.get("url")
         if resource.kind not in URL_TEMPLATE_KINDS or not isinstance(url, str) or "{" not in url:
             return
-        for name in names_in(url):
+        for name in dict.fromkeys(names_in(url)):  # a url can repeat a long field thousands of times
             value = resource.get(name)
             if name in self._raw or not isinstance(value, str) or _SPECIAL_IN_URL.isdisjoint(value):
                 continue

@@ -76,3 +76,15 @@ def test_a_server_that_stops_ends_the_answers_of_open_pages() -> None:
                     await answer.read()
 
     asyncio.run(main())
+
+
+def test_a_slow_snapshot_does_not_silence_the_stream(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With this share, any snapshot counts as slow."""
+    monkeypatch.setattr(watch, "CPU_SHARE_MAX", 1e-12)
+    monkeypatch.setattr(watch, "EVERY_MAX_S", 0.01)
+
+    async def main() -> list[dict[str, Any]]:
+        async with asyncio.timeout(PATIENCE_S), contextlib.aclosing(watch.Watch(FakeManager()).lines()) as lines:
+            return [await anext(lines) for _ in range(3)]
+
+    assert ["status" in line for line in asyncio.run(main())] == [True] * 3

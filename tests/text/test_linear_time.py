@@ -241,3 +241,18 @@ def test_a_url_with_an_empty_address_is_malformed() -> None:
 def test_a_huge_number_is_an_invalid_setting(setting: dict[str, Any]) -> None:
     with pytest.raises(pydrm.ConfigurationError, match=next(iter(setting))):
         ResourceManager(cluster="c", node="a", **setting)
+
+
+def test_a_field_that_a_url_repeats_is_scanned_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    scanned = []
+
+    class Special(frozenset):
+        def isdisjoint(self, value: str) -> bool:
+            scanned.append(value)
+            return True
+
+    monkeypatch.setattr("pydrm.manager.definitions._SPECIAL_IN_URL", Special())
+
+    validate({"url": "ws://127.0.0.1:1/" + "{a}" * 50, "a": "x"})
+
+    assert scanned == ["x"]
