@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import time
 from collections.abc import Callable
 
-__all__ = ["PATIENCE_S", "until", "wait_until"]
+__all__ = ["PATIENCE_S", "collect_garbage", "until", "wait_until"]
 
 # A busy machine may be twenty times slower than a quiet one. A little later pytest prints where each thread stands: see
 # `faulthandler_timeout` in setup.cfg.
@@ -28,3 +29,14 @@ def wait_until(condition: Callable[[], object], problem: Callable[[], str] = str
     while not condition():
         assert time.monotonic() < deadline_s, problem()
         time.sleep(0.02)
+
+
+def collect_garbage() -> None:
+    """Run a full collection. `gc.collect` returns at once while another thread is in the middle of a collection."""
+
+    def collected() -> bool:
+        before = gc.get_stats()[2]["collections"]
+        gc.collect()
+        return gc.get_stats()[2]["collections"] > before
+
+    wait_until(collected)

@@ -20,7 +20,7 @@ from pydrm.engine.runtime import interpreter
 from pydrm.engine.runtime.host import SystemHost
 from pydrm.engine.runtime.interpreter import BUSY_FOR_S, SWITCH_INTERVAL_S, GilYield, switch_interval
 from tests.engine.loops import on_a_loop
-from tests.waiting import PATIENCE_S, until
+from tests.waiting import PATIENCE_S, collect_garbage, until
 
 
 class Ring:
@@ -74,9 +74,9 @@ async def test_a_node_leaves_the_garbage_collector_alone():
     async with ResourceManager(cluster="c", node="a", lease_ttl=60):
         ring = Ring()
         seen = weakref.ref(ring)
-        gc.collect()
+        collect_garbage()
         del ring
-        gc.collect()
+        collect_garbage()
 
         assert seen() is None
         assert (gc.get_threshold(), gc.get_freeze_count(), gc.callbacks) == before
