@@ -24,5 +24,5 @@ def test_the_benchmark_prints_each_of_its_figures():
     )
 
     assert (ran.returncode, ran.stderr) == (0, "")
-    for what in ("adds", "renewals", "collection", "a picture taken", "a state restored", "taken over", "handed over"):
+    for what in ("adds", "renewals", "collection", "snapshot taken", "a state restored", "taken over", "handed over"):
         assert what in ran.stdout
