@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import time
 from collections.abc import AsyncIterator
 from email.utils import formatdate
@@ -112,16 +113,16 @@ async def refuse(exchange: Exchange, told: str, transport: Any, least_s: float) 
         assert exchange.asked == [f"/{told}"] * len(first)
 
 
-@pytest.mark.parametrize("refusal", REFUSALS)
-@pytest.mark.parametrize("told", TOLD)
+# A 503 without a delay pauses only the webhook that got it, while another webhook at that host is open.
+@pytest.mark.parametrize(
+    ("told", "refusal"), [pair for pair in itertools.product(TOLD, REFUSALS) if pair != ("webhook", "503")]
+)
 def test_whatever_the_words_and_whoever_is_told_everything_waits(
     told: str, refusal: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(holdbacks, "DEFAULT_BACKOFF_FIRST_S", 60.0)
     monkeypatch.setattr(widening, "FIRST_S", 60.0)
     words, seconds = REFUSALS[refusal]
-    if (told, refusal) == ("webhook", "503"):
-        pytest.skip("a 503 without a delay spares the host while another webhook is open there")
 
     asyncio.run(refuse(Exchange(words), *kind_and_transport(told), seconds or 60))
 
