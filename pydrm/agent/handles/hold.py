@@ -428,9 +428,9 @@ class Hold:
             raise Permanent(f"the handler of resource {self.resource.id!r} does not send")
         try:
             await self._sender(data)
-        except Exception:
+        except Exception as error:
             if not self.is_connected and (lost := lost_sends.get()) is not None:
-                lost.add(self.token)
+                lost.append((self.token, error))
             raise
         if not self.valid:
             raise Fenced(f"the hold of resource {self.resource.id!r} ended while sending; the data may have been sent")

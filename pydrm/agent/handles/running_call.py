@@ -8,8 +8,8 @@ from contextvars import ContextVar
 import msgspec
 
 # Set while a callback that may be retried is running, and inherited by the tasks that it starts. It collects the
-# fencing tokens of the holds to whose lost connections the callback tried to send.
-lost_sends: ContextVar[set[int] | None] = ContextVar("pydrm_lost_sends", default=None)
+# callback's attempts to send on lost connections, as the fencing token of the hold and the error.
+lost_sends: ContextVar[list[tuple[int, Exception]] | None] = ContextVar("pydrm_lost_sends", default=None)
 
 
 # Tens of thousands of holds have one each, so exclude it from garbage collection.

@@ -19,7 +19,7 @@ import attrs
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.message import Message
 from pydrm.agent.handles.running_call import lost_sends
-from pydrm.errors import ConfigurationError, Elsewhere, Fenced, Permanent, Reconnect
+from pydrm.errors import ClusterRefused, ConfigurationError, Elsewhere, Fenced, Permanent, Reconnect, Unavailable
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.log_fields import log_fields
 from pydrm.handlers.delivery.retries import Retried, Retries
@@ -33,6 +33,7 @@ OnError = Literal["skip", "retry"]
 M = TypeVar("M", bound=Message)
 
 _HINT = 'to retry failed messages, register the callback with on_error="retry"'
+_DROPPED = "those received after it are dropped, unless the server sends them again"
 
 
 class Callbacks:
@@ -157,7 +158,7 @@ async def _call_until_done(
     try:
         while not hold.running_call.is_closing or (continues and retries is None):
             begun = _begin(hold, counts, is_new=not continues and retries is None)
-            lost_sends.set(lost := set[int]())
+            lost_sends.set(lost := list[tuple[int, Exception]]())
             try:
                 return await callback.function(message)
             except (Exception, asyncio.CancelledError) as error:
@@ -168,9 +169,9 @@ async def _call_until_done(
                 if isinstance(error, Permanent):
                     _log_failure(hold, logger, f"{describe(message)} is skipped, because the error is permanent")
                     return None
-                if reconnects and hold.token in lost:
+                if reconnects and any(token == hold.token and _is_caused(error, by) for token, by in lost):
                     # No retry could succeed, because the connection is only replaced after this call.
-                    _log_failure(hold, logger, f"{describe(message)} is not retried, because its connection is lost")
+                    _log_failure(hold, logger, f"its connection is lost, so {describe(message)} and {_DROPPED}")
                     raise Reconnect("a callback cannot send on a lost connection") from None
                 retries = retries or Retries(callback, hold, describe(message), logger)
                 delay_s = retries.failed(error)
@@ -215,6 +216,20 @@ def _is_cancelled(error: BaseException) -> bool:
     """Return whether the current task is being cancelled, as opposed to something that the callback awaited."""
     task = asyncio.current_task()
     return isinstance(error, asyncio.CancelledError) and (task is None or task.cancelling() > 0)
+
+
+def _is_caused(error: BaseException, by: Exception) -> bool:
+    """Return whether *error* is or wraps the failed send *by*, which `drm.send` reports with an error of its own."""
+    pending: list[BaseException | None] = [error]
+    seen = set()
+    while pending:
+        one = pending.pop()
+        if one is by or isinstance(one, ClusterRefused | Unavailable):
+            return True
+        if one is not None and id(one) not in seen:
+            seen.add(id(one))
+            pending += [one.__cause__, one.__context__, *(one.exceptions if isinstance(one, ExceptionGroup) else ())]
+    return False
 
 
 def _log_failure(hold: Hold, logger: logging.Logger, consequence: str) -> None:

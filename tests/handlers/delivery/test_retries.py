@@ -241,7 +241,7 @@ def test_a_callback_that_hangs_is_cancelled_in_time_for_a_graceful_close(
     assert "did not finish within close_timeout" in caplog.text
 
 
-@pytest.mark.parametrize("way", ["reply", "hold.send", "drm.send"])
+@pytest.mark.parametrize("way", ["reply", "hold.send", "drm.send", "wrapped"])
 def test_a_reply_on_a_lost_connection_reconnects_instead_of_being_retried_forever(way: str, tmp_path: Path) -> None:
     managers: list[ResourceManager] = []
     replied: list[int] = []
@@ -252,7 +252,14 @@ def test_a_reply_on_a_lost_connection_reconnects_instead_of_being_retried_foreve
         holds.append(message.hold)
         await is_lost.wait()
         send = {"reply": message.reply, "hold.send": message.hold.send, "drm.send": partial(managers[0].send, "r")}
-        await asyncio.gather(send[way]("ack"))
+        if way in send:
+            await asyncio.gather(send[way]("ack"))
+        else:
+            try:
+                async with asyncio.TaskGroup() as tasks:
+                    tasks.create_task(message.reply("ack"))
+            except ExceptionGroup:
+                raise RuntimeError("no acknowledgement") from None
         replied.append(message.data["n"])
 
     async def scenario() -> None:
@@ -268,6 +275,32 @@ def test_a_reply_on_a_lost_connection_reconnects_instead_of_being_retried_foreve
     asyncio.run(scenario())
 
     assert replied == [1, 2, 3, 4]
+
+
+def test_a_failed_reply_that_the_callback_has_handled_does_not_end_the_retries(tmp_path: Path) -> None:
+    attempts: list[Message] = []
+    is_lost = asyncio.Event()
+
+    async def store(message: Message) -> None:
+        attempts.append(message)
+        await is_lost.wait()
+        with contextlib.suppress(Temporary):
+            await message.reply("ack")
+        if len(attempts) == 1:
+            raise ConnectionError("the database is down")
+
+    async def scenario() -> None:
+        async with feed("websocket", tmp_path, store) as at:
+            await at.open()
+            await until(lambda: attempts)
+            await at.sockets[0].close()
+            await until(lambda: not attempts[0].hold.is_connected)
+            is_lost.set()
+            await until(lambda: len(attempts) > 1)
+
+    asyncio.run(scenario())
+
+    assert attempts[1] is attempts[0]
 
 
 def test_a_failed_send_by_another_task_does_not_end_the_retries(tmp_path: Path) -> None:
