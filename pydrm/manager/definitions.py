@@ -90,7 +90,7 @@ class DefinitionBuilder:
         check_size(resource.id, resource.fields)
         interfaces = self._kinds.interfaces(resource.kind)
         _reject_typos(resource, interfaces.fields, getattr(kind, "table", None))
-        is_built_in = resource.kind in BUILT_IN or self._kinds.is_replaceable(resource.kind)
+        is_built_in = self.is_built_in(resource.kind)
         resource = _validated(resource, kind, is_built_in)
         if (state := self._state()) is not None:
             self._check_id(resource, state)
@@ -106,6 +106,10 @@ class DefinitionBuilder:
         if is_built_in and len(definition.fields) > _EXPANDS_BYTES_MIN:
             self._warn_of(expansion_warning(resource), resource)
         return definition
+
+    def is_built_in(self, kind: str) -> bool:
+        """Return whether *kind* is built in, and the application hasn't replaced it."""
+        return kind in BUILT_IN or self._kinds.is_replaceable(kind)
 
     def _check_id(self, resource: Resource, state: State) -> None:
         """Reject an id that older nodes can't add again, and warn if it is easily confused with an existing one."""

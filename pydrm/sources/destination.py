@@ -8,6 +8,7 @@ Checks whether an entry of a list changes where the secrets in `defaults` are se
     Rule 3.  The key of a client certificate is a secret too, although its path is not written as a reference.
     Rule 4.  A hook supplies credentials, so it counts as a secret, and an entry must not name one itself. Where 0.1.0
              accepted the entry, it only gets a warning: for websockets, and if the field may be the app's own data.
+    Rule 5.  Rules 3 and 4 only apply to built-in kinds. An app's own kind may use their fields for anything.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _WORD = re.compile(r"[A-Za-z0-9_-]+")
 _UNKNOWN = "unknown.invalid"
 
 
-def chosen_server(resource: Resource, defaults: Mapping[str, Json]) -> str:
+def chosen_server(resource: Resource, defaults: Mapping[str, Json], *, is_built_in: bool) -> str:
     """
     Return the field with which *resource* chooses the server that receives secrets from *defaults*, or "".
 
@@ -42,7 +43,7 @@ def chosen_server(resource: Resource, defaults: Mapping[str, Json]) -> str:
         InvalidResource: It changes the server in a way that rule 2 forbids.
     """
     inherits = any(names_secret(value) and resource.get(name) == value for name, value in defaults.items())
-    return _changed_server(resource, defaults) if inherits or _client_key(resource) else ""
+    return _changed_server(resource, defaults) if inherits or (is_built_in and _client_key(resource)) else ""
 
 
 def chosen_for_hook(resource: Resource, defaults: Mapping[str, Json], nodes: Collection[Traits]) -> str:
@@ -58,12 +59,12 @@ def chosen_for_hook(resource: Resource, defaults: Mapping[str, Json], nodes: Col
         return ""
     try:
         if name != defaults.get(field):
-            raise InvalidResource("names a hook, which requires allow_secrets", resource=resource.id, field=field)
+            message = "names a hook, which requires allow_secrets on the source, or that hook in its `defaults`"
+            raise InvalidResource(message, resource=resource.id, field=field)
         return _changed_server(resource, defaults)
     except InvalidResource as error:
         registered = name if field == "on_connect" else REQUEST_HOOK + name
-        is_hook = any(registered in node.hooks and not node.has_own(resource.kind) for node in nodes)
-        if is_hook and resource.kind != "websocket":
+        if resource.kind != "websocket" and any(registered in node.hooks for node in nodes):
             raise
         return error.field or field
 
@@ -91,8 +92,7 @@ def _changed_server(resource: Resource, defaults: Mapping[str, Json]) -> str:
 def _client_key(resource: Resource) -> str:
     if resource.kind in ("redis_stream", "redis_pubsub"):
         return RedisAddress.of(FieldReader.of(resource, may_hold_secrets=MAY_HOLD_SECRETS)).route.tls_key
-    # An app's own kind may use these names for anything.
-    return tls_files(resource, CLIENT_CERTIFICATE).get("tls_key", "") if has_field(resource.kind, "tls_key") else ""
+    return tls_files(resource, CLIENT_CERTIFICATE).get("tls_key", "")
 
 
 def _chosen_in(template: Json, resource: Resource, defaults: Mapping[str, Json]) -> str:

@@ -17,6 +17,7 @@ from pydrm.core.state.records.definitions import SOURCE_PREFIX, Definition
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.core.state.records.traits import Traits
 from pydrm.errors import InvalidResource
+from pydrm.handlers.built_in import BUILT_IN
 from pydrm.handlers.fields.reader import InvalidField, Read, Values
 from pydrm.handlers.fields.secrets import Secrets
 from pydrm.sources.destination import check_client_key, chosen_for_hook, chosen_server
@@ -37,6 +38,7 @@ class SourceEntries:
         readings: Chooses how values of a YAML or CSV list are read.
         secrets: Redacted from the error messages.
         nodes: The traits of the cluster's nodes, which list the registered hooks.
+        is_built_in: Returns whether a kind is built in, rather than the application's own.
 
     Attributes:
         definitions: The definitions by id.
@@ -55,6 +57,7 @@ class SourceEntries:
         readings: Readings | None = None,
         secrets: Secrets = NO_SECRETS,
         nodes: Collection[Traits] = (),
+        is_built_in: Callable[[str], bool] = BUILT_IN.__contains__,
     ) -> None:
         self.definitions: dict[str, Definition] = {}
         self.rejected: list[str] = []
@@ -63,6 +66,7 @@ class SourceEntries:
         self.warning = ""
         self._secrets = secrets
         self._nodes = nodes
+        self._is_built_in = is_built_in
         self._source = source
         self._options = options
         self._define = define
@@ -106,7 +110,7 @@ class SourceEntries:
         resource = Resource.from_dict(flat)
         if resource.kind.startswith(SOURCE_PREFIX):
             raise InvalidResource("must not be a source itself", resource=resource.id, field="kind")
-        if not self._options.allow_secrets:
+        if not self._options.allow_secrets and self._is_built_in(resource.kind):
             check_client_key(resource, self._options.defaults)
         definition = replace(self._define(resource), source=self._source)
         if not self._options.allow_secrets:
@@ -115,8 +119,9 @@ class SourceEntries:
 
     def _check_destination(self, resource: Resource) -> None:
         """Warn or raise InvalidResource if *resource* chooses where credentials are sent."""
-        for_secrets = chosen_server(resource, self._options.defaults)
-        for_hook = chosen_for_hook(resource, self._options.defaults, self._nodes)
+        is_built_in = self._is_built_in(resource.kind)
+        for_secrets = chosen_server(resource, self._options.defaults, is_built_in=is_built_in)
+        for_hook = chosen_for_hook(resource, self._options.defaults, self._nodes) if is_built_in else ""
         if (field := for_secrets or for_hook) and not self.warning:
             what = "the secrets in `defaults`" if for_secrets else "the credentials from a hook"
             self.warning = self._secrets.redact(

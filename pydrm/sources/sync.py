@@ -12,12 +12,13 @@ resumes after a freeze or partition.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, MutableSequence, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, MutableSequence, Sequence
 from hashlib import blake2b
 from shlex import quote
 from typing import Any, Protocol
 
 import attrs
+from msgspec.structs import replace
 
 from pydrm.agent.cluster import Cluster
 from pydrm.agent.handles.hold import Hold
@@ -67,6 +68,9 @@ class DefinitionMaker(Protocol):
     def definition(self, resource: Resource) -> Definition:
         """Validate *resource* against its kind on this node and return its definition. Raises InvalidResource."""
 
+    def is_built_in(self, kind: str) -> bool:
+        """Return whether *kind* is built in, and the application hasn't replaced it."""
+
     def parts(self, definitions: Iterable[Definition]) -> Iterator[tuple[Definition, ...]]:
         """Split *definitions* into as few batches as possible, each fitting into one command."""
 
@@ -94,6 +98,8 @@ class SourceSync:
         self._known: Mapping[str, Any] = _mapping(_mapping(hold.last_checkpoint).get(self._fields_digest))
         self._baseline = _baseline_in(hold.last_checkpoint)
         self._result = Refreshed()
+        # The ids that failed validation, or None until this run has applied a whole list.
+        self._invalid: Container[str] | None = None
         self.refreshes = PendingRefreshes()
         self._writing = asyncio.Lock()
         self._soon = asyncio.Event()
@@ -180,6 +186,7 @@ class SourceSync:
             is_short = len(entries.definitions) + self._owned() <= COMPARE_ON_LOOP_MAX
             plan = compare(*comparing) if is_short else await asyncio.to_thread(compare, *comparing)
             foreign = [*plan.foreign, *await self._write(plan)]
+        self._invalid = None if plan.withheld else entries.spared
         self._log(plan, entries)
         self._note(fetched.validators if not (foreign or entries.rejected or plan.withheld) else {}, plan.owned)
         result = Refreshed(plan.withheld, _warnings(self._hold.resource.id, plan, entries, foreign))
@@ -202,14 +209,22 @@ class SourceSync:
 
     async def _read(self, list: Sequence[Any], secrets: Secrets = NO_SECRETS) -> SourceEntries:
         readings = Readings(list, self._held)
-        define, nodes = self._intake.definition, [*self._cluster.state.traits.values()]
-        entries = SourceEntries(self._hold.resource.id, self._options, define, readings, secrets, nodes)
+        nodes, is_built_in = [*self._cluster.state.traits.values()], self._intake.is_built_in
+        entries = SourceEntries(self.resource.id, self._options, self._define, readings, secrets, nodes, is_built_in)
         for number, entry in enumerate(list, 1):
             entries.add(entry)
             # Ten thousand entries take tenths of a second, so let other handlers run in between.
             if number % READ_BATCH == 0:
                 await asyncio.sleep(0)
         return entries
+
+    def _define(self, resource: Resource) -> Definition:
+        """Return the definition of *resource*. Validation takes most of a fetch, so skip it if nothing has changed."""
+        if self._invalid is not None and resource.id not in self._invalid and (held := self._held(resource.id)):
+            unchecked = definition_of(resource, topics=held.topics, group=held.group)
+            if replace(unchecked, source=held.source) == held:
+                return held
+        return self._intake.definition(resource)
 
     def _held(self, id: str) -> Definition | None:
         """Return the definition of the resource *id* if this source owns it."""

@@ -111,7 +111,8 @@ HOOKED = {"websocket": "on_connect", "http_stream": "on_connect", "http_poll": "
 
 def hooked(kind: str, entry: dict[str, Any], node: Traits = NODE, **fields: Any) -> SourceEntries:
     defaults = {"kind": kind, "url": "http://feed.example{path}", "path": "/", HOOKED.get(kind, "on_connect"): "login"}
-    made = SourceEntries("feed", options(defaults=defaults, **fields), definition_of, nodes=[node])
+    given = options(defaults=defaults, **fields)
+    made = SourceEntries("feed", given, definition_of, nodes=[node], is_built_in=HOOKED.__contains__)
     made.add({"id": "r", **entry})
     return made
 
@@ -149,11 +150,10 @@ def test_an_entry_that_sends_no_credentials_of_a_hook_elsewhere_is_accepted(kind
     assert (list(made.definitions), made.warning) == (["r"], "")
 
 
-@pytest.mark.parametrize("kind", ["http_poll", "http_stream"])
-def test_an_older_app_may_use_the_field_of_a_hook_for_its_own_data(kind: str) -> None:
-    older = Traits("a", 1, ("http_poll", "http_stream"), hooks=("admin",))
+def test_an_older_app_may_use_the_field_of_a_hook_for_its_own_data() -> None:
+    older = Traits("a", 1, ("http_poll",), hooks=("admin",))
 
-    assert list(hooked(kind, {HOOKED[kind]: "admin"}, older).definitions) == ["r"]
+    assert list(hooked("http_poll", {"on_request": "admin"}, older).definitions) == ["r"]
 
 
 def test_a_running_source_skips_an_entry_that_names_a_registered_hook(tmp_path: Path) -> None:
@@ -169,7 +169,7 @@ def test_a_running_source_skips_an_entry_that_names_a_registered_hook(tmp_path: 
     async def run() -> None:
         async with drm:
             await drm.add(Resource("feed", kind="source.file", path=str(listed)))
-            await until(lambda: "names a hook, which requires allow_secrets" in detail(drm, "feed"))
+            await until(lambda: "requires allow_secrets on the source, or that hook in" in detail(drm, "feed"))
             assert {row["id"] for row in drm.resources()} == {"feed", "other"}
 
     asyncio.run(run())

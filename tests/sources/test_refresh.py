@@ -12,7 +12,17 @@ from typing import Any
 
 import pytest
 
-from pydrm import Client, ClusterRefused, Hold, Permanent, Refreshed, Resource, ResourceManager, Unavailable
+from pydrm import (
+    Client,
+    ClusterRefused,
+    Hold,
+    InvalidResource,
+    Permanent,
+    Refreshed,
+    Resource,
+    ResourceManager,
+    Unavailable,
+)
 from pydrm.admin import AdminServer
 from pydrm.admin.local_server import LocalServer
 from pydrm.cli.main import main
@@ -86,6 +96,51 @@ async def test_calls_during_a_fetch_share_the_next_one() -> None:
         assert ids(drm) == [*"ab"]
         await asyncio.gather(first, *later)
         assert table.fetches == 3
+
+
+@scene
+async def test_a_call_does_not_wait_for_the_response_to_an_earlier_one() -> None:
+    async with synced("a") as (drm, table):
+        table.gate.clear()
+        calls = [refresh(drm, force=True)]
+        await until(lambda: table.fetches == 2)
+        for number in range(100):
+            if number in (0, 10):
+                calls.append(refresh(drm))
+            await asyncio.sleep(0.01)
+        table.gate.set()
+
+        await asyncio.gather(*calls)
+        assert table.fetches == 3
+
+
+@scene
+async def test_only_new_changed_and_invalid_entries_are_validated_again() -> None:
+    validated: list[str] = []
+
+    class Checked:
+        @staticmethod
+        def validate(resource: Resource) -> None:
+            validated.append(resource.id)
+            if resource.get("color") == "none":
+                raise InvalidResource("is unknown", resource=resource.id, field="color")
+
+        def open(self, hold: Hold) -> None: ...
+
+        def close(self, hold: Hold) -> None: ...
+
+    def rows(**colors: str) -> list[dict[str, Any]]:
+        return [entry(id, kind="checked", color=color) for id, color in colors.items()]
+
+    async with synced("") as (drm, table):
+        drm.handler("checked")(Checked)
+        table.rows = rows(same="red", changed="red", invalid="none")
+        await refresh(drm)
+        validated.clear()
+        table.rows = rows(same="red", changed="blue", invalid="none", new="red")
+
+        assert "1 entry was skipped" in (await refresh(drm)).detail
+        assert validated == ["changed", "invalid", "new"]
 
 
 @scene

@@ -30,8 +30,9 @@ _FETCH_DELAYS_S = (0.1, 0.5)
 # How often the caller checks for a new holder.
 _POLL_S = 0.05
 
-# How long a request waits for the response to the previous one, which may have been lost.
-_QUEUE_S = 5.0
+# How long a request waits for the response to the previous one. This only limits the number of requests in flight:
+# after a longer wait, the request would miss the holder's next fetch.
+_QUEUE_S = 0.5
 
 
 @attrs.define(eq=False)

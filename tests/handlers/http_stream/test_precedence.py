@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 from pathlib import Path
 
 import pytest
 
-from pydrm import Hold, HttpStream, InvalidResource, Message, Resource, ResourceManager
+from pydrm import Client, Hold, HttpStream, InvalidResource, Message, Refreshed, Resource, ResourceManager
+from pydrm.admin import AdminServer
 from pydrm.core.commands.settings import RaiseProtocol
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.state.records.requirements import BUILT_IN_MARKERS, Requirements
@@ -17,7 +19,7 @@ from pydrm.testing.ports import Ports
 from tests.core.build import numbered, through_bytes
 from tests.core.decide.test_traits import add, describe, upgraded
 from tests.core.house import house
-from tests.waiting import until
+from tests.waiting import PATIENCE_S, until
 
 OWN = ("http_stream",)
 BUILT_IN = ("http_stream", BUILT_IN_MARKERS["http_stream"])
@@ -41,6 +43,33 @@ def test_a_handler_replaces_the_built_in_kind_even_after_that_was_used() -> None
             await until(lambda: held == [resource])
 
     asyncio.run(scenario())
+
+
+def test_the_fields_of_an_own_kind_mean_nothing_to_add_or_to_a_source(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    fields = {"url": "https://127.0.0.1:1/{q}", "q": "R&D", "format": 7, "idle_timeout": "10s", "on_connect": "hello"}
+    entry = {"kind": "http_stream", "on_message": "absent", "tls_cert": "/c.pem", "tls_key": "/k.pem", **fields}
+    (listing := tmp_path / "list.json").write_text(json.dumps([{"id": "listed", **entry}]))
+    drm = ResourceManager(cluster="orders", node="a", sources=[Resource("feed", kind="source.file", path=str(listing))])
+
+    @drm.handler("http_stream")
+    async def own(hold: Hold) -> None:
+        hold.ready()
+        await asyncio.Event().wait()
+
+    async def scenario() -> None:
+        async with drm, AdminServer(drm, "127.0.0.1:0") as admin:
+            assert await drm.refresh("feed", timeout=PATIENCE_S) == Refreshed()
+            client = Client(admin.url, timeout=PATIENCE_S)
+            await asyncio.to_thread(client.add, Resource.from_dict({"id": "added", **entry}))
+            await until(lambda: [row["state"] for row in drm.resources()] == ["open"] * 3)
+            for id in ("added", "listed"):
+                assert drm.get(id) == Resource.from_dict({"id": id, **entry})
+
+    asyncio.run(scenario())
+
+    assert "resource.remark" not in [getattr(record, "event_name", "") for record in caplog.records]
 
 
 def test_nodes_without_the_handler_neither_hold_nor_accept_its_resources(tmp_path: Path) -> None:
