@@ -36,9 +36,10 @@ class Links:
         for account, url in await sql("select account, webhook_url from links"):
             name, values = f"link-{account}", {"account": account}
             resources += [
+                # Entries are added in order, and only a webhook that exists gets an event.
+                Webhook(f"hook-{account}", url=url, topics=name, on_request="sign", allow=ALLOW, values=values),
                 # With a budget group of its own, a rate-limited account delays no other.
                 Websocket(name, url=STREAM, on_connect="login", on_message="store", budget=name, values=values, **SEQ),
-                Webhook(f"hook-{account}", url=url, topics=name, on_request="sign", allow=ALLOW, values=values),
             ]
         return resources
 
@@ -97,7 +98,7 @@ async def link(account: int, link: Link):
                on conflict (account) do update set refresh_token = excluded.refresh_token,
                webhook_url = excluded.webhook_url, webhook_secret = excluded.webhook_secret"""
     await sql(query, id=account, **link.model_dump(mode="json"))
-    await drm.refresh("links")
+    await drm.refresh("links", timeout=30)  # the query may wait for the pool while many links connect
     await drm.resume(f"link-{account}")  # in case its previous grant was revoked
 
 
@@ -105,4 +106,4 @@ async def link(account: int, link: Link):
 async def unlink(account: int):
     await sql("delete from links where account = %(id)s", id=account)
     await drm.remove(f"link-{account}", f"hook-{account}")
-    await drm.refresh("links")
+    await drm.refresh("links", timeout=30)

@@ -66,11 +66,17 @@ class Fork:
 
 
 class Forks:
-    """A context manager. The templates are started when they are needed first, and end with this process."""
+    """
+    A context manager. The templates are started when they are needed first, and end with this process.
 
-    def __init__(self) -> None:
+    Args:
+        modules: What the templates import in addition to a node's modules.
+    """
+
+    def __init__(self, *modules: str, templates: int = TEMPLATES) -> None:
+        self._modules = modules
         self._closing = contextlib.ExitStack()
-        self._turns = itertools.cycle(range(TEMPLATES))
+        self._turns = itertools.cycle(range(templates))
         self._templates: dict[int, socket.socket] = {}
 
     def start(self, command: Sequence[str], *, env: Mapping[str, str], stdout: IO[bytes], **options: Any) -> Any:
@@ -100,7 +106,7 @@ class Forks:
             ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
             with theirs:
                 process = subprocess.Popen(
-                    [sys.executable, str(TEMPLATE), str(theirs.fileno())],
+                    [sys.executable, str(TEMPLATE), str(theirs.fileno()), *self._modules],
                     stdin=subprocess.DEVNULL,
                     pass_fds=[theirs.fileno()],
                     start_new_session=True,  # Ctrl-C must reach only this process

@@ -4,7 +4,7 @@ A process that has imported what a node needs, and forks one for each message on
 Half a second of processor time goes into those imports, which is most of what a node costs here. What follows them is
 the same as after `python -m pydrm`: the process ends by itself, and a signal reaches nobody else.
 
-    python template.py DESCRIPTOR
+    python template.py DESCRIPTOR [MODULE...]
 
 `forks.py` is the other side.
 """
@@ -82,7 +82,7 @@ def serve(control: socket.socket) -> list[str]:
 
 if __name__ == "__main__":
     sys.path[0] = os.getcwd()
-    for name in MODULES:
+    for name in (*MODULES, *sys.argv[2:]):
         import_module(name)
     code, *sys.argv[1:] = serve(socket.socket(fileno=int(sys.argv[1])))
     exec(code or "import pydrm.__main__", {"__name__": "__main__"})

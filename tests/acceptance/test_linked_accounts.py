@@ -14,7 +14,6 @@ import signal
 import subprocess
 import sys
 import time
-import warnings
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from pathlib import Path
@@ -27,6 +26,7 @@ from standardwebhooks import Webhook
 from examples.linked_accounts.provider import Provider
 from pydrm import Client
 from pydrm.testing.ports import Ports
+from tests.acceptance.forks import CODE_AFTER_IMPORTS, Forks
 from tests.counterparts import Server, postgres
 from tests.waiting import PATIENCE_S
 
@@ -39,6 +39,9 @@ SHORT_LIVED = range(50, 201, 50)  # their access tokens expire every few seconds
 NAMES = "abc"
 # On a busy machine, a lost lease would look like an interruption. So leases are short only while one has to expire.
 LONG_LEASE_S, SHORT_LEASE_S = 60, 5
+
+# Imported once for all starts of a replica, each of which would otherwise take seconds of processor time.
+MODULES = ("fastapi", "psycopg_pool", "pydrm.handlers.webhook.http_poster", "pydrm.handlers.webhook.kind", "uvicorn")
 
 
 @pytest.fixture
@@ -66,7 +69,8 @@ async def until(missing: Callable[[], object], what: str) -> None:
 class Replica:
     """One uvicorn process. It keeps its ports and its data directory across restarts."""
 
-    def __init__(self, name: str, directory: Path, ports: Ports, settings: dict[str, str]) -> None:
+    def __init__(self, name: str, directory: Path, ports: Ports, forks: Forks, settings: dict[str, str]) -> None:
+        self._forks = forks
         self._port, admin = ports.reserve(), f"127.0.0.1:{ports.reserve()}"
         own = {"PYDRM_NODE": name, "PYDRM_DATA_DIR": str(directory / name), "PYDRM_ADMIN": admin}
         self._environment = os.environ | settings | own
@@ -75,12 +79,13 @@ class Replica:
         self.log = directory / f"{name}.log"
 
     def start(self) -> None:
-        command = [sys.executable, "-m", "uvicorn", "app:app", "--port", str(self._port), "--no-access-log"]
+        arguments = ["app:app", "--app-dir", str(EXAMPLE), "--port", str(self._port), "--no-access-log"]
+        command = [*CODE_AFTER_IMPORTS, "import uvicorn; uvicorn.main()", *arguments]
         with self.log.open("ab") as log:
-            self.process = subprocess.Popen(command, cwd=EXAMPLE, env=self._environment, stdout=log, stderr=log)
+            self.process = self._forks.start(command, env=self._environment, stdout=log)
 
     def kill(self) -> None:
-        self.process.kill()
+        self.process.send_signal(signal.SIGKILL)
         self.process.wait()
 
 
@@ -130,14 +135,8 @@ class Service:
         await until(lambda: self.provider.sockets[account], "the deleted link is still connected")
 
     async def _request(self, method: str, replica: Replica, account: int, body: object = None) -> None:
-        """Retry after a 503, which a call that times out on a busy machine gets."""
-        for _ in range(5):
-            async with self._http.request(method, f"{replica.url}/links/{account}", json=body) as response:
-                text = await response.text()
-            if response.status != 503:
-                break
-            warnings.warn(f"{method} {account} is retried: {text}", stacklevel=1)
-        assert response.status == 204, text
+        async with self._http.request(method, f"{replica.url}/links/{account}", json=body) as response:
+            assert response.status == 204, await response.text()
 
     async def set_lease_ttl(self, seconds: int) -> None:
         running = next(replica for replica in self.replicas if replica.process.poll() is None)
@@ -217,10 +216,9 @@ async def running(directory: Path, database: Server) -> AsyncIterator[Service]:
     # uvicorn closes idle connections, which a client that reuses them may notice too late.
     connector = aiohttp.TCPConnector(force_close=True)
     async with Provider().serve() as provider, aiohttp.ClientSession(connector=connector) as http:
-        with Ports() as ports, contextlib.ExitStack() as stack:
+        with Ports() as ports, Forks(*MODULES, templates=1) as forks, contextlib.ExitStack() as stack:
             peers = {name: f"127.0.0.1:{ports.reserve()}" for name in NAMES}
             settings = {
-                "PYTHONPATH": str(ROOT),
                 "DATABASE_URL": url_of(database),
                 "PROVIDER_URL": provider.url,
                 "WEBHOOK_NETWORKS": "127.0.0.0/8",
@@ -229,7 +227,9 @@ async def running(directory: Path, database: Server) -> AsyncIterator[Service]:
                 "PYDRM_LEASE_TTL": str(LONG_LEASE_S),
                 "PYDRM_STALL_TIMEOUT": "30",
             }
-            replicas = [Replica(name, directory, ports, settings | {"PYDRM_BIND": peers[name]}) for name in NAMES]
+            replicas = [
+                Replica(name, directory, ports, forks, settings | {"PYDRM_BIND": peers[name]}) for name in NAMES
+            ]
             for replica in replicas:
                 replica.start()
                 stack.callback(replica.kill)
@@ -313,7 +313,7 @@ async def a_deploy_rolls(service: Service) -> None:
     async with service.traffic():
         for replica in service.replicas:
             assert replica.process.poll() is None, replica.log.read_text()
-            replica.process.terminate()
+            replica.process.send_signal(signal.SIGTERM)
             assert await asyncio.to_thread(replica.process.wait, PATIENCE_S) in (0, -signal.SIGTERM)
             # The rate-limited account has no connection that could keep it, and the deploy, waiting.
             assert not re.search(rf"not handed over.*: link-{RATE_LIMITED} node", replica.log.read_text())
