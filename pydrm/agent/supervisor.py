@@ -248,8 +248,8 @@ class Supervisor:
         self._changed.update(dict.fromkeys(sorted(self._mine | mine)))
         self._mine = mine
 
-    def exited(self, node: str, process: str) -> None:
-        self._leader_duties.exits.note(node, process)
+    def exited(self, node: str, process: str, state: State) -> None:
+        self._leader_duties.exits.note(node, process, self._clock.now(), state)
         self._app.post(self._listener.peer_exited)
 
     def tick(self, now: float, status: RaftStatus) -> None:

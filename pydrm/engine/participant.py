@@ -80,7 +80,7 @@ class Participant(Protocol):
     def restored(self, now: float) -> None:
         """Called after the state was restored from a snapshot. `applied` is not called for the entries it covers."""
 
-    def exited(self, node: str, process: str) -> None:
+    def exited(self, node: str, process: str, state: State) -> None:
         """Called, maybe repeatedly and late, when the process of *node* with that nonce has certainly exited."""
 
     def tick(self, now: float, status: RaftStatus) -> None:

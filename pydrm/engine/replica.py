@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from pydrm.core.commands.nodes import Join, Renew
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.settings import AddVoter, Form, RemoveVoter
-from pydrm.core.state.records.nodes import Incarnation
+from pydrm.core.state.records.nodes import Incarnation, Role
 from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.state import State
 from pydrm.engine.applier import Applier
@@ -259,6 +259,7 @@ class Replica:
         except Exception as error:  # noqa: BLE001 (the state is unknown now)
             self._fail(error)
             return
+        self._members.role = "voter"
         self._members.forget_hint()
         self._member.start_raft(index)
         self._participant.restored(self._clock.now())
@@ -279,6 +280,8 @@ class Replica:
     # --- the Port ----------------------------------------------------------------------------------------------------
 
     def submit(self, command: Command) -> None:
+        if isinstance(command, Join) and self.discovery is not None:
+            command = replace(command, role=Role(self._members.role))
         if isinstance(command, Form):
             self._form = replace(command, identical=self.discovery is not None)  # `_submit_form` decides when
         else:
@@ -341,7 +344,7 @@ class Replica:
         return node is not None and node.lives and is_of_process(node, process)
 
     def _exited(self, name: str, process: str, is_current: bool) -> None:
-        self._participant.exited(name, process)
+        self._participant.exited(name, process, self.state)
         if self._vote_keeper is not None:
             self._vote_keeper.exited(name)
         if is_current and self._member.raft is not None:

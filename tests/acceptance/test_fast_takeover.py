@@ -10,6 +10,7 @@ import contextlib
 import os
 import signal
 import socket
+import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -107,6 +108,7 @@ def test_the_resources_of_a_killed_worker_follower_or_leader_do_not_wait_for_its
         assert "FAST" in listing[0]
         assert all("active" in line for line in listing[1:])
         kill_and_check(scene, "w", "abcw")
+        time.sleep(1.0)  # a second exit right after a takeover waits for the lease
 
         for number in rounds:
             name = cluster.leader() if number % 2 else scene.others(cluster.leader())[0]

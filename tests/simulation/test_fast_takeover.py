@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 from itertools import permutations
 
 import pytest
@@ -212,3 +213,53 @@ def test_a_voter_does_not_keep_yielding_to_one_that_cannot_win():
     cluster.run(3.0)
 
     assert cluster.nodes[hub].manager.status()["leader"] == hub
+
+
+def kill_holder(cluster: SimulatedCluster, resource: str) -> str:
+    """Crash the node that holds *resource*, and return its name; "" if there is none."""
+    name = next((connection.host.name for connection in cluster.third_party.held().get(resource, ())), "")
+    if name:
+        cluster.kill(name)
+    return name
+
+
+def test_a_resource_that_crashes_its_holders_does_not_race_through_the_cluster():
+    cluster = holding(nodes=5)
+    cluster.add(Resource("deadly", kind="held"), via="a")
+    killed = set()
+
+    for _ in range(10):
+        cluster.run(0.1)
+        killed.add(kill_holder(cluster, "deadly"))
+
+    assert len(killed - {""}) == 2
+    cluster.run(TTL_S + 1.0)
+    assert (held(cluster), cluster.verify()) == (RESOURCES + 1, [])
+
+
+def test_a_resource_that_crashes_its_holders_is_isolated():
+    cluster = SimulatedCluster(1, nodes=3, workers=2, lease_ttl=TTL_S, fast_takeover=True)
+    for node in cluster.nodes.values():
+        node.host.wall_jump_s = cluster.scheduler.now - node.host.clock.now()  # isolation compares wall clocks
+    filled(cluster).run(8.0)  # the others are no longer new, and so not suspected
+    cluster.add(Resource("deadly", kind="held"), via="a")
+    interrupted = []
+
+    while len(interrupted) < 9:
+        cluster.run(0.2)
+        if name := kill_holder(cluster, "deadly"):
+            interrupted.append(held(cluster) < RESOURCES)
+            cluster.scheduler.call_later(1.2, partial(cluster.start, name))
+
+    assert interrupted[-4:] == [False] * 4
+    assert cluster.verify() == []
+
+
+def test_processes_that_exit_together_are_both_replaced_at_once():
+    cluster = holding(workers=2)
+
+    cluster.kill("w1")
+    cluster.kill("w2")
+    cluster.run(SOON_S)
+
+    assert held(cluster) == RESOURCES

@@ -26,11 +26,13 @@ class Members:
     """
     Attributes:
         address: Where peers reach this node.
+        role: As configured, except that a worker becomes a voter when a recovery continues with its log.
         stopping: Whether this identical replica has been asked to stop.
     """
 
     def __init__(self, config: EngineConfig, directory: DataDirectory, state: State) -> None:
         self.address = config.advertise
+        self.role = config.role
         self.stopping = False
         self._host = machine_id() if config.discover else ""
         self._hinted: tuple[int, tuple[Voter, ...]] = (0, ())
@@ -88,12 +90,12 @@ class Members:
     def hello(self) -> Hello:
         """Return this node's current Hello."""
         config, identity = self._config, self._directory.identity
-        me = {config.node} if config.role == "voter" else set()
+        me = {config.node} if self.role == "voter" else set()
         return Hello(
             version=WIRE_FORMAT,
             cluster=config.cluster,
             node=config.node,
-            role=config.role,
+            role=self.role,
             replica_id=identity.replica_id,
             cluster_id=identity.cluster_id,
             boot=identity.boot,
