@@ -52,7 +52,13 @@ def on_node_loop(
         with contextlib.suppress(Unavailable):
             # A web server doesn't wait for its node to start, so requests may arrive before the node is ready.
             await self._running().until_begun(seconds_of(cast(Timeout, kwargs.get("timeout", 10))))
-        return await method(self, *args, **kwargs)
+        try:
+            return await method(self, *args, **kwargs)
+        except Unavailable as error:
+            # Before an identical replica has joined, every request times out for that one reason.
+            if self._part != "replicas" and not error.stopped and (reason := _why_not_joined(self)):
+                error.args = (reason,)
+            raise
 
     @wraps(method)
     async def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -93,6 +99,14 @@ def forward_to_node(method: Callable[Concatenate[S, P], T]) -> Callable[Concaten
         return method(self, *args, **kwargs)
 
     return read
+
+
+def _why_not_joined(owner: HasNode) -> str:
+    with contextlib.suppress(Unavailable):
+        node = owner._running()
+        if node.is_identical and not node.engine.status().formed:
+            return str(node.waits_for)
+    return ""
 
 
 def _loop_of(owner: HasNode) -> asyncio.AbstractEventLoop | None:

@@ -124,3 +124,12 @@ def test_an_empty_data_directory_is_watched_until_it_has_something(
 
 def test_a_change_is_not_repeated() -> None:
     assert main(["nodes", "--watch", "remove", "b"]) == Exit.USAGE
+
+
+def test_a_listing_says_why_a_node_has_not_joined(capsys: pytest.CaptureFixture[str]) -> None:
+    manager = FakeManager(has_majority=False)
+    manager.protocol["in_force"], manager.problem = 0, "the cluster is not formed yet"
+    with served(manager) as url:
+        assert main(["resources", "--admin", url]) == Exit.OK
+
+    assert capsys.readouterr().err == "node a has no state yet: the cluster is not formed yet\n"

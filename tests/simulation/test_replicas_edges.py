@@ -5,11 +5,24 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from pydrm import ClusterRefused, Resource
-from pydrm.engine.discovery import discovery
+from pydrm import ClusterRefused, Founded, Resource, Unavailable
+from pydrm.core.state.records.settings import Voter
+from pydrm.engine.discovery import discovery, founding
+from pydrm.engine.discovery.survey import Survey
+from pydrm.engine.links.frames import Standing
 from pydrm.testing.simulation.replicas import SimulatedReplicas
 from tests.simulation.test_fast_takeover import RESOURCES, filled, held
-from tests.simulation.test_replicas import followers, formed, outcome, spares, status, stop_all, unformed, until
+from tests.simulation.test_replicas import (
+    followers,
+    formed,
+    outcome,
+    spares,
+    start_ready,
+    status,
+    stop_all,
+    unformed,
+    until,
+)
 
 
 def test_an_event_that_is_published_before_init_does_not_keep_the_tokens_low():
@@ -80,3 +93,84 @@ def test_the_plan_knows_that_a_stopping_voter_gives_up_its_vote():
         stop_all(cluster, [pod])
 
     assert "state would be lost" in manager.plan(without=status(cluster, "p1")["node"])["problems"][0]
+
+
+def test_a_recovery_continues_with_the_log_of_a_worker(monkeypatch: pytest.MonkeyPatch):
+    cluster = formed(3)
+    addressing = cluster._addressing
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster, "_addressing", lambda name: addressing(name) | {"role": "worker"})
+        (worker,) = start_ready(cluster, 1)
+    behind = followers(cluster)[0]
+    cluster.partition([behind], [name for name in cluster.nodes if name != behind])
+    cluster.add(Resource("late", kind="held"), via=worker)
+    cluster.run(0.5)
+    for name in {*cluster.voting()} - {behind}:
+        cluster.power_cut(name)
+    cluster.run(4.0)
+    cluster.heal()
+
+    outcome(cluster, lambda: cluster.recover(via=behind))
+    until(cluster, lambda: "late" in cluster.third_party.held())
+
+    new = start_ready(cluster, 2)
+    assert sorted(cluster.voting()) == [worker, *new]
+    stop_all(cluster, [worker])
+    assert (sorted(cluster.voting()), cluster.verify()) == (new, [])
+
+
+def test_a_survivor_that_has_begun_to_stop_does_not_take_over(monkeypatch: pytest.MonkeyPatch):
+    """It would exit with the state, and the other survivors because they are replaced."""
+    cluster = formed(5)
+    for name in cluster.voting():
+        cluster.kill(name)
+    cluster.run(2.0)
+    request, survivors = discovery.Discovery.request, list(cluster.nodes)
+
+    async def stops_first(self, address, charter, *, commit):
+        cluster.nodes[charter.voters[0].name.partition("-")[0]]._replica.give_up_vote()
+        return await request(self, address, charter, commit=commit)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(discovery.Discovery, "request", stops_first)
+        assert "it is stopping" in str(outcome(cluster, lambda: cluster.recover(via=survivors[0])))
+    cluster.run(founding.PROMISE_S)
+
+    assert (list(cluster.nodes), len(cluster.cluster_ids)) == (survivors, 1)
+    assert isinstance(outcome(cluster, lambda: cluster.recover(via=survivors[0])), Founded)
+
+
+def survey_of(**replicas: dict) -> Survey:
+    found = {name: Standing("orders", name, name, "voter", name, **fields) for name, fields in replicas.items()}
+    return Survey(tuple(found), found, {})
+
+
+def test_recover_is_not_blocked_by_a_voter_change_that_only_a_spare_has_applied():
+    """The leader died while it committed the removal of d. So b and c still need three votes out of four."""
+    voters = tuple(Voter(name, name, name) for name in "abcd")
+    before = {"cluster_id": "x", "voters": voters, "revision": 2}
+    after = {"cluster_id": "x", "voters": voters[:3], "revision": 3}
+
+    assert founding.plan_recovery(survey_of(b=before, c=before, spare=after))[0].replaces == ("x",)
+    with pytest.raises(ClusterRefused, match="a quorum of the voters"):
+        founding.plan_recovery(survey_of(b=before, c=after, spare=after))
+
+
+def test_init_also_replaces_the_predecessors_of_the_cluster_that_it_discards():
+    """A replica of the first one that returns from a partition would otherwise keep new replicas from joining."""
+    survey = survey_of(survivor={"cluster_id": "second", "replaces": ("first",)}, new={})
+
+    charter, _ = founding.plan_init(survey, replicas=1, voters=3, replaces="second")
+
+    assert charter.replaces == ("second", "first")
+
+
+@pytest.mark.parametrize("call", ["refresh", "pause"])
+def test_a_request_before_init_says_how_to_form_the_cluster(call: str):
+    cluster = unformed(1)
+
+    error = outcome(cluster, lambda: cluster._command("p1", call, lambda drm: getattr(drm, call)("r", timeout=1)))
+
+    assert isinstance(error, Unavailable)
+    assert str(error).startswith("the cluster is not formed yet")
+    assert "pydrm init" in str(error)

@@ -267,6 +267,8 @@ class Discovery:
         elif self._promise() != charter or self._clock.now() - self._promised_at > founding.COMMIT_S:
             return "its promise has expired"
         elif charter.recovers and me is not None:
+            if self._members.stopping:
+                return "it is stopping"
             _log.warning(
                 "recovering cluster %s as %s",
                 self._cluster_id,

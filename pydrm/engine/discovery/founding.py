@@ -98,7 +98,8 @@ def plan_init(survey: Survey, *, replicas: int, voters: int, replaces: str) -> t
     if not chosen:
         raise _refused('all replicas have role = "worker", so none can vote')
     lease_ms = max((one.lease_ttl_ms for one in former.values()), default=0)
-    return Charter(cluster_id, chosen, (replaces,) if replaces else (), replaced_lease_ms=lease_ms), sorted(founders)
+    replaced = _replaced(replaces, former.values()) if replaces else ()
+    return Charter(cluster_id, chosen, replaced, replaced_lease_ms=lease_ms), sorted(founders)
 
 
 def plan_recovery(survey: Survey) -> tuple[Charter, str, list[str]]:
@@ -117,17 +118,23 @@ def plan_recovery(survey: Survey) -> tuple[Charter, str, list[str]]:
     if any(one.has_quorum for one in survivors.values()):
         raise _refused(f"cluster {former} has quorum and needs no recovery")
     _refuse_if_it_can_elect(former, survivors.values())
-    able = {at: one for at, one in survivors.items() if one.revision and one.role == "voter" and not one.stopping}
+    # A stopping survivor would exit with the only copy of the new cluster's state.
+    able = {at: one for at, one in survivors.items() if one.revision and not one.stopping}
     if not able:
         raise _refused(f"no survivor of {former} can take over. Restart them, then: pydrm init --replicas N")
-    address, chosen = max(able.items(), key=lambda item: (item[1].log_end, item[1].node))
+    address, chosen = max(able.items(), key=lambda item: (item[1].log_end, item[1].role == "voter", item[1].node))
     known = {voter.name: voter.address for voter in _newest_voters(survivors.values())}
     known |= {name: at for one in survivors.values() for name, at in one.nodes}
     unreachable = [f"{name} ({at})" for name, at in sorted(known.items()) if name not in names]
     unreachable += sorted({*survey.listed} & survey.failed.keys() - {*known.values()})
-    replaces = (former, *chosen.replaces)[:_REPLACED_KEPT]
+    replaces = _replaced(former, survivors.values())
     voters = (_voter(chosen),)
     return Charter(_cluster_id([chosen], voters, former), voters, replaces, recovers=True), address, unreachable
+
+
+def _replaced(cluster_id: str, members: Collection[Standing]) -> tuple[str, ...]:
+    """Return the id of a cluster and those of its predecessors, whose replicas may still turn up."""
+    return (cluster_id, *max((one.replaces for one in members), key=len, default=()))[:_REPLACED_KEPT]
 
 
 def _newest_voters(members: Collection[Standing]) -> Sequence[Voter]:
@@ -136,8 +143,14 @@ def _newest_voters(members: Collection[Standing]) -> Sequence[Voter]:
 
 def _refuse_if_it_can_elect(cluster_id: str, members: Collection[Standing]) -> None:
     """Raise ClusterRefused if *members* include a quorum. During an election, none of them reports one."""
-    names, voters = {one.node for one in members}, _newest_voters(members)
-    if 2 * sum(voter.name in names for voter in voters) > len(voters):
+    names = {one.node for one in members}
+
+    def has_quorum(voters: Sequence[Voter]) -> bool:
+        return 2 * sum(voter.name in names for voter in voters) > len(voters)
+
+    # A candidate counts by its own list, and never learns of a change that only a spare has applied.
+    may_win = any(has_quorum(one.voters) for one in members if one.node in {voter.name for voter in one.voters})
+    if may_win and has_quorum(_newest_voters(members)):
         raise _refused(
             f"a quorum of the voters of {cluster_id} is reachable. If they elect no leader, check the network between "
             "them"
