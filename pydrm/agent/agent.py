@@ -270,6 +270,14 @@ class Agent:
         handle = self._handles.get((resource, 0), {}).get(token)
         return handle if handle is not None and handle.valid else None
 
+    def kind_replaced(self, kind: str) -> None:
+        """Force-close the handles of *kind*, so that they are reopened with its new handler."""
+        for (resource, _), handles in self._handles.items():
+            record = self._cluster.state.records.get(resource)
+            if record is not None and record.definition.kind == kind:
+                for handle in handles.values():
+                    handle.cut()
+
     def spawn(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T] | None:
         """
         Run *work* in a task that is tied to `run`. If the agent isn't running or is closing, skip it and return None.

@@ -426,7 +426,10 @@ class ResourceManager:
         made = kind_of(
             kind, handler, clock=self._clock, random=self._host.random, guarded=guarded, guard_ports=guard_ports
         )
+        replaces = isinstance(kind, str) and self._kinds.is_replaceable(kind)
         self._kinds.register(kind, made)
+        if replaces and self._node is not None and self._node.is_running:
+            self._node.loop.call_soon_threadsafe(self._node.agent.kind_replaced, kind)
         return handler
 
     @overload

@@ -45,6 +45,25 @@ def test_a_handler_replaces_the_built_in_kind_even_after_that_was_used() -> None
     asyncio.run(scenario())
 
 
+def test_a_handler_that_is_registered_after_the_start_takes_over_from_the_built_in_kind() -> None:
+    """After a restart, the stored resources of such an application reach the built-in kind first."""
+    drm = ResourceManager(cluster="orders", node="a", give_up_after=0)
+    held: list[str] = []
+
+    async def own(hold: Hold) -> None:
+        held.append(hold.resource.id)
+        await asyncio.Event().wait()
+
+    async def scenario() -> None:
+        async with drm:
+            await drm.add(Resource("r", kind="http_stream", url="http://127.0.0.1:1/"))
+            await until(lambda: drm.holds("r"))
+            drm.handler("http_stream")(own)
+            await until(lambda: held == ["r"])
+
+    asyncio.run(scenario())
+
+
 def test_the_fields_of_an_own_kind_mean_nothing_to_add_or_to_a_source(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
