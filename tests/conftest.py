@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import logging
 import os
 import signal
 import sys
@@ -10,6 +11,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from hypothesis import HealthCheck, settings
+
+from tests.waiting import PATIENCE_S, collect_garbage
 
 # A shell starts what runs in its background with SIGINT ignored, and `nohup` does the same with SIGHUP. The nodes that
 # tests start would inherit that, and the tests that interrupt a node would wait for ever.
@@ -27,17 +31,25 @@ sys.dont_write_bytecode = False
 ENVIRONMENT = dict(os.environ)
 os.environ["SSL_CERT_FILE"] = os.devnull
 
+# The same examples on every run, however slow the machine is. tests/core/conftest.py raises their number.
+settings.register_profile("repeatable", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("repeatable")
+
 # Those with nodes in the process of the tests that are about something else than the end of a lease.
-LONG_LEASES = ("handlers", "manager", "sources", "test_secret_policy.py", "test_probes.py")
+LONG_LEASES = (
+    *("admin", "cli", "client", "handlers", "manager", "sources", "text"),
+    *("test_fixtures.py", "test_interpreter.py", "test_probes.py", "test_secret_policy.py", "test_widening.py"),
+)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[None]:
-    """Collect tests without the collector of garbage: each worker makes a million objects, and all of them stay."""
+    """Collecting the tests makes a million objects that all stay. Scanning them would pause nodes for seconds."""
     gc.disable()
     try:
         return (yield)
     finally:
+        gc.freeze()
         gc.enable()
 
 
@@ -57,3 +69,20 @@ def _long_leases(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
         defaults = ResourceManager.__init__.__kwdefaults__
         monkeypatch.setitem(defaults, "lease_ttl", 60.0)
         monkeypatch.setitem(defaults, "stall_timeout", 60.0)
+
+
+@pytest.fixture(autouse=True)
+def _own_log(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Give a test all of its own log records and no others, and undo what the command line does to `logging`."""
+    if "caplog" in request.fixturenames:
+        # asyncio logs abandoned tasks when they are collected, which may be many tests later.
+        collect_garbage()
+        # A node hands its records to a thread, and normally waits only briefly for it.
+        monkeypatch.setattr("pydrm.system.log._HANDLER_WAIT_S", PATIENCE_S)
+        monkeypatch.setattr("pydrm.system.log._DRAIN_S", PATIENCE_S)
+    loggers = [logging.getLogger(name) for name in ("", "pydrm", "websockets")]
+    before = [(logger, logger.level, list(logger.handlers)) for logger in loggers]
+    yield
+    for logger, level, handlers in before:
+        logger.setLevel(level)
+        logger.handlers = handlers

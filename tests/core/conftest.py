@@ -9,15 +9,13 @@ from __future__ import annotations
 
 import os
 
-from hypothesis import HealthCheck, settings
+from hypothesis import settings
 
 settings.register_profile(
     "usual",
-    derandomize=True,
-    deadline=None,
+    settings.get_profile("repeatable"),
     max_examples=300,
     stateful_step_count=60,
-    suppress_health_check=[HealthCheck.too_slow],
 )
 settings.register_profile(
     "long",

@@ -49,7 +49,7 @@ class Feed:
 
 @contextlib.asynccontextmanager
 async def feed() -> AsyncIterator[Feed]:
-    drm = ResourceManager(cluster="orders", node="a", lease_ttl=30, checkpoint_interval=0)
+    drm = ResourceManager(cluster="orders", node="a", checkpoint_interval=0)
     served = Feed(drm, range(10**9))
     async with site() as at, drm, AdminServer(drm, "127.0.0.1:0") as server:
         at.answer, served.admin = served.answer, server.url

@@ -70,8 +70,8 @@ def test_an_interval_that_the_app_sets_while_a_node_runs_stays():
 @on_a_loop
 async def test_a_node_leaves_the_garbage_collector_alone():
     """An object that survives one full collection, like that of a request in progress, is freed by the next."""
-    before = (gc.get_threshold(), gc.get_freeze_count(), list(gc.callbacks))
-    async with ResourceManager(cluster="c", node="a", lease_ttl=60):
+    before, frozen = (gc.get_threshold(), list(gc.callbacks)), gc.get_freeze_count()
+    async with ResourceManager(cluster="c", node="a"):
         ring = Ring()
         seen = weakref.ref(ring)
         collect_garbage()
@@ -79,7 +79,9 @@ async def test_a_node_leaves_the_garbage_collector_alone():
         collect_garbage()
 
         assert seen() is None
-        assert (gc.get_threshold(), gc.get_freeze_count(), gc.callbacks) == before
+        assert (gc.get_threshold(), gc.callbacks) == before
+        # conftest.py has frozen objects, and reference counting may have freed some of them.
+        assert 0 < gc.get_freeze_count() <= frozen
 
 
 @pytest.mark.parametrize("tunes", [True, False])
@@ -89,7 +91,7 @@ def test_one_setting_turns_off_the_short_interval_and_the_yielding(tunes: bool, 
     monkeypatch.setattr(GilYield, "_yield_gil", lambda self: yields.append(self))
 
     async def interval_s() -> float:
-        async with ResourceManager(cluster="c", node="a", lease_ttl=60, tune_interpreter=tunes):
+        async with ResourceManager(cluster="c", node="a", tune_interpreter=tunes):
             return sys.getswitchinterval()
 
     assert asyncio.run(interval_s()) == pytest.approx(SWITCH_INTERVAL_S if tunes else 0.005)

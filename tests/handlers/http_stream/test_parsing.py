@@ -54,7 +54,7 @@ def parsed(parser: Parser, stream: bytes, cuts: Iterable[int] = ()) -> list[tupl
     return events + parser.end()
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=400)
 @given(STREAMS, CUTS)
 def test_events_are_parsed_as_the_standard_says_at_any_chunk_boundary(stream: bytes, cuts: set[int]) -> None:
     parser = SseParser(1000)
@@ -65,7 +65,7 @@ def test_events_are_parsed_as_the_standard_says_at_any_chunk_boundary(stream: by
     assert (events, found[-1][2] if found else "", parser.retry_ms) == by_the_standard(stream)
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=200)
 @given(st.sampled_from([SseParser, NdjsonParser]), STREAMS, CUTS, st.integers(1, 30))
 def test_the_size_limit_does_not_depend_on_the_chunks(
     kind: type[Parser], stream: bytes, cuts: set[int], size_max: int
