@@ -4,14 +4,46 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import threading
 import time
 from collections.abc import Callable
 
-__all__ = ["PATIENCE_S", "collect_garbage", "until", "wait_until"]
+__all__ = ["PATIENCE_S", "SteadyClock", "SteadyLoop", "collect_garbage", "until", "wait_until"]
 
 # A busy machine may be twenty times slower than a quiet one. A little later pytest prints where each thread stands: see
 # `faulthandler_timeout` in setup.cfg.
 PATIENCE_S = 100.0
+
+
+class SteadyClock:
+    """A `Clock` that skips pauses of the process. It must be read at least ten times a second to keep up."""
+
+    def __init__(self) -> None:
+        self._lock = threading.RLock()
+        self._now_s = self._read_at = time.monotonic()
+
+    def now(self) -> float:
+        with self._lock:
+            before, self._read_at = self._read_at, time.monotonic()
+            self._now_s += min(self._read_at - before, 0.1)
+            return self._now_s
+
+    def wall(self) -> float:
+        return time.time()
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+
+class SteadyLoop(asyncio.SelectorEventLoop):
+    """An event loop on which a pause of the process makes no timeout expire."""
+
+    def __init__(self) -> None:
+        self.clock = SteadyClock()
+        super().__init__()
+
+    def time(self) -> float:
+        return self.clock.now()
 
 
 async def until(condition: Callable[[], object]) -> None:

@@ -53,5 +53,5 @@ def set_up(drm: ResourceManager) -> None:
         try:
             await prices(hold)
         finally:
-            # As ccxt does. It is longer than a handler has once the lease has expired.
-            await asyncio.sleep(0.3)
+            # As ccxt does. It is longer than a handler has once the lease has expired, which is 0.7 s of 9 s.
+            await asyncio.sleep(1.0)

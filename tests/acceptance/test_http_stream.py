@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
-from pydrm import HttpStream, ResourceManager, StreamEvent
+from pydrm import Client, HttpStream, ResourceManager, StreamEvent
 from pydrm.testing.ports import Ports
 from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.json_lines import JsonLines
-from tests.acceptance.scene import LEASE_TTL_S, with_app
+from tests.acceptance.scene import LEASE_TTL_S, LONG_TTL_S, with_app
 from tests.counterparts import nginx, program, running
 from tests.waiting import PATIENCE_S, wait_until
 
@@ -61,11 +61,13 @@ def test_a_planned_move_repeats_nothing_and_kill_9_loses_nothing(
         url = f"http://127.0.0.1:{stack.enter_context(nginx(tmp_path, locations)).port}/{{id}}"
         resources = [HttpStream(name, url=url, decode="json", on_message="store").to_dict() for name in commands]
         app = with_app("tests.acceptance.test_http_stream:set_up")
+        # A lost lease repeats events, so the lease is long until the planned moves are over.
+        options = {"lease_ttl_s": LONG_TTL_S, "settings": {"stall_timeout": PATIENCE_S}}
         cluster = stack.enter_context(
-            ProcessCluster("abc", resources=resources, lease_ttl_s=LEASE_TTL_S, directory=tmp_path, program=app)
+            ProcessCluster("abc", resources=resources, directory=tmp_path, program=app, **options)
         )
         cluster.start()
-        cluster.wait_ready()
+        cluster.wait_ready(timeout_s=PATIENCE_S)
         wait_for_progress()
 
         for is_planned in (True, *(False for _ in rounds)):
@@ -79,10 +81,12 @@ def test_a_planned_move_repeats_nothing_and_kill_9_loses_nothing(
                 wait_for_progress()
                 assert stored(name, "token")[-1] > token
                 cluster.start(victim)
-                cluster.wait_ready()
+                cluster.wait_ready(timeout_s=PATIENCE_S)
                 wait_for_progress()
             for name in commands:
                 numbers, tokens = stored(name, "n"), stored(name, "token")
                 assert (numbers if is_planned else sorted({*numbers})) == [*range(1, max(numbers) + 1)]
                 assert numbers.count(1) == 1, "it started over instead of resuming"
                 assert tokens == sorted(tokens)
+            if is_planned:
+                Client(cluster["a"].admin, timeout=PATIENCE_S).settings.set(lease_ttl=LEASE_TTL_S)

@@ -18,12 +18,13 @@ from pathlib import Path
 
 import pytest
 
+from pydrm import Client
 from pydrm.testing.node_process import NodeProcess, run_cli
 from pydrm.testing.ports import Ports
 from pydrm.testing.witness import Witness
 from tests.acceptance import name_server
 from tests.acceptance.forks import CODE_AFTER_IMPORTS
-from tests.acceptance.scene import ROOT
+from tests.acceptance.scene import LONG_TTL_S, ROOT
 from tests.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs more loopback addresses than 127.0.0.1")
@@ -40,6 +41,7 @@ class Deployment:
         self.running: list[NodeProcess] = []
         self.witness = witness
         self._directory = directory
+        self._lease_ttl_s = LEASE_TTL_S
         self._pods: dict[NodeProcess, str] = {}
         self._ports = stack.enter_context(Ports())
         self._port = self._ports.reserve()
@@ -63,6 +65,11 @@ class Deployment:
         # On a busy machine, a replica may respond too late.
         self.until(lambda: pods[0].cli("init", "--replicas", str(count)).exit_code == 0)
         self.settle()
+
+    def lengthen_lease(self) -> None:
+        """A busy machine must not cost a lease. This comes after `form`, because `init` waits for one lease."""
+        self._lease_ttl_s = LONG_TTL_S
+        Client(self.running[0].admin, timeout=PATIENCE_S).settings.set(lease_ttl=LONG_TTL_S)
 
     def start_ready(self, count: int) -> list[NodeProcess]:
         if not IS_LONG and {*self.dns.cached()}.isdisjoint(self._pods[pod] for pod in self.running):
@@ -124,7 +131,8 @@ class Deployment:
             "tls_cert": str(self._directory / "replicas.pem"),
             "tls_key": str(self._directory / "replicas.key"),
             "tls_ca": str(self._directory / "ca.pem"),
-            "lease_ttl": LEASE_TTL_S,
+            "lease_ttl": self._lease_ttl_s,
+            "stall_timeout": PATIENCE_S,
             "even_after": 0.0,
             "resources": self._definitions,
             # A container would have its own host name, address and ports.
@@ -168,6 +176,7 @@ def deployment(tmp_path: Path) -> Iterator[Deployment]:
 
 def test_rolling_updates_cost_no_lease(deployment: Deployment) -> None:
     """First with surge 1, then with surge 100 %."""
+    deployment.lengthen_lease()
     since_s = time.monotonic()
     for old in list(deployment.running):
         deployment.start_ready(1)
@@ -181,6 +190,7 @@ def test_rolling_updates_cost_no_lease(deployment: Deployment) -> None:
 
 
 def test_scaling_from_3_to_10_to_3_costs_no_lease(deployment: Deployment) -> None:
+    deployment.lengthen_lease()
     since_s = time.monotonic()
 
     deployment.start_ready(7)
@@ -190,6 +200,7 @@ def test_scaling_from_3_to_10_to_3_costs_no_lease(deployment: Deployment) -> Non
 
 
 def test_green_replicas_wait_until_they_find_the_blue_ones(deployment: Deployment) -> None:
+    deployment.lengthen_lease()
     since_s, blue = time.monotonic(), list(deployment.running)
     green = deployment.start(3)
     # The name is switched: from now on, it lists only the green replicas.

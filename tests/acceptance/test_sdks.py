@@ -32,7 +32,7 @@ GUARDED = ("prices", "lines", "sensors", "orders")
 
 class Cluster(ProcessCluster):
     def settings(self, name: str) -> dict[str, Any]:
-        return super().settings(name) | {"stall_timeout": 2.0}
+        return super().settings(name) | {"stall_timeout": 6.0}
 
 
 class ThirdParties:
@@ -152,7 +152,7 @@ class Scenario:
             await self.until(lambda: {self.holders("b").get(resource) for resource in GUARDED} <= {"b", "c"})
             await self.verify()
             (self.directory / "unblock").touch()
-            await asyncio.to_thread(cluster.wait_ready)
+            await asyncio.to_thread(cluster.wait_ready, timeout_s=PATIENCE_S)
             await self.verify()
         finally:
             publishing.cancel()
@@ -179,10 +179,10 @@ def test_sdks_keep_one_connection_and_their_process_through_moves_lost_quorum_an
             ]
             program = with_app("tests.acceptance.sdk_app:set_up")
             with Cluster(
-                "abc", resources=resources, lease_ttl_s=3.0, directory=tmp_path, program=program, even_after_s=3600
+                "abc", resources=resources, lease_ttl_s=9.0, directory=tmp_path, program=program, even_after_s=3600
             ) as cluster:
                 cluster.start()
-                await asyncio.to_thread(cluster.wait_ready)
+                await asyncio.to_thread(cluster.wait_ready, timeout_s=PATIENCE_S)
                 await Scenario(cluster, parties, tmp_path).run(broker_port)
 
     with mosquitto(tmp_path) as broker, postgres(tmp_path) as server:

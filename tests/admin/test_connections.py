@@ -15,7 +15,7 @@ import aiohttp
 import pytest
 
 from pydrm import ResourceManager
-from pydrm.admin import AdminServer, bodies, connections
+from pydrm.admin import AdminServer, bodies, connections, watch
 from tests.certificates import Certificates
 from tests.waiting import PATIENCE_S, until
 
@@ -25,9 +25,11 @@ POST = b"POST /v1/resources HTTP/1.1\r\nHost: localhost\r\nContent-Type: applica
 
 
 @pytest.fixture(params=["asyncio", "uvloop"])
-def run(request: pytest.FixtureRequest, caplog: pytest.LogCaptureFixture) -> Run:
+def run(request: pytest.FixtureRequest, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> Run:
     """Runs a test on each kind of event loop, and fails it if an error is logged."""
     new_loop = pytest.importorskip(request.param).new_event_loop
+    # Otherwise each pause of the process delays the next line of a stream twenty times as long.
+    monkeypatch.setattr(watch, "EVERY_MAX_S", watch.EVERY_S)
 
     def run(main: Callable[[], Awaitable[None]]) -> None:
         with asyncio.Runner(loop_factory=new_loop) as runner:

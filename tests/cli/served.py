@@ -11,6 +11,7 @@ from pathlib import Path
 
 from pydrm.admin import AdminServer
 from tests.admin.fake_manager import FakeManager
+from tests.waiting import PATIENCE_S
 
 
 @contextlib.contextmanager
@@ -28,7 +29,7 @@ def served(manager: FakeManager, **access: Path) -> Iterator[str]:
     thread = threading.Thread(target=loop.run_until_complete, args=(main(),))
     thread.start()
     try:
-        yield url.result(timeout=10)
+        yield url.result(timeout=PATIENCE_S)
     finally:
         loop.call_soon_threadsafe(over.set)
         thread.join()

@@ -93,7 +93,7 @@ def iterate(entries: AsyncIterator[object]) -> Iterator[object]:
 @pytest.fixture(scope="module")
 def node() -> Iterator[tuple[ResourceManager, str]]:
     """A cluster of one, and the URL of its admin API."""
-    drm = ResourceManager(cluster="parity", node="a")
+    drm = ResourceManager(cluster="parity", node="a", lease_ttl=60, stall_timeout=60)
 
     @drm.handler
     async def feed(hold: Hold) -> None:

@@ -6,8 +6,7 @@ import asyncio
 import contextlib
 import sqlite3
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +18,7 @@ from pydrm.testing.background import NodeFactory
 from pydrm.testing.ports import Ports
 from tests.docs.pages import blocks
 from tests.docs.terminal import Terminal
-from tests.waiting import PATIENCE_S
+from tests.waiting import wait_until
 
 TESTING = "docs/testing-your-handlers.md"
 
@@ -32,13 +31,6 @@ def defined_by(code: str, **names: Any) -> dict[str, Any]:
     names |= {"asyncio": asyncio, "Resource": Resource}
     exec(code, names)
     return names
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline_s = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.05)
 
 
 # --- Django and Flask ------------------------------------------------------------------------------------------------
@@ -119,7 +111,7 @@ def test_a_resource_is_closed_in_one_cluster_before_it_opens_in_another(pydrm_no
     with Ports() as ports:
         for name in ("orders-0", "orders-1"):
             admin = f"127.0.0.1:{ports.reserve()}"
-            drm = ResourceManager.load(cluster=name, node=name, admin=admin, on_unfenced="token")
+            drm = ResourceManager.load(cluster=name, node=name, admin=admin, lease_ttl=60, stall_timeout=60)
             drm.handler("slow", slow_to_close)
             pydrm_node(drm)
             code = code.replace(f"{name}:8001", admin)

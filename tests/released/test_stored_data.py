@@ -10,7 +10,7 @@ import asyncio
 import json
 import sys
 import tarfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
@@ -20,6 +20,7 @@ import pytest
 
 from pydrm import Hold, Resource, ResourceManager
 from pydrm.cli.main import main
+from pydrm.engine.runtime.host import SystemHost
 from tests.archives import unpack
 from tests.released.receiver import Receiver
 from tests.released.stored_cluster import (
@@ -35,9 +36,9 @@ from tests.released.stored_cluster import (
     resources,
     shown,
     stage,
-    until,
 )
 from tests.released.whereabouts import definition_of, stored_definitions
+from tests.waiting import SteadyLoop, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="elsewhere loopback has one address")
 
@@ -55,8 +56,10 @@ def all_feeds(release: str) -> set[str]:
 
 
 @pytest.fixture
-def stored(release: str, tmp_path: Path) -> Path:
-    """The directories, restored: elsewhere, and on another boot of another host."""
+def stored(release: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The directories, restored: elsewhere, and on another boot of another host. A busy disk does not delay them."""
+    for name in ("fsync", "fdatasync"):
+        monkeypatch.setattr(f"os.{name}", lambda descriptor: None)
     with tarfile.open(STORED / f"{release}.tar.xz") as archive:
         unpack(archive, tmp_path)
     return tmp_path
@@ -80,7 +83,7 @@ def test_everything_that_was_stored_is_there_again(stored, release, all_feeds):
                 assert drm.status()["protocol"]["in_force"] == RELEASES[release]
             assert min(feed.token for feed in opened) > highest_token
 
-    asyncio.run(scene())
+    play(scene)
 
 
 def test_each_handler_is_given_the_checkpoint_and_the_watermark_that_were_saved(stored, all_feeds):
@@ -94,7 +97,7 @@ def test_each_handler_is_given_the_checkpoint_and_the_watermark_that_were_saved(
             assert feeds.pop("feed in bytes").checkpoint == BYTES
             assert {id: feed.checkpoint for id, feed in feeds.items()} == {id: {"of": id, "ratio": 1.0} for id in feeds}
 
-    asyncio.run(scene())
+    play(scene)
 
 
 def test_events_that_waited_are_delivered_and_what_had_failed_can_be_replayed(stored):
@@ -109,13 +112,23 @@ def test_events_that_waited_are_delivered_and_what_had_failed_can_be_replayed(st
 
             await until(lambda: ("/once", "evt_1") in receiver.events)
 
-    asyncio.run(scene())
+    play(scene)
 
 
 @pytest.mark.parametrize("name", NODES)
 def test_the_journal_and_the_snapshots_pass_the_checks_of_the_command_line(stored, name, capsys):
     assert main(["wal", "verify", str(stored / name)]) == 0
     assert main(["snapshot", str(stored / name), "--json"]) == 0
+
+
+def play(scene: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    """
+    Run *scene* on a clock that skips pauses of the process.
+
+    The stored lease is short, and protocol 1 cannot change it. "hook once" loses a delivery that its end interrupts.
+    """
+    with asyncio.Runner(loop_factory=SteadyLoop) as runner:
+        runner.run(scene())
 
 
 @asynccontextmanager
@@ -126,9 +139,16 @@ async def running(directory: Path) -> AsyncIterator[tuple[list[ResourceManager],
     async def begin(hold: Hold) -> None:
         opened.append(Opened(hold.resource.id, hold.token, hold.last_checkpoint, hold.last_watermark))
 
+    def host() -> SystemHost:
+        made = SystemHost()
+        made.clock = asyncio.get_running_loop().clock
+        return made
+
     async with stage():
         # On a machine with far too much to do a lease may end. That must not end the process of all tests.
-        nodes = [node(name, directory, begin=begin, on_unfenced="token") for name in NODES]
+        nodes = [
+            node(name, directory, begin=begin, host=host(), on_unfenced="token", stall_timeout=60) for name in NODES
+        ]
         try:
             await asyncio.gather(*(drm.start() for drm in nodes))
             yield nodes, opened

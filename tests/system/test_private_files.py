@@ -36,6 +36,8 @@ def test_a_node_sends_none_of_its_own_files(tmp_path: Path, is_limited: bool) ->
         cluster="orders",
         node="a",
         data_dir=data,
+        lease_ttl=60,
+        stall_timeout=60,
         tls_cert=files.cert,
         tls_key=files.key,
         tls_ca=files.ca,

@@ -231,7 +231,8 @@ WITHOUT_THE_OPTION = """
 import asyncio, socket, pydrm, uvloop
 
 async def main():
-    drm, opened = pydrm.ResourceManager(cluster="orders", node="a", bind="127.0.0.1:0"), asyncio.Event()
+    drm = pydrm.ResourceManager(cluster="orders", node="a", bind="127.0.0.1:0", lease_ttl=60, stall_timeout=60)
+    opened = asyncio.Event()
 
     @drm.handler("sdk")
     async def sdk(hold):

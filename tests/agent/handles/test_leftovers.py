@@ -61,6 +61,8 @@ def test_only_tasks_and_threads_that_outlive_their_handler_are_reported(stops: b
         finally:
             finish.set()
         assert not tasks[0].done()
+        # Otherwise the runner does this with a timeout, which expires at once in virtual time.
+        await asyncio.get_running_loop().shutdown_default_executor()
 
     play(scene)
 

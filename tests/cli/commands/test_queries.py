@@ -15,6 +15,7 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.errors import ClusterRefused, DiskFailed, Unavailable
 from tests.admin.fake_manager import FakeManager, failing, minority
 from tests.cli.served import served
+from tests.waiting import PATIENCE_S
 
 R1 = {"id": "r1", "kind": "websocket", "url": "ws://127.0.0.1:9000/"}
 R2 = {"id": "r2", "kind": "websocket", "url": "ws://127.0.0.1:9000/"}
@@ -246,10 +247,11 @@ def test_a_big_file_is_checked_as_a_whole_and_added_in_parts(
     file.write_text("\n".join([*lines, json.dumps({"id": "last", "kind": "unknown"})]))
 
     with served(manager) as url:
-        assert main(["add", str(file), "--admin", url]) == Exit.INVALID
+        add = ["add", str(file), "--admin", url, "--timeout", str(PATIENCE_S)]
+        assert main(add) == Exit.INVALID
         assert manager.kept == {}
         file.write_text("\n".join(lines))
-        assert main(["add", str(file), "--admin", url]) == Exit.OK
+        assert main(add) == Exit.OK
 
     output = capsys.readouterr()
     assert output.out == "added 5000 resources\n"

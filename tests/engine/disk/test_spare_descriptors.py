@@ -26,14 +26,14 @@ def free():
 
 async def main():
     before = free()
-    drm = ResourceManager(cluster="orders", node="a", data_dir="data")
+    drm = ResourceManager(cluster="orders", node="a", data_dir="data", lease_ttl=60, stall_timeout=60)
 
     @drm.handler("idle", guarded=True)
     async def idle(hold):
         await asyncio.Event().wait()
 
     async with drm:
-        await drm.add(Resource("r", kind="idle"))
+        await drm.add(Resource("r", kind="idle"), timeout=60)
         files = set(os.listdir("data"))
         taken = take_all()
         for number in range(40):

@@ -28,7 +28,7 @@ from pydrm.testing.ports import Ports
 from tests.engine.loops import on_a_loop
 from tests.engine.peers import Peer, running, warnings
 from tests.engine.strangers import Addresses, Stranger, hello
-from tests.waiting import until
+from tests.waiting import PATIENCE_S, until
 
 
 @pytest.fixture
@@ -347,9 +347,9 @@ async def test_a_replica_that_restarts_at_the_same_address_keeps_its_links(
         a.transport.expect({"b": addresses["b"]})
         await until(lambda: len(warnings(caplog)) >= 2)
         # A connection that was meant for b may replace the link, but that must not go on.
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(PATIENCE_S):
             before = None
-            while c.events != before or not c.links:
+            while c.events != before or not (a.links and c.links):
                 before = list(c.events)
                 await asyncio.sleep(0.5)
 

@@ -99,11 +99,12 @@ async def refuse(exchange: Exchange, told: str, transport: Any, least_s: float) 
     async with served(exchange), served(Exchange()) as other, drm:
         # The cooldown of a webhook widens to its host only if several are rate limited.
         first = ["1st", "2nd", "3rd"] if told == "webhook" else ["1st"]
+        began = time.monotonic()
         await drm.add(resource(told, exchange.url, name) for name in first)
         await drm.publish("x", b"")
         await until(lambda: any(row["group"] == exchange.url and row["held_back"] for row in drm.budgets.list()))
         row = max(drm.budgets.list(), key=lambda row: row["held_back"]["seconds"])
-        assert least_s - 5 < row["held_back"]["seconds"] < 1.3 * least_s
+        assert least_s - 2 - (time.monotonic() - began) < row["held_back"]["seconds"] < 1.3 * least_s
 
         await drm.add(
             *(resource(kind, at.url, name) for kind in KINDS for name, at in (("no", exchange), ("yes", other)))

@@ -22,7 +22,7 @@ from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
 from tests.handlers.http_server import Answer, Site, says, site
 from tests.handlers.proxy_server import Proxy
-from tests.waiting import until
+from tests.waiting import SteadyLoop, until
 
 SSE = "text/event-stream"
 
@@ -30,7 +30,8 @@ SSE = "text/event-stream"
 def in_loop(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
     @functools.wraps(test)
     def run(**arguments: Any) -> None:
-        asyncio.run(test(**arguments))
+        with asyncio.Runner(loop_factory=SteadyLoop) as runner:
+            runner.run(test(**arguments))
 
     return run
 
