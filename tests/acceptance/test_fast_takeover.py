@@ -58,7 +58,7 @@ def running(
     make = SecuredCluster if "certificates" in options else ProcessCluster
     with Witness(directory) as witness:
         listed = witness.resources(resources)
-        settings = {"fast_takeover": setting}
+        settings = {"fast_takeover": setting, "stall_timeout": PATIENCE_S}
         with make(
             "abc", resources=listed, lease_ttl_s=ttl_s, directory=directory, settings=settings, **options
         ) as cluster:
@@ -197,7 +197,10 @@ def test_a_crash_resets_a_third_partys_connection_and_a_normal_close_does_not(tm
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(PATIENCE_S)
         resources = [{"id": "r", "kind": "websocket", "url": f"ws://127.0.0.1:{server.getsockname()[1]}"}]
-        with ProcessCluster("a", resources=resources, settings={"fast_takeover": True}, program=program) as cluster:
+        settings = {"fast_takeover": True, "stall_timeout": PATIENCE_S}
+        with ProcessCluster(
+            "a", resources=resources, lease_ttl_s=LONG_TTL_S, settings=settings, program=program
+        ) as cluster:
             assert end_of_connection(cluster["a"], signal.SIGTERM) == b""
             with pytest.raises(ConnectionResetError):
                 end_of_connection(cluster["a"], signal.SIGKILL)
