@@ -14,6 +14,7 @@ The first update contains the full state. For a read-only token, the line with `
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
@@ -33,6 +34,8 @@ EVERY_S = 1.0
 CPU_SHARE_MAX = 0.05
 # A snapshot is also slow if the process stalls meanwhile, which must not silence the stream for minutes.
 EVERY_MAX_S = 30.0
+# Between snapshots that are further apart, a line without rows shows that the node is still responsive.
+KEEPALIVE_S = 5.0
 
 ROUTES = web.RouteTableDef()
 
@@ -56,15 +59,20 @@ class Watch:
     def __init__(self, manager: Manager) -> None:
         self._manager = manager
         self._newest = NOTHING
-        self._next_snapshot_at = 0.0
+        self._next_snapshot_at = -math.inf
         self._lock = asyncio.Lock()
         self._streams: set[asyncio.Task[Any]] = set()
 
     async def lines(self) -> AsyncIterator[dict[str, Any]]:
         """Yield the lines of one response, indefinitely."""
+        clock = asyncio.get_running_loop().time
         seen = NOTHING
         while True:
-            snapshot = await self._after(seen)
+            while self._newest is seen and (wait_s := self._next_snapshot_at - clock()) > 0:
+                await asyncio.sleep(min(wait_s, KEEPALIVE_S))
+                if wait_s > KEEPALIVE_S:
+                    yield {"resources": []}
+            snapshot = await self._current()
             for line in await asyncio.to_thread(_changes, seen, snapshot):
                 yield line
             seen = snapshot
@@ -87,12 +95,11 @@ class Watch:
         for task in self._streams:
             task.cancel()
 
-    async def _after(self, seen: Snapshot) -> Snapshot:
-        """Return a snapshot newer than *seen*. At most one is taken per second, and all clients share it."""
+    async def _current(self) -> Snapshot:
+        """Return the snapshot that all clients share, after replacing it if the next one is due."""
         clock = asyncio.get_running_loop().time
         async with self._lock:
-            if self._newest is seen:
-                await asyncio.sleep(self._next_snapshot_at - clock())
+            if clock() >= self._next_snapshot_at:
                 began_at = clock()
                 self._newest = await self._take_snapshot()
                 took_s = clock() - began_at
@@ -105,11 +112,11 @@ class Watch:
         budgets: Sequence[Any] = ()
         failed: Sequence[Any] = ()
         try:
-            budgets = manager.budgets.list()
+            budgets = await asyncio.to_thread(manager.budgets.list)
             failed = [attrs.asdict(row) for row in await manager.webhooks.failed()]
         except DrmError:
             pass  # the node has not started yet, or has stopped
-        return Snapshot(dict(manager.status()), budgets, failed, resources)
+        return Snapshot(dict(await asyncio.to_thread(manager.status)), budgets, failed, resources)
 
 
 def _encoded(line: dict[str, Any]) -> bytes:

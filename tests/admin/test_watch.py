@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import threading
 from typing import Any
 
 import aiohttp
@@ -88,3 +89,42 @@ def test_a_slow_snapshot_does_not_silence_the_stream(monkeypatch: pytest.MonkeyP
             return [await anext(lines) for _ in range(3)]
 
     assert ["status" in line for line in asyncio.run(main())] == [True] * 3
+
+
+def test_a_new_client_does_not_get_the_snapshot_of_one_that_left_long_ago() -> None:
+    manager = FakeManager()
+
+    async def main() -> dict[str, Any]:
+        shared = watch.Watch(manager)
+        async with contextlib.aclosing(shared.lines()) as lines:
+            await anext(lines)
+        manager.has_majority = False
+        await asyncio.sleep(shared._next_snapshot_at - asyncio.get_running_loop().time() + 0.01)
+        async with contextlib.aclosing(shared.lines()) as lines:
+            return await anext(lines)
+
+    assert asyncio.run(main())["status"]["health"] == "no quorum"
+
+
+def test_empty_lines_are_sent_while_the_next_snapshot_is_far_off(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The page takes a silent node for hung, and would load all resources again."""
+    monkeypatch.setattr(watch, "EVERY_S", 3600)
+    monkeypatch.setattr(watch, "EVERY_MAX_S", 3600)
+    monkeypatch.setattr(watch, "KEEPALIVE_S", 0.01)
+
+    async def main() -> list[dict[str, Any]]:
+        async with asyncio.timeout(PATIENCE_S), contextlib.aclosing(watch.Watch(FakeManager()).lines()) as lines:
+            return [await anext(lines) for _ in range(3)]
+
+    assert asyncio.run(main())[1:] == [{"resources": []}] * 2
+
+
+def test_resources_are_not_counted_on_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    manager = FakeManager()
+    monkeypatch.setattr(manager, "status", lambda: {"thread": threading.get_ident()})
+
+    async def main() -> dict[str, Any]:
+        async with contextlib.aclosing(watch.Watch(manager).lines()) as lines:
+            return await anext(lines)
+
+    assert asyncio.run(main())["status"]["thread"] != threading.get_ident()

@@ -1,6 +1,6 @@
 import { ask } from "./ask.js";
 
-// The node sends its status every second, or less often if it has very many resources.
+// The node sends a line at least every 5 seconds.
 const SILENT_MS = 15_000;
 const RETRY_MS = 1_000;
 
