@@ -168,6 +168,17 @@ def test_a_uuid_is_not_cut_off_at_1280_pixels(node: tuple[FakeManager, str], pag
         assert part.evaluate("(part) => part.scrollWidth <= part.clientWidth")
 
 
+def test_a_checkpoint_is_shown_as_it_is_stored(node: tuple[FakeManager, str], page: Any) -> None:
+    manager, url = node
+    manager.kept = {"btc": Resource("btc", kind="websocket")}
+    body = '{"id":"btc","value":"<b>a  b\N{RIGHT-TO-LEFT OVERRIDE}12"}'
+    page.route(f"{url}/v1/resources/checkpoint?*", lambda route: route.fulfill(body=body))
+    page.goto(f"{url}/#resource=btc")
+    page.get_by_text("<b>").wait_for()
+    assert page.locator("#checkpoint").inner_text() == '"<b>a  b\\u202e12"'
+    page.unroute_all(behavior="ignoreErrors")
+
+
 def test_a_failed_resource_is_resumed(node: tuple[FakeManager, str], page: Any) -> None:
     manager, url = node
     manager.kept = {"btc": Resource("btc", kind="websocket")}
@@ -337,7 +348,7 @@ def test_messages_that_callbacks_did_not_get_are_counted(node: tuple[FakeManager
     """A resource is open although its callback fails."""
     page.goto(node[1])
     page.get_by_text(
-        "Messages since the nodes started: 27 failed in a callback, 1 arrived after a lease expired"
+        "Messages since the nodes started: 27 failed in a callback, 1 dropped because the lease had expired"
     ).wait_for()
 
 
@@ -416,6 +427,10 @@ def test_a_token_is_asked_for_once(tmp_path: Path, page: Any) -> None:
     manager.kept = {"btc": Resource("btc", kind="websocket")}
     with served(manager, token_file=tmp_path / "token") as url:
         page.goto(url)
+        # A browser can't send this in a header.
+        page.get_by_role("textbox", name="Token").fill("right\N{HORIZONTAL ELLIPSIS}")
+        for key in ("Enter", "Escape", "Escape", "Escape"):
+            page.keyboard.press(key)
         page.get_by_role("textbox", name="Token").fill("wrong")
         page.keyboard.press("Enter")
         page.get_by_text("rejected that token").wait_for()

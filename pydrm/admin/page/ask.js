@@ -42,7 +42,9 @@ export function changeToken() {
 function askForToken(wasRejected) {
   return new Promise((resolve) => {
     const dialog = part("login");
-    const input = element("input", { type: "password", id: "token", autocomplete: "off", required: true });
+    // With other characters, every request would fail before the node could reject the token.
+    const format = { pattern: "\\s*[!-~]+\\s*", title: "Printable ASCII without spaces" };
+    const input = element("input", { type: "password", id: "token", autocomplete: "off", required: true, ...format });
     const form = element(
       "form",
       { method: "dialog" },
@@ -59,8 +61,8 @@ function askForToken(wasRejected) {
       login = null;
       resolve();
     });
-    // Nothing works without the token.
-    dialog.oncancel = (event) => event.preventDefault();
+    // Nothing works without the token, and browsers don't let a page ignore Escape twice.
+    dialog.onclose = () => login && dialog.showModal();
     dialog.replaceChildren(form);
     dialog.showModal();
   });

@@ -1,5 +1,5 @@
 import { part, setText } from "./elements.js";
-import { rate } from "./format.js";
+import { count, rate } from "./format.js";
 
 // The chart's viewBox has one unit per second.
 const SPAN_S = 300;
@@ -36,7 +36,7 @@ function draw(now) {
     if (!index || at - samples[index - 1][0] > GAP_S) runs.push([]);
     runs.at(-1).push([(at - now + SPAN_S).toFixed(1), (100 - (100 * value) / top).toFixed(1)]);
   });
-  setText(part("chart-top"), `${top.toLocaleString("en")}/s`);
+  setText(part("chart-top"), `${count(top)}/s`);
   part("chart-line").setAttribute("d", runs.map((run) => `M${run.join("L")}`).join(""));
   part("chart-area").setAttribute("d", runs.map((run) => `M${run[0][0]},100L${run.join("L")}V100Z`).join(""));
 }

@@ -1,7 +1,7 @@
 import { pause, reconnect, release, resume } from "./actions.js";
 import { ask } from "./ask.js";
 import { chip, element, part, setText } from "./elements.js";
-import { count, duration, lastMessage, NONE, rate, timeOf } from "./format.js";
+import { count, duration, escapeInvisible, lastMessage, NONE, rate, timeOf } from "./format.js";
 import { toUrl } from "./url.js";
 
 const HISTORY_MAX = 30;
@@ -77,7 +77,7 @@ async function loadCheckpoint() {
       const body = await (await ask(`v1/resources/checkpoint?id=${encodeURIComponent(id)}`)).text();
       // Not parsed, because JavaScript would round a 64-bit position.
       const [, field, json] = body.match(/,"(value|base64)":(.*)\}$/s);
-      text = json === "null" ? "none" : field === "base64" ? `${json} (base64)` : json;
+      text = json === "null" ? "none" : field === "base64" ? `${json} (base64)` : escapeInvisible(json);
     } catch {
       text = "unknown";
     }

@@ -2,9 +2,8 @@
 
 export const NONE = "–";
 
-const INTEGER = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
-
-export const count = (number) => (number == null ? NONE : INTEGER.format(number));
+// Not Intl.NumberFormat, whose first use blocks the page while it loads the locale data.
+export const count = (number) => (number == null ? NONE : number.toFixed(0).replace(/\B(?=(\d{3})+$)/g, ","));
 
 /** Format messages per second, with a decimal only where it matters. */
 export const rate = (number) => (number > 0 && number < 9.95 ? Math.max(number, 0.1).toFixed(1) : count(number));
@@ -32,3 +31,7 @@ export function timeOf(seconds) {
   return date.toDateString() === new Date().toDateString()
     ? timeOfDay(date) : `${date.toLocaleDateString("sv")} ${timeOfDay(date)}`;
 }
+
+/** Escape the characters of a JSON text that are invisible, or that reverse the text after them. */
+export const escapeInvisible = (json) => json.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, (found) =>
+  found.split("").map((unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`).join(""));

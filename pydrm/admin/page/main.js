@@ -90,10 +90,10 @@ function showProblem() {
 
 const LOST = {
   callback_failures: "failed in a callback",
-  dropped_messages: "arrived after a lease expired",
+  dropped_messages: "dropped because the lease had expired",
   overflowed_messages: "dropped from a full queue",
   undecodable_messages: "not valid JSON",
-  cut_off_entries: "trimmed by Redis before delivery",
+  cut_off_entries: "trimmed by Redis before they were read",
 };
 
 /** Show how many messages did not reach the app. */

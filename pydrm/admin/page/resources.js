@@ -7,6 +7,8 @@ import { fromUrl, toUrl } from "./url.js";
 const ROW_PX = 42;
 // Rows above and below those in view, so that quick scrolling shows no gap.
 const SPARE = 8;
+// The first layout of a whole screen of rows would make one long frame.
+const NEW_ROWS_PER_FRAME = 10;
 
 const ANY = "any";
 const NO_NODE = "no node";
@@ -216,7 +218,9 @@ export class Resources {
   #draw() {
     const first = Math.max(0, Math.floor(this.grid.scrollTop / ROW_PX) - SPARE);
     const inView = Math.ceil(this.grid.clientHeight / ROW_PX) + 2 * SPARE;
-    const ids = this.#found.slice(first, first + inView);
+    const room = Math.min(inView, this.#drawn.length + NEW_ROWS_PER_FRAME);
+    const ids = this.#found.slice(first, first + room);
+    if (ids.length === room && room < inView) this.#drawSoon();
     while (this.#drawn.length > ids.length) this.#drawn.pop().remove();
     ids.forEach((id, number) => {
       if (!this.#drawn[number]) {
