@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import contextlib
 import json
+import math
 import signal
 import statistics
 import sys
@@ -210,7 +211,9 @@ def _figures(diary: Diary, step: _Step, resources: Sequence[str]) -> dict[str, o
 
 
 def _row(diary: Diary, step: _Step, resources: Sequence[str]) -> tuple[str, ...]:
-    gaps = [gap.seconds for gap in diary.gaps(resources, step.from_s, step.until_s)]
+    # A resource that has never been connected is not down.
+    connected = {stay.resource for stay in diary.opened(-math.inf, step.from_s)}.intersection(resources)
+    gaps = [gap.seconds for gap in diary.gaps(connected, step.from_s, step.until_s)]
     overlaps = diary.overlaps(step.from_s, step.until_s)
     return (
         step.title,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -38,6 +39,7 @@ def test_it_shows_that_nothing_is_held_twice_and_leaves_nothing_behind(tmp_path:
     assert (demo.returncode, stderr) == (0, "")
     assert [line.split()[-1] for line in stdout.splitlines() if line.endswith("never")] == ["never"] * 4, stdout
     assert "fast_takeover is " in stdout
+    assert re.search(r"^start a, b and c +\d+ +- +- +never$", stdout, re.MULTILINE), "starting up is not downtime"
     assert "\x1b" not in stdout
     assert left_behind(tmp_path) == []
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
+from functools import cache, partial
+from itertools import pairwise
 
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.history import Happened, HistoryRow
@@ -26,13 +28,14 @@ def history_of(
     """
     last = after or 0
     found = []
+    reopenings = cache(partial(_reopenings, state))
     for row in state.history.since(last + 1) if resource is None else state.history.of(resource):
         if row.number <= last or (since is not None and row.at_ms < since * 1000):
             continue
         if resource is None and after is not None and since is None and row.number > last + 1:
             found.append(_missing(last + 1, row.number - 1))
         last = row.number
-        found.append(_entry(row))
+        found.append(_entry(row, reopens=row.happened is Happened.OPEN and row.number in reopenings(row.resource)))
     return found
 
 
@@ -48,7 +51,13 @@ async def watch(
         await clock.sleep(_POLL_S)
 
 
-def _entry(row: HistoryRow) -> HistoryEntry:
+def _reopenings(state: State, resource: str) -> set[int]:
+    """Return the numbers of the rows in which a holder replaced its connection without a failure."""
+    rows = pairwise(state.history.of(resource))
+    return {row.number for before, row in rows if before.happened is row.happened is Happened.OPEN}
+
+
+def _entry(row: HistoryRow, *, reopens: bool) -> HistoryEntry:
     return {
         "number": row.number,
         "at": row.at_ms / 1000 if row.at_ms else None,
@@ -59,7 +68,7 @@ def _entry(row: HistoryRow) -> HistoryEntry:
         "node": row.node or None,
         "token": row.token or None,
         "detail": row.detail,
-        "text": _describe(row),
+        "text": f"reopened on {row.node}" if reopens else _describe(row),
     }
 
 

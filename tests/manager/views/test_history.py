@@ -52,6 +52,17 @@ def test_a_failover_and_a_deploy_can_be_read():
     assert moved == ["moving from a, because c joined the cluster"]
 
 
+def test_a_new_connection_of_the_same_holder_is_told_apart_from_the_first():
+    house = cluster("a", resources=["r1"])
+    for condition in (Condition.OPEN, Condition.OPENING, Condition.OPEN):
+        report(house, "r1", condition)
+
+    _, first, second = history_of(house.state, "r1")
+
+    assert [first["text"], second["text"]] == ["opened on a", "reopened on a"]
+    assert history_of(house.state, after=first["number"]) == [second]
+
+
 def test_a_reader_goes_on_at_another_node_with_nothing_missing_and_nothing_twice(monkeypatch: pytest.MonkeyPatch):
     house = cluster("a", resources=["r1"])
     house.apply(remove("r1"))
