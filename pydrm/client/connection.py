@@ -192,7 +192,10 @@ class Credentials:
         """Return the Authorization header, if any. Raises ConfigurationError if the token file has no token."""
         if self._token_file is None:
             return {}
-        return {"Authorization": f"Bearer {tokens_in(self._token_file, 'admin_token_file')[0]}"}
+        try:
+            return {"Authorization": f"Bearer {tokens_in(self._token_file, '')[0]}"}
+        except ConfigurationError as error:
+            raise _token_error(f"the token file {error}") from error
 
     def context(self) -> ssl.SSLContext:
         """Return the TLS settings for a connection to a node. Raises ConfigurationError."""
@@ -236,9 +239,9 @@ def failure_of(status: int, content: bytes, url: str) -> DrmError:
         hint = "PYDRM_ADMIN_TOKEN_FILE must name a file with its token"
         if url.startswith("https"):
             hint += ", or PYDRM_TLS_CERT, PYDRM_TLS_KEY and PYDRM_TLS_CA a certificate of its CA"
-        return ConfigurationError(f"{url} rejected this client's credentials: {hint}", field="admin_token_file")
+        return _token_error(f"{url} rejected this client's credentials: {hint}")
     if status == HTTPStatus.FORBIDDEN:
-        return ConfigurationError(text, field="admin_token_file" if reason == "read-only" else "admin")
+        return _token_error(text) if reason == "read-only" else ConfigurationError(text, field="admin")
     if reason in _UNAVAILABLE_REASONS:
         return Unanswered(text, reason=reason, unsent=reason == "unsent")
     if status in (HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT):
@@ -251,3 +254,10 @@ def failure_of(status: int, content: bytes, url: str) -> DrmError:
             text.removeprefix(f"resource {resource!r}, field {field!r}: "), resource=resource, field=field
         )
     return ConfigurationError(text.removeprefix(f"{field}: ") if field else text, field=field)
+
+
+def _token_error(message: str) -> ConfigurationError:
+    """Return an error whose message doesn't start with its `field`, which is a setting of nodes and not of clients."""
+    error = ConfigurationError(message)
+    error.field = "admin_token_file"
+    return error

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from pydrm.cli.activity import activity_of, duration, last_message, rate
 from pydrm.cli.client import client_of
 from pydrm.cli.exits import Exit, Failed
-from pydrm.cli.listing import listed
+from pydrm.cli.listing import listed, warn_without_quorum
 from pydrm.cli.options import add_client_options
 from pydrm.cli.output.results import print_json
 from pydrm.cli.output.tables import print_table
@@ -33,6 +33,7 @@ def configure_why(parser: argparse.ArgumentParser) -> None:
 def run_why(arguments: argparse.Namespace) -> Exit:
     client = client_of(arguments)
     seen = client.why(arguments.id)
+    warn_without_quorum(client)
     if arguments.json:
         print_json(seen)
         return Exit.OK

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Any
 
 from pydrm.cli.client import client_of
@@ -16,6 +16,9 @@ from pydrm.cli.output.tables import print_table
 from pydrm.client.client import Client
 from pydrm.text.escaping import one_line
 
+# The admin page uses the same words.
+_STATES = {"draining": "stopping", "left": "down", "absent": "never joined"}
+
 
 def configure_nodes(parser: argparse.ArgumentParser) -> None:
     parser.description = "List the nodes, or change one while the cluster is running."
@@ -26,7 +29,7 @@ def configure_nodes(parser: argparse.ArgumentParser) -> None:
         "add": "promote a non-voting node to a voter",
         "remove": "remove a voter; if it is running, it continues as a non-voting node",
         "replace": "re-add a voter that lost its data directory",
-        "forget": "stop listing a non-voting node that has left",
+        "forget": "stop listing a non-voting node that is down",
     }
     for change, help in helps.items():
         of_change = changes.add_parser(change, help=help)
@@ -44,7 +47,7 @@ def run_nodes(arguments: argparse.Namespace) -> Exit:
 
 def _show(client: Client) -> None:
     seen = client.status()
-    print_nodes(seen["nodes"])
+    print_nodes(seen)
     if seen["problem"]:
         print(f"problem: {one_line(seen['problem'])}", file=sys.stderr)
 
@@ -53,15 +56,28 @@ def _show_as_json(client: Client) -> None:
     print_json(client.status()["nodes"])
 
 
-def print_nodes(seen: Sequence[Mapping[str, Any]]) -> None:
+def print_nodes(status: Mapping[str, Any]) -> None:
+    seen = [{**row, "state": state_of(row, status), "role": role_of(row)} for row in status["nodes"]]
     columns = ["node", "state", "role", "incarnation", "held"]
     if any("fast_takeover" in row for row in seen):
         columns.append("fast_takeover")
     # Older nodes do not send details.
     if any(row.get("detail") for row in seen):
         columns.append("detail")
-    roles = {True: "voter", False: "worker"}
-    print_table(columns, [[{**row, "role": roles[row["votes"]]}.get(column, "") for column in columns] for row in seen])
+    print_table(columns, [[row.get(column, "") for column in columns] for row in seen])
+
+
+def state_of(node: Mapping[str, Any], status: Mapping[str, Any]) -> str:
+    """Describe the state of a node of *status*. A lease outlives a crashed node, and never expires without quorum."""
+    if node["state"] != "alive":
+        return _STATES.get(node["state"], str(node["state"]))
+    if status.get("unavailable_voters", {}).get(node["node"]) == "unreachable":
+        return "unreachable"
+    return "up" if status["has_majority"] or node["node"] == status["node"] else "unknown"
+
+
+def role_of(node: Mapping[str, Any]) -> str:
+    return "voter" if node["votes"] else "non-voting"
 
 
 def _forget(arguments: argparse.Namespace) -> Exit:

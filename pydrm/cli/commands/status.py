@@ -57,9 +57,10 @@ def print_status(seen: Mapping[str, Any]) -> None:
         missing = seen.get("unavailable_voters", {})
         voters = [f"{name} ({missing[name]})" if name in missing else name for name in seen["voters"]]
         print(f"voters     {', '.join(voters)}: {tolerated or 'no'} more may fail without losing quorum")
+    states = f" ({counts['open']} open, {counts['failing']} failing)" if seen["has_majority"] else ""
     print(
-        f"resources  {counts['total']}: {counts['held']} held ({counts['open']} open, {counts['failing']} failing), "
-        f"{counts['unheld']} unheld, {counts['moving']} moving, "
+        f"resources  {counts['total']}: {counts['held']} held{states}, "
+        f"{counts['unheld']} unassigned, {counts['moving']} moving, "
         f"{counts['parked']} paused or quarantined"
     )
     lease = seen["lease"]
@@ -82,4 +83,4 @@ def print_status(seen: Mapping[str, Any]) -> None:
     if problem := seen.get("problem"):
         print(f"problem    {one_line(problem)}")
     print()
-    print_nodes(seen["nodes"])
+    print_nodes(seen)

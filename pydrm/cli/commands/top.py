@@ -17,6 +17,7 @@ import attrs
 
 from pydrm.cli.activity import activity_of, cluster_rate, duration, last_message, rate
 from pydrm.cli.client import client_of
+from pydrm.cli.commands.nodes import role_of, state_of
 from pydrm.cli.exits import Exit
 from pydrm.cli.listing import WATCH_S, listed
 from pydrm.cli.options import add_client_options
@@ -34,7 +35,9 @@ if TYPE_CHECKING:
 _RANKS = {"failed": 0, "stuck": 1, "retrying": 2, "quarantined": 3, "waiting": 4, "paused": 6, "unknown": 7, "open": 8}
 _OTHER_RANK = 5
 
-_NODE_STATES = {"alive": "up", "draining": "stopping", "left": "down", "absent": "never joined"}
+# Each refresh makes the node list all resources. At this pace that takes about 5% of a CPU.
+_RESOURCES_PER_S = 2000
+_INTERVAL_MAX_S = 30
 
 _RIGHT_ALIGNED = {"RESOURCES", "MSG/S", "LAST MSG", "CONNECTED", "ERRORS", "BACKLOG"}
 # In a narrow terminal, these columns are dropped in this order.
@@ -60,7 +63,10 @@ class _Overview:
 
 
 def configure_top(parser: argparse.ArgumentParser) -> None:
-    parser.description = "Refresh an overview every 2 seconds until you press q. Failing resources come first."
+    parser.description = (
+        "Refresh an overview until you press q: every 2 seconds, or less often with thousands of resources. "
+        "Failing resources come first."
+    )
     parser.add_argument("pattern", metavar="PATTERN", nargs="?", help="only ids that match, such as 'btc*'")
     add_client_options(parser)
     parser.add_argument("--once", action="store_true", help="print the overview once and exit")
@@ -76,6 +82,11 @@ def run_top(arguments: argparse.Namespace) -> Exit:
     client = client_of(arguments)
     show_until_quit(_live(lambda: _fetch(client, pattern)))
     return Exit.OK
+
+
+def refresh_interval_s(resources: int) -> float:
+    """Return the time between refreshes of the screen for a cluster with this many resources."""
+    return min(max(WATCH_S, resources // _RESOURCES_PER_S), _INTERVAL_MAX_S)
 
 
 def _print_all(client: Client, pattern: str | None) -> None:
@@ -100,6 +111,9 @@ def _live(fetch: Callable[[], _Overview]) -> Callable[[int, int], list[str]]:
     """Return a function that renders the latest overview. A thread fetches it, so that a slow node can't block keys."""
     latest: _Overview | str = "connecting"
 
+    def interval_s(shown: _Overview | str) -> float:
+        return refresh_interval_s(0 if isinstance(shown, str) else shown.status["resources"]["total"])
+
     def refresh() -> None:
         nonlocal latest
         while True:
@@ -107,7 +121,7 @@ def _live(fetch: Callable[[], _Overview]) -> Callable[[int, int], list[str]]:
                 latest = fetch()
             except DrmError as error:
                 latest = str(error)
-            time.sleep(WATCH_S)
+            time.sleep(interval_s(latest))
 
     def render(width: int, height: int) -> list[str]:
         shown = latest
@@ -115,7 +129,8 @@ def _live(fetch: Callable[[], _Overview]) -> Callable[[int, int], list[str]]:
             lines = textwrap.wrap(one_line(shown), width)[: height - 1]
         else:
             lines = _lines(shown, width, height - 1)
-        return [*lines, *[""] * (height - 1 - len(lines)), cut("Press q to quit.", width)]
+        footer = f"Press q to quit. Refreshes every {interval_s(shown):g} s."
+        return [*lines, *[""] * (height - 1 - len(lines)), cut(footer, width)]
 
     threading.Thread(target=refresh, name="pydrm top", daemon=True).start()
     return render
@@ -157,7 +172,9 @@ def _lines(overview: _Overview, width: int, height: int) -> list[str]:
     lines = [_health(status), _counts(status, activity)]
     if status["problem"]:
         lines.append(f"problem: {status['problem']}")
-    lines = [one_line(line) for line in (*lines, *overview.notes)]
+    wrapper = textwrap.TextWrapper(width, max_lines=max(height // 8, 1), placeholder="…", break_on_hyphens=False)
+    lines = [part for line in lines for part in wrapper.wrap(one_line(line))]
+    lines += map(one_line, overview.notes)
     nodes = _nodes(status, activity["nodes"] if activity else {})
     shown = nodes[: max(height // 4, 3)]
     if shown:
@@ -184,7 +201,13 @@ def _counts(status: ClusterStatus, activity: Activity | None) -> str:
     total = counted(counts["total"], "resource")
     if not status["has_majority"]:
         return total
-    others = {"unassigned": counts["unheld"], "moving": counts["moving"], "paused or quarantined": counts["parked"]}
+    others = {
+        # A node without a lease reports nothing as open.
+        "opening": counts["held"] - counts["open"] - counts["failing"] if status["lease"]["valid"] else 0,
+        "unassigned": counts["unheld"],
+        "moving": counts["moving"],
+        "paused or quarantined": counts["parked"],
+    }
     states = [f"{counts['open']} open", f"{counts['failing']} failing"]
     states += [f"{count} {words}" for words, count in others.items() if count]
     return f"{cluster_rate(activity) + '; ' if activity else ''}{total}: {', '.join(states)}"
@@ -194,17 +217,13 @@ def _nodes(status: ClusterStatus, rates: Mapping[str, float | None]) -> list[dic
     """Return the cells of each node; voters and running nodes first."""
     rows = []
     for node in sorted(status["nodes"], key=lambda node: (not node["votes"], node["state"] == "left")):
-        name, state = node["node"], _NODE_STATES.get(node["state"], node["state"])
-        if state == "up" and status.get("unavailable_voters", {}).get(name) == "unreachable":
-            state = "unreachable"
-        elif state == "up" and not status["has_majority"] and name != status["node"]:
-            state = "unknown"
+        name, state = node["node"], state_of(node, status)
         leads = status["has_majority"] and name == status["leader"]
         rows.append(
             {
                 "NODE": name,
                 "STATE": ", ".join(filter(None, [state, node.get("cordon")])),
-                "ROLE": "leader" if leads else "voter" if node["votes"] else "non-voting",
+                "ROLE": "leader" if leads else role_of(node),
                 "RESOURCES": str(node["held"]),
                 "MSG/S": rate(rates.get(name)),
             }

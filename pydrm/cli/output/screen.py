@@ -22,12 +22,20 @@ _POLL_S = 0.1
 
 def show_until_quit(lines: Callable[[int, int], Sequence[str]]) -> None:
     """Display `lines(width, height)` whenever it changes, until the user presses q. *lines* must not block."""
+    while _show(lines):
+        signal.raise_signal(signal.SIGTSTP)
+
+
+def _show(lines: Callable[[int, int], Sequence[str]]) -> bool:
+    """Display *lines* until the user presses q or Ctrl-Z, and restore the terminal. Return True for Ctrl-Z."""
     shown = None
+    suspensions: list[int] = []
     with _keyboard() as keyboard:
-        handler = signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+        on_terminate = signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+        on_suspend = signal.signal(signal.SIGTSTP, lambda number, _: suspensions.append(number))
         print(_ENTER, end="")
         try:
-            while True:
+            while not suspensions:
                 size = shutil.get_terminal_size()
                 frame = (size, lines(*size))
                 if frame != shown:
@@ -37,10 +45,12 @@ def show_until_quit(lines: Callable[[int, int], Sequence[str]]) -> None:
                 if keyboard is None:
                     time.sleep(_POLL_S)
                 elif select.select([keyboard], [], [], _POLL_S)[0] and os.read(keyboard, 1) in (b"q", b"Q", b""):
-                    return
+                    return False
+            return True
         finally:
             print(_LEAVE, end="", flush=True)
-            signal.signal(signal.SIGTERM, handler)
+            signal.signal(signal.SIGTERM, on_terminate)
+            signal.signal(signal.SIGTSTP, on_suspend)
 
 
 @contextlib.contextmanager

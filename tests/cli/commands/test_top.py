@@ -5,12 +5,14 @@ import os
 import pty
 import select
 import shutil
+import signal
 import subprocess
 import sys
 import termios
 
 import pytest
 
+from pydrm.cli.commands.top import refresh_interval_s
 from pydrm.cli.exits import Exit
 from pydrm.cli.main import main
 from pydrm.cli.output.screen import width_of
@@ -80,21 +82,51 @@ def test_without_quorum_nothing_is_open(manager: FakeManager, capsys: pytest.Cap
     assert [line.split()[:2] for line in output.splitlines()[-2:]] == [["r01", "unknown"], ["r02", "unknown"]]
 
 
-def test_q_quits_and_restores_the_terminal(manager: FakeManager) -> None:
+def test_counts_and_problems_wrap(
+    manager: FakeManager, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(shutil, "get_terminal_size", lambda: os.terminal_size((80, 24)))
+    manager.problem = "d is configured as a voter but has no vote. Run on another node: pydrm nodes add d"
+    status = manager.status()
+    status["resources"] |= {"held": 94, "open": 88, "failing": 2, "unheld": 1, "moving": 2, "parked": 3}
+    monkeypatch.setattr(manager, "status", lambda: status)
+
+    with served(manager) as url:
+        assert main(["top", "--once", "--admin", url]) == Exit.OK
+
+    words = " ".join(capsys.readouterr().out.split())
+    assert "88 open, 2 failing, 4 opening, 1 unassigned, 2 moving, 3 paused or quarantined" in words
+    assert manager.problem in words
+
+
+def test_a_large_cluster_is_queried_less_often() -> None:
+    assert [refresh_interval_s(count) for count in (0, 4000, 10_000, 10**6)] == [2, 2, 5, 30]
+
+
+def test_the_terminal_is_restored_while_it_is_suspended_and_after_q(manager: FakeManager) -> None:
     ours, terminal = pty.openpty()
     settings = termios.tcgetattr(terminal)
+
+    def read_until(wanted: bytes) -> None:
+        shown = b""
+        while wanted not in shown:
+            assert select.select([ours], [], [], PATIENCE_S)[0]
+            shown += os.read(ours, 65536)
+
     with served(manager) as url:
         command = [sys.executable, "-m", "pydrm", "top", "--admin", url]
-        process = subprocess.Popen(command, stdin=terminal, stdout=terminal)
+        process = subprocess.Popen(command, stdin=terminal, stdout=terminal, process_group=0)
         try:
-            shown = b""
-            while b"maintenance" not in shown:
-                assert select.select([ours], [], [], PATIENCE_S)[0]
-                shown += os.read(ours, 65536)
+            read_until(b"maintenance")
+            process.send_signal(signal.SIGTSTP)
+            read_until(b"\x1b[?1049l")
+            assert os.WIFSTOPPED(os.waitpid(process.pid, os.WUNTRACED)[1])
+            assert termios.tcgetattr(terminal) == settings
+
+            process.send_signal(signal.SIGCONT)
+            read_until(b"maintenance")
             os.write(ours, b"q")
-            while b"\x1b[?1049l" not in shown:
-                assert select.select([ours], [], [], PATIENCE_S)[0]
-                shown += os.read(ours, 65536)
+            read_until(b"\x1b[?1049l")
 
             assert process.wait(PATIENCE_S) == Exit.OK
             assert termios.tcgetattr(terminal) == settings
