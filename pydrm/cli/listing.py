@@ -34,7 +34,7 @@ def listed(arguments: argparse.Namespace, show: Callable[[Client], None], *, sho
         show(client)
         return Exit.OK
 
-    return repeated(arguments, render, then=lambda: None if shows_quorum else _warn_without_quorum(client))
+    return repeated(arguments, render, then=lambda: None if shows_quorum else warn_without_quorum(client))
 
 
 def repeated(
@@ -75,7 +75,8 @@ class _Screen(io.StringIO):
         return sys.__stdout__ is not None and sys.__stdout__.isatty()
 
 
-def _warn_without_quorum(client: Client) -> None:
+def warn_without_quorum(client: Client) -> None:
+    """Print a warning to stderr if the node's state may be out of date."""
     with contextlib.suppress(DrmError):
         seen = client.status()
         if seen.get("problem") and not seen.get("protocol", {"in_force": 1})["in_force"]:

@@ -141,7 +141,58 @@ def test_status_shows_in_capitals_that_there_is_no_majority(capsys: pytest.Captu
     with served(minority()) as url:
         assert main(["status", "--admin", url]) == Exit.OK
 
-    assert "NO QUORUM" in capsys.readouterr().out
+    output = capsys.readouterr().out
+    assert "NO QUORUM" in output and "open" not in output
+
+
+def test_why_warns_without_quorum(capsys: pytest.CaptureFixture[str]) -> None:
+    manager = minority()
+    manager.kept["r1"] = R1
+    with served(manager) as url:
+        assert main(["why", "r1", "--admin", url]) == Exit.OK
+
+    assert capsys.readouterr().err == "no quorum: showing the last state known to node a\n"
+
+
+@pytest.mark.parametrize("command", [["status"], ["nodes"], ["top", "--once"]])
+@pytest.mark.parametrize(("has_quorum", "of_others"), [(True, "up"), (False, "unknown")])
+def test_all_listings_use_the_same_words_for_nodes(
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
+    command: list[str],
+    has_quorum: bool,
+    of_others: str,
+) -> None:
+    manager = FakeManager(has_majority=has_quorum)
+    status = manager.status()
+    [a] = status["nodes"]
+    status["nodes"] += [a | {"node": "b"}, a | {"node": "c", "state": "left"}, a | {"node": "w", "votes": False}]
+    status["unavailable_voters"] = {"b": "unreachable", "c": "down"}
+    monkeypatch.setattr(manager, "status", lambda: status)
+    monkeypatch.setenv("LINES", "40")
+    with served(manager) as url:
+        assert main([*command, "--admin", url]) == Exit.OK
+
+    rows = re.findall(r"^([bcw]) +(\S+) +(\S+)", capsys.readouterr().out, re.MULTILINE)
+    assert rows == [("b", "unreachable", "voter"), ("c", "down", "voter"), ("w", of_others, "non-voting")]
+
+
+def test_a_problem_with_the_token_does_not_name_a_setting_of_the_node(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("full", "read", "wrong"):
+        (tmp_path / name).touch(0o600)
+        (tmp_path / name).write_text(name)
+    with served(FakeManager(), token_file=tmp_path / "full", read_token_file=tmp_path / "read") as url:
+        capsys.readouterr()  # the server's warnings
+        for name in ("wrong", "read", "missing"):
+            monkeypatch.setenv("PYDRM_ADMIN_TOKEN_FILE", str(tmp_path / name))
+            assert main(["remove", "r1", "--admin", url]) == Exit.INVALID
+
+    wrong, read, missing = capsys.readouterr().err.splitlines()
+    assert wrong.startswith(f"pydrm remove: {url} rejected this client's credentials")
+    assert read.startswith("pydrm remove: this token is read-only")
+    assert missing.startswith(f"pydrm remove: the token file {tmp_path / 'missing'} cannot be read")
 
 
 @pytest.mark.parametrize(("is_old", "failed", "since"), [(False, 27, "the nodes"), (True, 3, "a")])
