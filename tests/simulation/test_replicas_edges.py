@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+
 import pytest
 from msgspec.structs import replace
 
@@ -10,6 +12,7 @@ from pydrm.core.state.records.settings import Voter
 from pydrm.engine.discovery import discovery, founding
 from pydrm.engine.discovery.survey import Survey
 from pydrm.engine.links.frames import Standing
+from pydrm.manager.lifecycle.node import PROGRESS_S
 from pydrm.testing.simulation.replicas import SimulatedReplicas
 from tests.simulation.test_fast_takeover import RESOURCES, filled, held
 from tests.simulation.test_replicas import (
@@ -174,3 +177,13 @@ def test_a_request_before_init_says_how_to_form_the_cluster(call: str):
     assert isinstance(error, Unavailable)
     assert str(error).startswith("the cluster is not formed yet")
     assert "pydrm init" in str(error)
+
+
+def test_a_spare_is_not_reported_as_a_voter_without_a_vote(caplog: pytest.LogCaptureFixture):
+    cluster = formed(4)
+    caplog.clear()
+
+    cluster.run(2 * PROGRESS_S)
+
+    assert [record.message for record in caplog.records if record.levelno >= logging.WARNING] == []
+    assert [status(cluster, name)["problem"] for name in cluster.nodes] == [""] * 4
