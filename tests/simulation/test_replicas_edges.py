@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from pydrm import ClusterRefused, Founded, Resource, Unavailable
+from pydrm.agent.leader.rebalancing import RebalanceWatch
 from pydrm.core.state.records.settings import Voter
 from pydrm.engine.discovery import discovery, founding
 from pydrm.engine.discovery.survey import Survey
@@ -187,3 +188,12 @@ def test_a_spare_is_not_reported_as_a_voter_without_a_vote(caplog: pytest.LogCap
 
     assert [record.message for record in caplog.records if record.levelno >= logging.WARNING] == []
     assert [status(cluster, name)["problem"] for name in cluster.nodes] == [""] * 4
+
+
+def test_the_simulator_does_not_call_unbalanced_replicas_settled(monkeypatch: pytest.MonkeyPatch):
+    cluster = formed(3)
+    monkeypatch.setattr(RebalanceWatch, "due", lambda *_: [])
+
+    start_ready(cluster, 1)
+
+    assert "unbalanced" in cluster._unsettled()

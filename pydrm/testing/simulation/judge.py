@@ -138,7 +138,7 @@ class Judge:
         for id in held:
             if id not in records:
                 return f"{id} is held but not defined"
-        loads = {node.name: sum(connections[0].host is node.host for connections in held.values()) for node in members}
+        loads = {node.member_name: sum(one[0].host is node.host for one in held.values()) for node in members}
         if states[0] and _can_rebalance(states[0], loads):
             return f"the load is unbalanced: {[*loads.values()]}"
         return ""

@@ -68,6 +68,11 @@ class SimulatedNode:
         return node.engine.state if node is not None and works else None
 
     @property
+    def member_name(self) -> str:
+        """Its name in the replicated state. An identical replica adds a suffix to `name`."""
+        return getattr(self._node, "name", self.name)
+
+    @property
     def applied(self) -> int:
         node = self._node
         return node.engine.status().applied if node is not None else 0
