@@ -34,6 +34,16 @@ _EVERYTHING = {
     "answer_late": 0.03,
 }
 
+_REPLICAS = {
+    "rollout": 0.15,
+    "scale": 0.1,
+    "stale_dns": 0.05,
+    "init_again": 0.5,
+    "crash": 0.08,
+    "freeze": 0.05,
+    "split": 0.1,
+}
+
 PROFILES: Mapping[str, Mapping[str, float]] = {
     "everything": _EVERYTHING,
     "crashes": {"kill": 0.1, "kill_writing": 0.3, "power_cut": 0.2, "stop": 0.05},
@@ -110,15 +120,8 @@ PROFILES: Mapping[str, Mapping[str, float]] = {
     "old_lists": {"list_changes": 4.0, "list_late": 0.5, "pause": 0.5},
     # Identical replicas: planned changes alone, and with faults.
     "rollouts": {"rollout": 0.15, "scale": 0.15, "stale_dns": 0.05, "init_again": 0.2},
-    "replicas": {
-        "rollout": 0.15,
-        "scale": 0.1,
-        "stale_dns": 0.05,
-        "init_again": 0.5,
-        "crash": 0.08,
-        "freeze": 0.05,
-        "split": 0.1,
-    },
+    "replicas": _REPLICAS,
+    "fast_replicas": {**_REPLICAS, "crash": 0.2, "exit_notices": 1.0},
     "takeover": {
         "exit_notices": 1.0,
         "kill": 0.1,
