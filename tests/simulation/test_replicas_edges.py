@@ -197,3 +197,12 @@ def test_the_simulator_does_not_call_unbalanced_replicas_settled(monkeypatch: py
     start_ready(cluster, 1)
 
     assert "unbalanced" in cluster._unsettled()
+
+
+def test_an_upgrade_before_init_is_rejected_with_the_cause():
+    cluster = unformed(1)
+
+    error = outcome(cluster, lambda: cluster._command("p1", "upgrade", lambda drm: drm.finish_upgrade(timeout=1)))
+
+    assert isinstance(error, ClusterRefused)
+    assert str(error).startswith("the cluster is not formed yet")

@@ -15,5 +15,7 @@ def error_of(refused: Refused, *, request: str = "the request") -> DrmError:
         case Reason.EXPIRED | Reason.FORGOTTEN:
             # An earlier attempt of the same request may have been applied before the node lost its lease.
             return Unavailable(f"this node lost its lease; it is unknown whether {request} took effect, so retry it")
+        case Reason.NOT_FORMED if not refused.detail:
+            return ClusterRefused("the cluster is not formed yet; `pydrm status` says why", reason=refused.reason.value)
         case reason:
             return ClusterRefused(message, reason=reason.value)
