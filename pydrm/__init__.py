@@ -72,7 +72,7 @@ if TYPE_CHECKING:
         SharedSettings,
     )
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 __all__ = [
     "Activity",

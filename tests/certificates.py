@@ -71,7 +71,7 @@ class Certificates:
 
 
 def root_and_between(cluster: str = CLUSTER) -> tuple[bytes, Authority]:
-    """A company's root, in PEM, and a CA that it has signed for this cluster."""
+    """A agents's root, in PEM, and a CA that it has signed for this cluster."""
     keys = [ec.generate_private_key(ec.SECP256R1()) for _ in range(2)]
     names = [x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)]) for text in ("root", "between")]
     made = []

@@ -17,7 +17,7 @@ import pytest
 from examples.postgres_listen import hold_listen
 from pydrm import Resource
 from pydrm.testing.ports import Ports
-from tests.counterparts import mosquitto, postgres
+from tests.servers import mosquitto, postgres
 from tests.waiting import PATIENCE_S
 
 ROOT = Path(__file__).parent.parent
@@ -192,7 +192,7 @@ def test_a_listener_whose_lease_ends_leaves_no_connection_open(tmp_path: Path) -
             asyncio.get_running_loop().call_soon(self.listening.cancel)
             return False
 
-    async def scene(dsn: str) -> None:
+    async def scenario(dsn: str) -> None:
         lines: asyncio.Queue[str] = asyncio.Queue()
         hold: Any = EndingHold(dsn)
         hold.listening = asyncio.create_task(hold_listen(hold, lines))
@@ -209,4 +209,4 @@ def test_a_listener_whose_lease_ends_leaves_no_connection_open(tmp_path: Path) -
         return len(await found.fetchall())
 
     with postgres(tmp_path) as server:
-        asyncio.run(scene(f"host=127.0.0.1 port={server.port} user=postgres dbname=postgres"))
+        asyncio.run(scenario(f"host=127.0.0.1 port={server.port} user=postgres dbname=postgres"))

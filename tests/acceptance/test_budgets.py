@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from pydrm.testing.diary import Diary
-from tests.acceptance.scene import Scene, on_stage
+from tests.acceptance.scenario import Scenario, make_scenario
 from tests.waiting import PATIENCE_S
 
 GROUP = "127.0.0.1"  # The host of the third party's url.
@@ -39,20 +39,20 @@ def most_over(times_s: Sequence[float], rate_per_s: float) -> float:
     return most
 
 
-def full(scene: Scene, *, without: str = "") -> bool:
+def full(scenario: Scenario, *, without: str = "") -> bool:
     """Whether as many are connected as may be, in time; none of them from *without*."""
 
     def is_full(diary: Diary) -> bool:
         return len(diary.held()) == CONNECTIONS and not diary.loads([without])[without]
 
-    return scene.witness.wait_until(is_full, timeout_s=PATIENCE_S + CONNECTIONS / CONNECTS_PER_S)
+    return scenario.witness.wait_until(is_full, timeout_s=PATIENCE_S + CONNECTIONS / CONNECTS_PER_S)
 
 
-def counted(scene: Scene) -> tuple[int, int]:
+def counted(scenario: Scenario) -> tuple[int, int]:
     """How many resources the budget's group has, and how many permits are given away, once nothing moves any more."""
     deadline_s = time.monotonic() + PATIENCE_S
     while True:
-        (row,) = scene.cluster["c"].cli("budgets", "--json").json()
+        (row,) = scenario.cluster["c"].cli("budgets", "--json").json()
         # A resource that moves counts at both nodes.
         is_quiet = row["connected"] == CONNECTIONS and row["resources"] == RESOURCES
         if is_quiet or time.monotonic() > deadline_s:
@@ -62,29 +62,29 @@ def counted(scene: Scene) -> tuple[int, int]:
 
 def test_no_more_are_connected_than_the_budget_says_whoever_dies(tmp_path: Path, rounds: range) -> None:
     """As many as it says when it is quiet; and in any span of time no more are begun than the rate and one a node."""
-    with on_stage(tmp_path, resources=RESOURCES, listed=False) as scene:
-        scene.cluster.start()
-        scene.cluster.wait_ready()
+    with make_scenario(tmp_path, resources=RESOURCES, listed=False) as scenario:
+        scenario.cluster.start()
+        scenario.cluster.wait_ready()
         limits = ("--connections", str(CONNECTIONS), "--connects-per-second", str(CONNECTS_PER_S))
-        assert scene.cluster["a"].cli("budgets", "set", GROUP, *limits).exit_code == 0
-        assert scene.add(scene.ids, at="b").exit_code == 0
-        assert full(scene)
+        assert scenario.cluster["a"].cli("budgets", "set", GROUP, *limits).exit_code == 0
+        assert scenario.add(scenario.ids, at="b").exit_code == 0
+        assert full(scenario)
         for number in rounds:
-            victim = scene.cluster["abc"[number % 3]]
+            victim = scenario.cluster["abc"[number % 3]]
             victim.kill()
-            assert full(scene, without=victim.name)
-            scene.cluster.start(victim.name)
-            stopped = scene.cluster["abc"[(number + 1) % 3]]
+            assert full(scenario, without=victim.name)
+            scenario.cluster.start(victim.name)
+            stopped = scenario.cluster["abc"[(number + 1) % 3]]
             stopped.terminate()
             stopped.wait(timeout_s=PATIENCE_S)
-            assert full(scene, without=stopped.name)
-            scene.cluster.start(stopped.name)
-            scene.cluster.wait_ready()
-            assert full(scene)
+            assert full(scenario, without=stopped.name)
+            scenario.cluster.start(stopped.name)
+            scenario.cluster.wait_ready()
+            assert full(scenario)
 
-        seen = scene.witness.watch(1.0)
+        seen = scenario.witness.watch(1.0)
         assert most_at_once(seen) == CONNECTIONS
         over = most_over([stay.from_s for stay in seen.stays()], CONNECTS_PER_S)
         assert over <= len("abc") + LATE_S * CONNECTS_PER_S
-        assert counted(scene) == (RESOURCES, CONNECTIONS)
-        scene.verify()
+        assert counted(scenario) == (RESOURCES, CONNECTIONS)
+        scenario.verify()

@@ -23,8 +23,8 @@ import psycopg
 import pytest
 
 from pydrm.testing.processes import ProcessCluster
-from tests.acceptance.scene import LEASE_TTL_S, with_app
-from tests.counterparts import mosquitto, postgres
+from tests.acceptance.scenario import LEASE_TTL_S, with_app
+from tests.servers import mosquitto, postgres
 from tests.waiting import PATIENCE_S
 
 COUNT = 3
@@ -80,7 +80,7 @@ class Publisher:
 
 
 @attrs.frozen
-class Stage:
+class Scenario:
     cluster: ProcessCluster
     publisher: Publisher
     dsn: str
@@ -141,7 +141,7 @@ _NEVER = Line(float("-inf"), "", "", 0, "")
 
 
 @pytest.fixture
-def stage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
+def scenario(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scenario]:
     """All of it held, and going on; verified at the end."""
     diary = tmp_path / "diary.jsonl"
     monkeypatch.setenv("CUSTOM_DIARY", str(diary))
@@ -168,35 +168,35 @@ def stage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
         cluster.start()
         cluster.wait_ready()
         publisher = closing.enter_context(Publisher(broker.port, database).at_work())
-        stage = Stage(cluster, publisher, dsn, diary)
-        stage.all_go_on()
-        yield stage
-        stage.all_go_on()
-        stage.each_is_listened_to_once()
-        stage.verify()
+        scenario = Scenario(cluster, publisher, dsn, diary)
+        scenario.all_go_on()
+        yield scenario
+        scenario.all_go_on()
+        scenario.each_is_listened_to_once()
+        scenario.verify()
 
 
-def test_kill_9_of_the_holder_and_all_go_on_under_higher_tokens(stage: Stage, rounds: range) -> None:
+def test_kill_9_of_the_holder_and_all_go_on_under_higher_tokens(scenario: Scenario, rounds: range) -> None:
     """A night that the dead one had begun is the only one that comes again, and its job is told."""
     for number in rounds:
-        victim = stage.holder_of(("channel-0", "mqtt-0", "job-0")[number % 3])
-        stage.cluster[victim].kill()
-        stage.all_go_on()
-        stage.each_is_listened_to_once()
-        stage.cluster.start(victim)
-        stage.cluster.wait_ready()
-        stage.all_go_on()
+        victim = scenario.holder_of(("channel-0", "mqtt-0", "job-0")[number % 3])
+        scenario.cluster[victim].kill()
+        scenario.all_go_on()
+        scenario.each_is_listened_to_once()
+        scenario.cluster.start(victim)
+        scenario.cluster.wait_ready()
+        scenario.all_go_on()
 
 
-def test_a_frozen_holder_does_nothing_when_it_thaws(stage: Stage) -> None:
+def test_a_frozen_holder_does_nothing_when_it_thaws(scenario: Scenario) -> None:
     """Its connections were open all the time, and what came is in their buffers."""
-    victim = stage.holder_of("channel-0")
-    stage.cluster[victim].freeze()
-    stage.all_go_on()
+    victim = scenario.holder_of("channel-0")
+    scenario.cluster[victim].freeze()
+    scenario.all_go_on()
     thawed_s = time.monotonic()
-    before = {id: lines[-1].token for id, lines in stage.lines().items()}
-    stage.cluster[victim].thaw()
-    stage.all_go_on()
+    before = {id: lines[-1].token for id, lines in scenario.lines().items()}
+    scenario.cluster[victim].thaw()
+    scenario.all_go_on()
 
-    late = [line for lines in stage.lines().values() for line in lines if line.at_s > thawed_s]
+    late = [line for lines in scenario.lines().values() for line in lines if line.at_s > thawed_s]
     assert [line for line in late if line.token < before[line.resource]] == []

@@ -24,7 +24,7 @@ from pydrm.testing.node_process import PROGRAM, NodeProcess
 from pydrm.testing.processes import ProcessCluster
 from pydrm.testing.witness import Witness
 from tests.acceptance.forks import CODE_AFTER_IMPORTS
-from tests.acceptance.scene import LEASE_TTL_S, LONG_TTL_S, Scene, with_app
+from tests.acceptance.scenario import LEASE_TTL_S, LONG_TTL_S, Scenario, with_app
 from tests.acceptance.test_tls import SecuredCluster
 from tests.certificates import Certificates
 from tests.namespaces import Namespace
@@ -54,7 +54,7 @@ uvloop.run(main())
 @contextlib.contextmanager
 def running(
     directory: Path, *, resources: int = 12, ttl_s: float = LONG_TTL_S, setting: object = True, **options: Any
-) -> Iterator[Scene]:
+) -> Iterator[Scenario]:
     make = SecuredCluster if "certificates" in options else ProcessCluster
     with Witness(directory) as witness:
         listed = witness.resources(resources)
@@ -62,59 +62,59 @@ def running(
         with make(
             "abc", resources=listed, lease_ttl_s=ttl_s, directory=directory, settings=settings, **options
         ) as cluster:
-            scene = Scene(cluster, witness, [str(one["id"]) for one in listed])
+            scenario = Scenario(cluster, witness, [str(one["id"]) for one in listed])
             try:
                 cluster.start()
                 cluster.wait_ready(timeout_s=PATIENCE_S)
-                yield scene
+                yield scenario
             except BaseException as error:
                 error.add_note(cluster.log_tails())
                 raise
 
 
-def wait_for(scene: Scene, state: str, names: Sequence[str] = "abc") -> None:
+def wait_for(scenario: Scenario, state: str, names: Sequence[str] = "abc") -> None:
     """Wait until each of *names* shows *state* for all of them."""
 
     def seen() -> list[str | None]:
-        statuses = [scene.cluster[name].status() or {"nodes": []} for name in names]
+        statuses = [scenario.cluster[name].status() or {"nodes": []} for name in names]
         return [row.get("fast_takeover") for status in statuses for row in status["nodes"] if row["node"] in names]
 
     wait_until(lambda: seen() == [state] * len(names) ** 2, lambda: str(seen()))
 
 
-def logged(scene: Scene, text: str) -> int:
-    return sum(scene.cluster[name].log().count(text) for name in scene.cluster.names)
+def logged(scenario: Scenario, text: str) -> int:
+    return sum(scenario.cluster[name].log().count(text) for name in scenario.cluster.names)
 
 
-def kill_and_check(scene: Scene, name: str, names: Sequence[str] = "abc") -> None:
-    wait_for(scene, "active", names)
-    scene.settle(names, 0.0)
-    before = logged(scene, f"{name}'s process exited")
+def kill_and_check(scenario: Scenario, name: str, names: Sequence[str] = "abc") -> None:
+    wait_for(scenario, "active", names)
+    scenario.settle(names, 0.0)
+    before = logged(scenario, f"{name}'s process exited")
 
-    scene.settle([other for other in names if other != name], scene.cluster[name].kill())
+    scenario.settle([other for other in names if other != name], scenario.cluster[name].kill())
 
-    wait_until(lambda: logged(scene, f"{name}'s process exited") > before)
+    wait_until(lambda: logged(scenario, f"{name}'s process exited") > before)
     # A node that stops may leave the cluster while its last release is still in flight.
-    assert logged(scene, "expired") == logged(scene, "Release was rejected: expired")
-    scene.verify()
+    assert logged(scenario, "expired") == logged(scenario, "Release was rejected: expired")
+    scenario.verify()
 
 
 def test_the_resources_of_a_killed_worker_follower_or_leader_do_not_wait_for_its_lease(tmp_path: Path, rounds: range):
-    with running(tmp_path, resources=60) as scene:
-        cluster = scene.cluster
+    with running(tmp_path, resources=60) as scenario:
+        cluster = scenario.cluster
         cluster.add_worker("w").start()
-        wait_for(scene, "active", "abcw")
+        wait_for(scenario, "active", "abcw")
         listing = cluster["a"].cli("nodes").stdout.splitlines()
         assert "FAST" in listing[0]
         assert all("active" in line for line in listing[1:])
-        kill_and_check(scene, "w", "abcw")
+        kill_and_check(scenario, "w", "abcw")
         time.sleep(1.0)  # a second exit right after a takeover waits for the lease
 
         for number in rounds:
-            name = cluster.leader() if number % 2 else scene.others(cluster.leader())[0]
-            kill_and_check(scene, name)
+            name = cluster.leader() if number % 2 else scenario.others(cluster.leader())[0]
+            kill_and_check(scenario, name)
             cluster.start(name)
-        wait_until(lambda: logged(scene, "whose process exited"))
+        wait_until(lambda: logged(scenario, "whose process exited"))
 
 
 def test_it_works_under_tls_and_uvloop_after_a_restart_within_the_process(tmp_path: Path):
@@ -122,36 +122,36 @@ def test_it_works_under_tls_and_uvloop_after_a_restart_within_the_process(tmp_pa
     certificates = Certificates(tmp_path)
     for name in "abc":
         certificates.make(name)
-    with running(tmp_path, certificates=tmp_path, program=(*CODE_AFTER_IMPORTS, RESTARTED_ON_UVLOOP)) as scene:
-        wait_until(lambda: logged(scene, "restarting") == 3)
+    with running(tmp_path, certificates=tmp_path, program=(*CODE_AFTER_IMPORTS, RESTARTED_ON_UVLOOP)) as scenario:
+        wait_until(lambda: logged(scenario, "restarting") == 3)
 
-        kill_and_check(scene, "c")
+        kill_and_check(scenario, "c")
 
 
 def test_a_stopped_process_keeps_its_lease(tmp_path: Path):
-    with running(tmp_path) as scene:
-        wait_for(scene, "active")
-        scene.settle("abc", 0.0)
+    with running(tmp_path) as scenario:
+        wait_for(scenario, "active")
+        scenario.settle("abc", 0.0)
 
-        frozen_s = scene.cluster["c"].freeze()
+        frozen_s = scenario.cluster["c"].freeze()
         # By then its links have been closed, too.
-        wait_until(lambda: logged(scene, "nothing received") >= 2)
+        wait_until(lambda: logged(scenario, "nothing received") >= 2)
 
-        assert scene.diary.opened(frozen_s) == []
-        scene.settle("ab", scene.cluster["c"].kill())
-        wait_until(lambda: logged(scene, "c's process exited"))
+        assert scenario.diary.opened(frozen_s) == []
+        scenario.settle("ab", scenario.cluster["c"].kill())
+        wait_until(lambda: logged(scenario, "c's process exited"))
 
 
 # --- custom kinds ----------------------------------------------------------------------------------------------------
 
 
 def test_a_node_with_a_custom_kind_sends_no_notice_and_says_why(tmp_path: Path):
-    with running(tmp_path, ttl_s=LEASE_TTL_S, program=with_app("tests.acceptance.takeover_app:set_up")) as scene:
-        wait_for(scene, "it has the custom kind 'ticker', and fast_takeover is not \"always\"")
+    with running(tmp_path, ttl_s=LEASE_TTL_S, program=with_app("tests.acceptance.takeover_app:set_up")) as scenario:
+        wait_for(scenario, "it has the custom kind 'ticker', and fast_takeover is not \"always\"")
 
-        scene.settle("ab", scene.cluster["c"].kill())
+        scenario.settle("ab", scenario.cluster["c"].kill())
 
-        assert logged(scene, "process exited") == 0
+        assert logged(scenario, "process exited") == 0
 
 
 @pytest.mark.parametrize("number", [signal.SIGUSR1, signal.SIGUSR2], ids=["closes all descriptors", "forks and dies"])
@@ -163,14 +163,14 @@ def test_a_holder_that_can_still_act_is_not_replaced(tmp_path: Path, number: int
         return sorted((float(line.split()[0]), int(line.split()[1])) for line in path.read_text().split("\n")[:-1])
 
     program = with_app("tests.acceptance.takeover_app:set_up")
-    with running(tmp_path, resources=0, ttl_s=4.0, setting="always", program=program) as scene:
-        client = Client(scene.cluster["a"].admin, timeout=PATIENCE_S)
+    with running(tmp_path, resources=0, ttl_s=4.0, setting="always", program=program) as scenario:
+        client = Client(scenario.cluster["a"].admin, timeout=PATIENCE_S)
         client.add(Resource("t", kind="ticker", path=str(path)))
-        wait_for(scene, "active")
+        wait_for(scenario, "active")
         wait_until(actions)
         [row] = client.resources()
 
-        os.kill(scene.cluster[row["holder"]].pid, number)
+        os.kill(scenario.cluster[row["holder"]].pid, number)
 
         wait_until(lambda: sum(token > row["token"] for _, token in actions()) > 20)
         tokens = [token for _, token in actions()]
@@ -217,30 +217,30 @@ def namespace() -> Iterator[Namespace]:
 
 def test_behind_nat_the_lease_decides_and_the_status_says_why(tmp_path: Path, namespace: Namespace):
     namespace.filter("postrouting", "ip saddr 127.0.0.1 snat ip to 127.0.0.9", kind="nat")
-    with running(tmp_path, ttl_s=LEASE_TTL_S, program=IN_NAMESPACE) as scene:
-        wait_for(scene, UNSIGNED)
+    with running(tmp_path, ttl_s=LEASE_TTL_S, program=IN_NAMESPACE) as scenario:
+        wait_for(scenario, UNSIGNED)
 
-        scene.settle("ab", scene.cluster["c"].kill())
+        scenario.settle("ab", scenario.cluster["c"].kill())
 
-        assert logged(scene, "process exited") == 0
+        assert logged(scenario, "process exited") == 0
 
 
 def test_a_notice_that_arrives_after_the_restart_moves_nothing(tmp_path: Path, namespace: Namespace):
-    with running(tmp_path, program=IN_NAMESPACE) as scene:
-        wait_for(scene, "active")
-        scene.settle("abc", 0.0)
+    with running(tmp_path, program=IN_NAMESPACE) as scenario:
+        wait_for(scenario, "active")
+        scenario.settle("abc", 0.0)
         namespace.filter("input", "tcp option 19 exists tcp flags & fin == fin drop")
-        scene.cluster["c"].kill()
-        scene.settle("abc", scene.cluster.start("c"))
-        wait_for(scene, "active")
-        since_s = scene.diary.stays()[-1].from_s + 1e-6
+        scenario.cluster["c"].kill()
+        scenario.settle("abc", scenario.cluster.start("c"))
+        wait_for(scenario, "active")
+        since_s = scenario.diary.stays()[-1].from_s + 1e-6
 
         namespace.run("nft delete table inet test")
 
         # Until nothing is left to retransmit: FIN_WAIT1 is state 04.
         wait_until(lambda: not any(line.split()[3] == "04" for line in tcp_sockets()))
-        assert scene.witness.watch(0.5).opened(since_s) == []
-        assert logged(scene, "process exited") == 0
+        assert scenario.witness.watch(0.5).opened(since_s) == []
+        assert logged(scenario, "process exited") == 0
 
 
 def tcp_sockets() -> list[str]:

@@ -6,32 +6,32 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.scene import on_stage
+from tests.acceptance.scenario import make_scenario
 from tests.waiting import PATIENCE_S
 
 
 @pytest.mark.parametrize("role", ["follower", "leader"])
 def test_a_node_frozen_for_longer_than_its_lease_closes_all_as_soon_as_it_thaws(tmp_path: Path, role: str) -> None:
-    with on_stage(tmp_path, resources=300) as scene:
-        scene.start_all()
-        leader = scene.cluster.leader()
-        victim = leader if role == "leader" else scene.others(leader)[0]
-        stale = scene.held_by(victim)
+    with make_scenario(tmp_path, resources=300) as scenario:
+        scenario.start_all()
+        leader = scenario.cluster.leader()
+        victim = leader if role == "leader" else scenario.others(leader)[0]
+        stale = scenario.held_by(victim)
 
-        frozen_s = scene.cluster[victim].freeze()
+        frozen_s = scenario.cluster[victim].freeze()
         lost = {stay.resource for stay in stale}
-        assert scene.witness.wait_until(
+        assert scenario.witness.wait_until(
             lambda diary: {stay.resource for stay in diary.opened(frozen_s)} == lost, timeout_s=PATIENCE_S
         )
-        thawed_s = scene.cluster[victim].thaw()
+        thawed_s = scenario.cluster[victim].thaw()
         connections = {stay.connection for stay in stale}
-        assert scene.witness.wait_until(
+        assert scenario.witness.wait_until(
             lambda diary: not connections & {stay.connection for stays in diary.held().values() for stay in stays},
             timeout_s=PATIENCE_S,
         )
 
         # Held again by others, under higher tokens.
-        diary = scene.diary
+        diary = scenario.diary
         fresh = {stay.resource: stay for stay in diary.opened(frozen_s, thawed_s)}
         for stay in stale:
             assert fresh[stay.resource].node != victim
@@ -43,7 +43,7 @@ def test_a_node_frozen_for_longer_than_its_lease_closes_all_as_soon_as_it_thaws(
         assert {overlap.first.connection for overlap in diary.overlaps()} == connections
         assert [stay for stay in diary.opened(thawed_s, closed_s) if stay.node == victim] == []
         assert diary.tokens_out_of_order() == []
-        if not scene.cluster[victim].running:
-            scene.cluster.start(victim)
-        scene.settle("abc", thawed_s)
+        if not scenario.cluster[victim].running:
+            scenario.cluster.start(victim)
+        scenario.settle("abc", thawed_s)
         assert diary.overlaps(since_s=closed_s) == []

@@ -17,7 +17,7 @@ import pytest
 
 from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.quotes import Asked, Quotes
-from tests.acceptance.scene import LEASE_TTL_S, with_app
+from tests.acceptance.scenario import LEASE_TTL_S, with_app
 from tests.waiting import wait_until
 
 PROGRAM = with_app("tests.acceptance.quotes_app:set_up")
@@ -42,7 +42,7 @@ class Told:
 
 
 @attrs.frozen
-class Stage:
+class Scenario:
     cluster: ProcessCluster
     quotes: Quotes
     ledger: Path
@@ -69,7 +69,7 @@ class Stage:
 
 
 @contextlib.contextmanager
-def on_stage(directory: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
+def make_scenario(directory: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scenario]:
     ledger = directory / "ledger.jsonl"
     monkeypatch.setenv("QUOTES_LEDGER", str(ledger))
     with Quotes() as quotes:
@@ -84,40 +84,40 @@ def on_stage(directory: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage
         ) as cluster:
             cluster.start()
             cluster.wait_ready()
-            yield Stage(cluster, quotes, ledger)
+            yield Scenario(cluster, quotes, ledger)
 
 
 def test_a_poller_that_thaws_asks_for_nothing_and_tells_of_nothing_under_its_old_token(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Answers wait in its sockets and all its polls are overdue; its successors have told of the same already."""
-    with on_stage(tmp_path, monkeypatch) as stage:
-        stage.until(lambda: stage.all_are_told("first"))
+    with make_scenario(tmp_path, monkeypatch) as scenario:
+        scenario.until(lambda: scenario.all_are_told("first"))
         time.sleep(NOTED_S)
-        victim = stage.cluster.leader()
-        stale = {id: asked[-1] for id, asked in stage.asked().items() if asked[-1].node == victim}
+        victim = scenario.cluster.leader()
+        stale = {id: asked[-1] for id, asked in scenario.asked().items() if asked[-1].node == victim}
         assert stale.keys() & set(QUICK) and stale.keys() & set(SLOW)
 
         # The others' next polls are overdue when it thaws.
         waiting = {*QUICK[::2], *SLOW[::2]}
         assert stale.keys() & waiting and stale.keys() - waiting
-        stage.quotes.keep_waiting(victim, waiting)
+        scenario.quotes.keep_waiting(victim, waiting)
         time.sleep(2 * QUICK_S)
-        frozen_s = stage.cluster[victim].freeze()
-        stage.cluster[victim].wait_frozen()
-        stage.quotes.quote = "second"
-        stage.until(lambda: stage.all_are_told("second"))
-        stage.quotes.answer_all()
+        frozen_s = scenario.cluster[victim].freeze()
+        scenario.cluster[victim].wait_frozen()
+        scenario.quotes.quote = "second"
+        scenario.until(lambda: scenario.all_are_told("second"))
+        scenario.quotes.answer_all()
         time.sleep(0.2)  # until the answers are in its sockets
-        thawed_s = stage.cluster[victim].thaw()
+        thawed_s = scenario.cluster[victim].thaw()
         time.sleep(2.0)
 
-        successors = {id: stage.told("second")[id][0] for id in stale}
+        successors = {id: scenario.told("second")[id][0] for id in stale}
         assert {id for id in stale if successors[id].token <= stale[id].token} == set()
         # The first quote was told of and noted before; the second was told of once, by who held it then.
-        assert [told for told in stage.told("second").values() if len(told) > 1] == []
-        assert [told for told in stage.told("first").values() if len(told) > 1] == []
-        for id, asked in stage.asked().items():
+        assert [told for told in scenario.told("second").values() if len(told) > 1] == []
+        assert [told for told in scenario.told("first").values() if len(told) > 1] == []
+        for id, asked in scenario.asked().items():
             if id in stale:
                 # What it had sent before is read while it is frozen.
                 assert [one for one in asked if one.token == stale[id].token and one.at_s > thawed_s] == []

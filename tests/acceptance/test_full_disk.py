@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.acceptance.acknowledged import Clients, Ledger
 from tests.acceptance.disk_image import mounted_image
-from tests.acceptance.ledger import Clients, Ledger
-from tests.acceptance.scene import Scene, on_stage
+from tests.acceptance.scenario import Scenario, make_scenario
 from tests.waiting import PATIENCE_S
 
 WORK_S = 2.0
@@ -20,45 +20,47 @@ def test_a_full_disk_stops_its_node_and_leaves_the_others_in_peace(tmp_path: Pat
     with contextlib.ExitStack() as closing:
         images = {name: closing.enter_context(mounted_image(tmp_path, f"disk-{name}")) for name in "abc"}
         data_dirs = {name: image.mount_point / "data" for name, image in images.items()}
-        scene = closing.enter_context(on_stage(tmp_path, resources=90, data_dirs=data_dirs))
-        scene.start_all()
-        leader = scene.cluster.leader()
-        victim = leader if role == "leader" else scene.others(leader)[0]
+        scenario = closing.enter_context(make_scenario(tmp_path, resources=90, data_dirs=data_dirs))
+        scenario.start_all()
+        leader = scenario.cluster.leader()
+        victim = leader if role == "leader" else scenario.others(leader)[0]
         ledger = Ledger()
         # The others are asked; what goes through them must go on.
-        admins = {name: scene.cluster.admins[name] for name in scene.others(victim)}
-        clients = Clients(ledger, admins, scene.witness.url)
-        lost = [stay.resource for stay in scene.held_by(victim)]
+        admins = {name: scenario.cluster.admins[name] for name in scenario.others(victim)}
+        clients = Clients(ledger, admins, scenario.witness.url)
+        lost = [stay.resource for stay in scenario.held_by(victim)]
 
         images[victim].fill()
         with clients.at_work():
-            assert scene.cluster[victim].wait(timeout_s=PATIENCE_S) == 1
-            ended_s = max(stay.until_s for stay in scene.witness.diary().stays(nodes=victim))
-            scene.wait_held(lost)
+            assert scenario.cluster[victim].wait(timeout_s=PATIENCE_S) == 1
+            ended_s = max(stay.until_s for stay in scenario.witness.diary().stays(nodes=victim))
+            scenario.wait_held(lost)
             before = ledger.acknowledged
-            scene.witness.watch(WORK_S)
+            scenario.witness.watch(WORK_S)
             assert ledger.acknowledged > before
 
-        assert [stay.resource for stay in scene.diary.ended(ended_s, nodes=admins) if stay.resource in scene.ids] == []
-        assert_it_says_that_there_is_no_room(scene, victim)
-        assert scene.cluster[victim].cli("add", "-", stdin="{}").exit_code != 0
+        assert [
+            stay.resource for stay in scenario.diary.ended(ended_s, nodes=admins) if stay.resource in scenario.ids
+        ] == []
+        assert_it_says_that_there_is_no_room(scenario, victim)
+        assert scenario.cluster[victim].cli("add", "-", stdin="{}").exit_code != 0
 
         # It does not come back while there is none, and does no harm by trying.
-        scene.cluster.start(victim)
-        assert scene.cluster[victim].wait(timeout_s=PATIENCE_S) == 1
-        assert_it_says_that_there_is_no_room(scene, victim)
+        scenario.cluster.start(victim)
+        assert scenario.cluster[victim].wait(timeout_s=PATIENCE_S) == 1
+        assert_it_says_that_there_is_no_room(scenario, victim)
 
         images[victim].make_room()
-        started_s = scene.cluster.start(victim)
-        scene.cluster.wait_ready(victim)
-        present = scene.agreed()
-        assert set(scene.ids) <= set(present)
-        assert ledger.problems([id for id in present if id not in scene.ids]) == []
-        scene.settle("abc", started_s, present)
-        scene.verify()
+        started_s = scenario.cluster.start(victim)
+        scenario.cluster.wait_ready(victim)
+        present = scenario.agreed()
+        assert set(scenario.ids) <= set(present)
+        assert ledger.problems([id for id in present if id not in scenario.ids]) == []
+        scenario.settle("abc", started_s, present)
+        scenario.verify()
 
 
-def assert_it_says_that_there_is_no_room(scene: Scene, name: str) -> None:
-    errors = [line for line in scene.cluster[name].log().splitlines() if " ERROR " in line]
+def assert_it_says_that_there_is_no_room(scenario: Scenario, name: str) -> None:
+    errors = [line for line in scenario.cluster[name].log().splitlines() if " ERROR " in line]
     assert "No space left on device" in errors[-1]
-    assert "Traceback" not in scene.cluster[name].log()
+    assert "Traceback" not in scenario.cluster[name].log()

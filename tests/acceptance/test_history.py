@@ -10,18 +10,18 @@ from pathlib import Path
 from pydrm.client.client import Client
 from pydrm.errors import Unavailable
 from pydrm.results import HistoryEntry
-from tests.acceptance.scene import Scene, on_stage
+from tests.acceptance.scenario import Scenario, make_scenario
 from tests.waiting import PATIENCE_S
 
 
-def histories(scene: Scene) -> list[list[HistoryEntry]]:
-    return [Client(scene.cluster.admins[name]).history() for name in "abc"]
+def histories(scenario: Scenario) -> list[list[HistoryEntry]]:
+    return [Client(scenario.cluster.admins[name]).history() for name in "abc"]
 
 
 def test_history_is_equal_on_all_nodes_and_whole_for_who_follows_it(tmp_path: Path) -> None:
     """The node that a client asks is killed, and then all nodes."""
-    with on_stage(tmp_path, resources=30) as scene:
-        scene.start_all()
+    with make_scenario(tmp_path, resources=30) as scenario:
+        scenario.start_all()
         told: list[HistoryEntry] = []
 
         def follow() -> None:
@@ -29,23 +29,23 @@ def test_history_is_equal_on_all_nodes_and_whole_for_who_follows_it(tmp_path: Pa
             while not over.is_set():
                 with contextlib.suppress(Unavailable):
                     newest = told[-1]["number"] if told else 0
-                    for entry in Client(scene.cluster.admins.values()).watch(after=newest):
+                    for entry in Client(scenario.cluster.admins.values()).watch(after=newest):
                         told.append(entry)
 
         over = threading.Event()
         threading.Thread(target=follow, daemon=True).start()
-        scene.settle("bc", scene.cluster["a"].kill())
+        scenario.settle("bc", scenario.cluster["a"].kill())
         for name in "bc":
-            scene.cluster[name].kill()
-        scene.cluster.start("a", "b", "c")
-        scene.cluster.wait_ready("a", "b", "c")
-        scene.wait_held(scene.ids)
+            scenario.cluster[name].kill()
+        scenario.cluster.start("a", "b", "c")
+        scenario.cluster.wait_ready("a", "b", "c")
+        scenario.wait_held(scenario.ids)
 
         deadline_s = time.monotonic() + PATIENCE_S
-        while not (told == (seen := histories(scene))[0] == seen[1] == seen[2]):
+        while not (told == (seen := histories(scenario))[0] == seen[1] == seen[2]):
             assert time.monotonic() < deadline_s, [len(told), *map(len, seen)]
             time.sleep(0.1)
         over.set()
         assert [entry["number"] for entry in told] == list(range(1, len(told) + 1))
         assert {entry["happened"] for entry in told} >= {"assigned", "open"}
-        scene.verify()
+        scenario.verify()

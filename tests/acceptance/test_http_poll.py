@@ -16,8 +16,8 @@ from pathlib import Path
 import attrs
 
 from pydrm.testing.processes import ProcessCluster
-from tests.acceptance.scene import LEASE_TTL_S
-from tests.counterparts import nginx
+from tests.acceptance.scenario import LEASE_TTL_S
+from tests.servers import nginx
 from tests.waiting import PATIENCE_S, wait_until
 
 INTERVAL_S = 6.0
@@ -68,7 +68,7 @@ class Log:
 
 
 @contextlib.contextmanager
-def on_stage(directory: Path) -> Iterator[tuple[ProcessCluster, Log]]:
+def make_scenario(directory: Path) -> Iterator[tuple[ProcessCluster, Log]]:
     with nginx(directory) as server:
         for number in range(POLLERS):
             page = directory / "www" / f"r{number}"
@@ -91,7 +91,7 @@ def on_stage(directory: Path) -> Iterator[tuple[ProcessCluster, Log]]:
 
 
 def test_kill_9_neither_repeats_nor_skips_a_poll(tmp_path: Path, rounds: range) -> None:
-    with on_stage(tmp_path) as (cluster, log):
+    with make_scenario(tmp_path) as (cluster, log):
         for number in rounds:
             victim = "abc"[number % 3]
             cluster[victim].kill()
@@ -103,7 +103,7 @@ def test_kill_9_neither_repeats_nor_skips_a_poll(tmp_path: Path, rounds: range) 
 
 
 def test_a_planned_move_neither_repeats_nor_skips_a_poll(tmp_path: Path) -> None:
-    with on_stage(tmp_path) as (cluster, log):
+    with make_scenario(tmp_path) as (cluster, log):
         for victim in "ab":
             cluster[victim].terminate()
             assert cluster[victim].wait(timeout_s=PATIENCE_S) == 0

@@ -16,8 +16,8 @@ from pydrm import Client, HttpStream, ResourceManager, StreamEvent
 from pydrm.testing.ports import Ports
 from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.json_lines import JsonLines
-from tests.acceptance.scene import LEASE_TTL_S, LONG_TTL_S, with_app
-from tests.counterparts import nginx, program, running
+from tests.acceptance.scenario import LEASE_TTL_S, LONG_TTL_S, with_app
+from tests.servers import nginx, program, running
 from tests.waiting import PATIENCE_S, wait_until
 
 HERE = Path(__file__).parent

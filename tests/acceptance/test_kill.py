@@ -7,90 +7,90 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.scene import LEASE_TTL_S, LONG_TTL_S, MANY, Scene, on_stage
+from tests.acceptance.scenario import LEASE_TTL_S, LONG_TTL_S, MANY, Scenario, make_scenario
 from tests.waiting import PATIENCE_S
 
 
 @pytest.mark.parametrize("role", ["follower", "leader"])
 def test_what_a_killed_node_held_is_held_again_when_its_lease_is_over(tmp_path: Path, rounds: range, role: str) -> None:
     """By the others, whose own connections are not touched; and nothing is ever held twice."""
-    with on_stage(tmp_path) as scene:
-        scene.start_all()
+    with make_scenario(tmp_path) as scenario:
+        scenario.start_all()
         for number in rounds:
-            leader = scene.cluster.leader()
-            victim = leader if role == "leader" else scene.others(leader)[number % 2]
-            lost = [stay.resource for stay in scene.held_by(victim)]
+            leader = scenario.cluster.leader()
+            victim = leader if role == "leader" else scenario.others(leader)[number % 2]
+            lost = [stay.resource for stay in scenario.held_by(victim)]
 
-            killed_s = scene.cluster[victim].kill()
-            settled_s = scene.settle(scene.others(victim), killed_s)
+            killed_s = scenario.cluster[victim].kill()
+            settled_s = scenario.settle(scenario.others(victim), killed_s)
 
             assert len(lost) in (MANY // 3, MANY // 3 + 1)
             # The others wait for the lease, and for nothing that takes longer.
             assert settled_s - killed_s < 10 * LEASE_TTL_S
-            assert scene.diary.ended(killed_s, nodes=scene.others(victim)) == []
-            scene.verify()
-            scene.settle("abc", scene.cluster.start(victim))
-        scene.verify()
+            assert scenario.diary.ended(killed_s, nodes=scenario.others(victim)) == []
+            scenario.verify()
+            scenario.settle("abc", scenario.cluster.start(victim))
+        scenario.verify()
 
 
 def test_a_node_that_is_back_at_once_has_its_share_again_without_a_wait_for_its_lease(
     tmp_path: Path, rounds: range
 ) -> None:
     """It has locked the data directory, which proves that the process before it is gone."""
-    with on_stage(tmp_path, lease_ttl_s=LONG_TTL_S) as scene:
-        scene.start_all()
+    with make_scenario(tmp_path, lease_ttl_s=LONG_TTL_S) as scenario:
+        scenario.start_all()
         for number in rounds:
             victim = "abc"[number % 3]
 
-            share = [stay.resource for stay in scene.held_by(victim)]
-            killed_s = scene.cluster[victim].kill()
-            scene.cluster.start(victim)
-            back_s = scene.witness.wait_back(share, killed_s, timeout_s=PATIENCE_S)
+            share = [stay.resource for stay in scenario.held_by(victim)]
+            killed_s = scenario.cluster[victim].kill()
+            scenario.cluster.start(victim)
+            back_s = scenario.witness.wait_back(share, killed_s, timeout_s=PATIENCE_S)
 
             assert back_s - killed_s < LONG_TTL_S / 2
-            assert scene.diary.moves(killed_s) == []
-            scene.settle("abc", back_s)
-            assert {stay.resource for stay in scene.held_by(victim)} == set(share)
-            scene.verify()
+            assert scenario.diary.moves(killed_s) == []
+            scenario.settle("abc", back_s)
+            assert {stay.resource for stay in scenario.held_by(victim)} == set(share)
+            scenario.verify()
 
 
 def test_everything_acknowledged_survives_the_death_of_all_three(tmp_path: Path, rounds: range) -> None:
     """They are killed in the midst of adding; the tokens are higher than before."""
-    with on_stage(tmp_path, resources=100, listed=False) as scene:
-        started_s = scene.cluster.start()
-        scene.cluster.wait_ready()
-        assert scene.add(scene.ids, at="a").exit_code == 0
-        acknowledged = list(scene.ids)
-        scene.settle("abc", started_s, acknowledged)
+    with make_scenario(tmp_path, resources=100, listed=False) as scenario:
+        started_s = scenario.cluster.start()
+        scenario.cluster.wait_ready()
+        assert scenario.add(scenario.ids, at="a").exit_code == 0
+        acknowledged = list(scenario.ids)
+        scenario.settle("abc", started_s, acknowledged)
 
         for number in rounds:
             last = threading.Event()
-            adding = threading.Thread(target=_add_until, args=(scene, number, acknowledged, last))
+            adding = threading.Thread(target=_add_until, args=(scenario, number, acknowledged, last))
             adding.start()
-            scene.witness.watch(2)
-            before = {name: max(stay.token for stay in stays) for name, stays in scene.diary.held().items()}
-            killed_s = max(scene.cluster[name].kill() for name in "abc")
+            scenario.witness.watch(2)
+            before = {name: max(stay.token for stay in stays) for name, stays in scenario.diary.held().items()}
+            killed_s = max(scenario.cluster[name].kill() for name in "abc")
             last.set()
             adding.join()
 
-            scene.cluster.start()
-            scene.cluster.wait_ready()
+            scenario.cluster.start()
+            scenario.cluster.wait_ready()
 
             # What was not acknowledged may be there as well: its outcome was unknown.
-            rows = scene.cluster["a"].cli("resources", "--json").json()
+            rows = scenario.cluster["a"].cli("resources", "--json").json()
             there = [row["id"] for row in rows]
             assert set(acknowledged) <= set(there)
-            scene.settle("abc", killed_s, there)
-            for name, [stay] in scene.diary.held().items():
+            scenario.settle("abc", killed_s, there)
+            for name, [stay] in scenario.diary.held().items():
                 assert stay.token > before.get(name, 0)
             acknowledged[:] = there
-            scene.verify()
+            scenario.verify()
 
 
-def _add_until(scene: Scene, number: int, acknowledged: list[str], last: threading.Event) -> None:
+def _add_until(scenario: Scenario, number: int, acknowledged: list[str], last: threading.Event) -> None:
     for count in range(1000):
         if last.is_set():
             return
         name = f"new-{number}-{count}"
-        if scene.add([name], at="abc"[count % 3], timeout_s=2).exit_code == 0:
+        if scenario.add([name], at="abc"[count % 3], timeout_s=2).exit_code == 0:
             acknowledged.append(name)

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from pydrm.testing.node_process import NodeProcess
-from tests.acceptance.ledger import Clients, Ledger
-from tests.acceptance.scene import Scene, on_stage
+from tests.acceptance.acknowledged import Clients, Ledger
+from tests.acceptance.scenario import Scenario, make_scenario
 from tests.waiting import PATIENCE_S
 
 CYCLES = 200 if os.environ.get("PYDRM_ACCEPTANCE") == "long" else 12
@@ -29,41 +29,41 @@ def test_nothing_acknowledged_is_lost_and_nothing_happens_twice_however_often_no
     seed = int(os.environ.get("PYDRM_SEED", random.randrange(10**6)))
     print(f"PYDRM_SEED={seed}")  # noqa: T201 (pytest shows it for a failure)
     dice = random.Random(seed)
-    with on_stage(tmp_path, resources=0, listed=False) as scene:
+    with make_scenario(tmp_path, resources=0, listed=False) as scenario:
         ledger = Ledger()
-        clients = Clients(ledger, scene.cluster.admins, scene.witness.url, seed=seed)
-        scene.cluster.start()
-        scene.cluster.wait_ready()
+        clients = Clients(ledger, scenario.cluster.admins, scenario.witness.url, seed=seed)
+        scenario.cluster.start()
+        scenario.cluster.wait_ready()
 
         for _ in range(CYCLES // CYCLES_BETWEEN_RESTS):
             before = ledger.acknowledged
             with clients.at_work():
                 for way in dice.sample(WAYS, CYCLES_BETWEEN_RESTS):
-                    scene.witness.watch(dice.uniform(0.2, 2.0))
-                    started_s = kill_and_start(scene, way, dice)
-                scene.cluster.wait_ready()
+                    scenario.witness.watch(dice.uniform(0.2, 2.0))
+                    started_s = kill_and_start(scenario, way, dice)
+                scenario.cluster.wait_ready()
 
             assert ledger.acknowledged > before
-            assert_all_is_as_acknowledged(scene, ledger, started_s)
+            assert_all_is_as_acknowledged(scenario, ledger, started_s)
 
 
-def kill_and_start(scene: Scene, way: str, dice: random.Random) -> float:
-    ended = set(scene.cluster.names) - set(scene.cluster.running())
+def kill_and_start(scenario: Scenario, way: str, dice: random.Random) -> float:
+    ended = set(scenario.cluster.names) - set(scenario.cluster.running())
     assert not ended, f"{ended} ended by themselves"
-    victims = [dice.choice(scene.cluster.names)]
+    victims = [dice.choice(scenario.cluster.names)]
     if way == "all":
-        victims = list(scene.cluster.names)
+        victims = list(scenario.cluster.names)
     elif way == "leader":
-        seen = [scene.cluster[name].status() for name in scene.cluster.names]
+        seen = [scenario.cluster[name].status() for name in scenario.cluster.names]
         # Whoever is believed to lead by the first that answers; while all are starting, nobody is.
         victims = [status["leader"] for status in seen if status and status["leader"]][:1] or victims
     for victim in victims:
-        scene.cluster[victim].kill()
-    started_s = scene.cluster.start(*victims)
+        scenario.cluster[victim].kill()
+    started_s = scenario.cluster.start(*victims)
     if way == "while it starts":
-        node = scene.cluster[victims[0]]
+        node = scenario.cluster[victims[0]]
         wait_until_it_has_its_data_directory(node)
-        scene.witness.watch(dice.uniform(0.0, 0.3))
+        scenario.witness.watch(dice.uniform(0.0, 0.3))
         node.kill()
         started_s = node.start()
     return started_s
@@ -78,19 +78,19 @@ def wait_until_it_has_its_data_directory(node: NodeProcess) -> None:
         time.sleep(0.005)
 
 
-def assert_all_is_as_acknowledged(scene: Scene, ledger: Ledger, since_s: float) -> None:
+def assert_all_is_as_acknowledged(scenario: Scenario, ledger: Ledger, since_s: float) -> None:
     """Every node knows exactly what was acknowledged, and the third party sees each of that held once."""
-    present = scene.agreed()
-    scene.settle(scene.cluster.names, since_s, present)
-    assert scene.agreed() == present
-    for name in scene.cluster.names:
-        rows = scene.resources_at(name)
+    present = scenario.agreed()
+    scenario.settle(scenario.cluster.names, since_s, present)
+    assert scenario.agreed() == present
+    for name in scenario.cluster.names:
+        rows = scenario.resources_at(name)
 
         assert ledger.problems([row["id"] for row in rows]) == []
         assert {row["id"]: (row["holder"], row["token"]) for row in rows} == {
-            resource: (stay.node, stay.token) for resource, [stay] in scene.diary.held().items()
+            resource: (stay.node, stay.token) for resource, [stay] in scenario.diary.held().items()
         }
-    scene.verify()
+    scenario.verify()
     ledger.came_to_rest(present)
 
 

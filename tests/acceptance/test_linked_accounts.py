@@ -27,7 +27,7 @@ from examples.linked_accounts.provider import Provider
 from pydrm import Client
 from pydrm.testing.ports import Ports
 from tests.acceptance.forks import CODE_AFTER_IMPORTS, Forks
-from tests.counterparts import Server, postgres
+from tests.servers import Server, postgres
 from tests.waiting import PATIENCE_S
 
 ROOT = Path(__file__).parents[2]

@@ -9,49 +9,49 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.acceptance.scene import LEASE_TTL_S, Scene, on_stage
+from tests.acceptance.scenario import LEASE_TTL_S, Scenario, make_scenario
 from tests.waiting import PATIENCE_S
 
 # Long enough for all that follows the loss of a majority: the end of the lease, and several elections.
 WITHOUT_MAJORITY_S = 5 * LEASE_TTL_S
 
 
-def assert_it_refuses(scene: Scene, name: str) -> None:
-    added = scene.add(["late"], at=name, timeout_s=2)
-    removed = scene.cluster[name].cli("remove", "r1", "--timeout", "2")
-    status = scene.cluster[name].cli("status", "--json")
+def assert_it_refuses(scenario: Scenario, name: str) -> None:
+    added = scenario.add(["late"], at=name, timeout_s=2)
+    removed = scenario.cluster[name].cli("remove", "r1", "--timeout", "2")
+    status = scenario.cluster[name].cli("status", "--json")
 
     assert (added.exit_code, removed.exit_code) == (4, 4), added.stderr + removed.stderr
     assert status.json()["has_majority"] is False
 
 
 def test_one_of_three_that_is_left_refuses_and_holds_nothing_after_its_lease(tmp_path: Path) -> None:
-    with on_stage(tmp_path, resources=300) as scene:
-        scene.start_all()
-        killed_s = max(scene.cluster[name].kill() for name in "bc")
-        assert scene.witness.wait_until(lambda diary: not diary.held(), timeout_s=PATIENCE_S)
+    with make_scenario(tmp_path, resources=300) as scenario:
+        scenario.start_all()
+        killed_s = max(scenario.cluster[name].kill() for name in "bc")
+        assert scenario.witness.wait_until(lambda diary: not diary.held(), timeout_s=PATIENCE_S)
 
-        ended = scene.diary.ended(killed_s, nodes="a")
+        ended = scenario.diary.ended(killed_s, nodes="a")
         assert max(stay.until_s for stay in ended) <= killed_s + LEASE_TTL_S
-        assert_it_refuses(scene, "a")
-        assert "\nproblem    b, c cannot be reached\n" in scene.cluster["a"].cli("status").stdout
-        assert scene.diary.held() == {}
+        assert_it_refuses(scenario, "a")
+        assert "\nproblem    b, c cannot be reached\n" in scenario.cluster["a"].cli("status").stdout
+        assert scenario.diary.held() == {}
 
         # Whether "late" was added is unknown by now, and so is whether r1 was removed.
-        restarted_s = scene.cluster.start("b")
-        scene.cluster.wait_ready("b")
-        there = [row["id"] for row in scene.cluster["a"].cli("resources", "--json").json()]
-        assert set(scene.ids[1:]) <= set(there)
-        scene.settle("ab", restarted_s, there)
-        scene.verify()
+        restarted_s = scenario.cluster.start("b")
+        scenario.cluster.wait_ready("b")
+        there = [row["id"] for row in scenario.cluster["a"].cli("resources", "--json").json()]
+        assert set(scenario.ids[1:]) <= set(there)
+        scenario.settle("ab", restarted_s, there)
+        scenario.verify()
 
 
 def test_a_node_without_a_majority_stays_in_service_and_its_metrics_tell(tmp_path: Path) -> None:
     """A load balancer that took it out would take away all that the app does without pydrm."""
-    with on_stage(tmp_path, resources=3) as scene:
-        scene.start_all()
-        killed_s = max(scene.cluster[name].kill() for name in "bc")
-        address = scene.cluster.admins["a"]
+    with make_scenario(tmp_path, resources=3) as scenario:
+        scenario.start_all()
+        killed_s = max(scenario.cluster[name].kill() for name in "bc")
+        address = scenario.cluster.admins["a"]
 
         answers = set()
         while time.monotonic() < killed_s + WITHOUT_MAJORITY_S:
@@ -75,23 +75,23 @@ def status_of(url: str) -> int:
 def test_a_leader_that_is_cut_off_loses_all_to_the_others_and_nothing_is_held_twice(tmp_path: Path, cut: str) -> None:
     """Also when only one direction is cut; it comes back to its share when the cut is healed."""
     # Few, so that the first leader still leads. The cluster has stored its links, by which another one gets past a cut.
-    with on_stage(tmp_path, resources=30, with_links=True) as scene:
-        scene.start_all()
-        leader = scene.cluster.leader()
-        others = scene.others(leader)
+    with make_scenario(tmp_path, resources=30, with_links=True) as scenario:
+        scenario.start_all()
+        leader = scenario.cluster.leader()
+        others = scenario.others(leader)
 
         for other in others:
             if cut == "what it hears":
-                scene.cluster.links.cut(other, leader, one_way=True)
+                scenario.cluster.links.cut(other, leader, one_way=True)
             else:
-                scene.cluster.links.cut(leader, other, one_way=cut == "what it says")
+                scenario.cluster.links.cut(leader, other, one_way=cut == "what it says")
         cut_s = time.monotonic()
-        scene.settle(others, cut_s)
+        scenario.settle(others, cut_s)
 
-        assert scene.diary.loads()[others[0]] == 15
-        assert_it_refuses(scene, leader)
-        scene.cluster.links.heal()
+        assert scenario.diary.loads()[others[0]] == 15
+        assert_it_refuses(scenario, leader)
+        scenario.cluster.links.heal()
         healed_s = time.monotonic()
-        there = [row["id"] for row in scene.cluster[others[0]].cli("resources", "--json").json()]
-        scene.settle("abc", healed_s, there)
-        scene.verify()
+        there = [row["id"] for row in scenario.cluster[others[0]].cli("resources", "--json").json()]
+        scenario.settle("abc", healed_s, there)
+        scenario.verify()

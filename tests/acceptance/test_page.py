@@ -15,10 +15,10 @@ from pydrm import Client
 from pydrm.core.state.records.resource import Resource
 from pydrm.testing.node_process import PROGRAM, run_cli
 from pydrm.testing.ports import Ports
-from tests.acceptance.scene import PATIENCE_S, on_stage
+from tests.acceptance.scenario import PATIENCE_S, make_scenario
 from tests.admin.fake_manager import FakeManager
 from tests.cli.served import served
-from tests.counterparts import needed, program
+from tests.servers import needed, program
 from tests.waiting import wait_until
 
 PATIENCE_MS = 1000 * PATIENCE_S
@@ -66,16 +66,16 @@ def node() -> Iterator[tuple[FakeManager, str]]:
 
 
 def test_the_resources_of_a_killed_node_are_seen_to_move(tmp_path: Path, page: Any) -> None:
-    with on_stage(tmp_path, resources=30) as scene:
-        scene.start_all()
-        page.goto(scene.cluster["a"].admin)
+    with make_scenario(tmp_path, resources=30) as scenario:
+        scenario.start_all()
+        page.goto(scenario.cluster["a"].admin)
         page.get_by_text("30 open").wait_for()
         page.get_by_label("Holder").select_option("c")
         page.get_by_text("10 of 30").wait_for()
 
         page.get_by_role("row", name="c up").wait_for()
         page.get_by_text("healthy").wait_for()
-        scene.cluster["c"].kill()
+        scenario.cluster["c"].kill()
 
         page.get_by_text("0 of 30").wait_for()
         page.get_by_role("row", name="c down").wait_for()
@@ -84,13 +84,13 @@ def test_the_resources_of_a_killed_node_are_seen_to_move(tmp_path: Path, page: A
         page.get_by_text("30 open").wait_for()
         page.get_by_role("row", name="open b websocket 0 none yet").first.wait_for()
 
-        scene.cluster["b"].kill()
+        scenario.cluster["b"].kill()
 
         page.get_by_text("no quorum", exact=True).wait_for()
         page.get_by_role("row", name="b unreachable").wait_for()
         page.get_by_role("button", name="\N{EN DASH} open", exact=True).wait_for()
         page.get_by_role("gridcell", name="open", exact=True).first.wait_for(state="detached")
-        scene.verify()
+        scenario.verify()
 
 
 def test_a_replica_says_that_it_waits_for_init(tmp_path: Path, page: Any) -> None:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import random
 from pathlib import Path
 
+from tests.acceptance.acknowledged import Clients, Ledger
 from tests.acceptance.disk_image import DiskImage, mounted_image
 from tests.acceptance.forks import CODE_AFTER_IMPORTS
-from tests.acceptance.ledger import Clients, Ledger
-from tests.acceptance.scene import Scene, on_stage
+from tests.acceptance.scenario import Scenario, make_scenario
 
 WORK_S = 2.0
 
@@ -22,28 +22,28 @@ WITHOUT_FDATASYNC = (
 def test_nothing_acknowledged_is_lost_when_the_power_goes_everywhere_at_once(tmp_path: Path, rounds: range) -> None:
     """Again and again, of what has come back from the cut before; every other cut hits them while they start."""
     dice = random.Random()
-    with mounted_image(tmp_path) as image, on_stage(tmp_path, resources=0, data_dirs=data_dirs(image)) as scene:
+    with mounted_image(tmp_path) as image, make_scenario(tmp_path, resources=0, data_dirs=data_dirs(image)) as scenario:
         ledger = Ledger()
-        clients = Clients(ledger, scene.cluster.admins, scene.witness.url)
-        scene.cluster.start()
-        scene.cluster.wait_ready()
+        clients = Clients(ledger, scenario.cluster.admins, scenario.witness.url)
+        scenario.cluster.start()
+        scenario.cluster.wait_ready()
 
         for _ in rounds:
             before = ledger.acknowledged
-            cut_in_the_midst_of_work(scene, image, clients)
+            cut_in_the_midst_of_work(scenario, image, clients)
             assert ledger.acknowledged > before
 
-            scene.cluster.start()
-            scene.witness.watch(dice.uniform(0.3, 1.5))
-            cut(scene, image)
+            scenario.cluster.start()
+            scenario.witness.watch(dice.uniform(0.3, 1.5))
+            cut(scenario, image)
 
-            started_s = scene.cluster.start()
-            scene.cluster.wait_ready()
+            started_s = scenario.cluster.start()
+            scenario.cluster.wait_ready()
 
-            present = scene.agreed()
+            present = scenario.agreed()
             assert ledger.problems(present) == []
-            scene.settle("abc", started_s, present)
-            scene.verify()
+            scenario.settle("abc", started_s, present)
+            scenario.verify()
             ledger.came_to_rest(present)
 
 
@@ -51,23 +51,23 @@ def test_without_fdatasync_the_same_cut_loses_what_was_acknowledged(tmp_path: Pa
     """The test of the test: the data directories are there and in order, but older than what was promised."""
     with (
         mounted_image(tmp_path) as image,
-        on_stage(tmp_path, resources=0, data_dirs=data_dirs(image), program=WITHOUT_FDATASYNC) as scene,
+        make_scenario(tmp_path, resources=0, data_dirs=data_dirs(image), program=WITHOUT_FDATASYNC) as scenario,
     ):
         ledger = Ledger()
-        clients = Clients(ledger, scene.cluster.admins, scene.witness.url)
-        scene.cluster.start()
-        scene.cluster.wait_ready()
+        clients = Clients(ledger, scenario.cluster.admins, scenario.witness.url)
+        scenario.cluster.start()
+        scenario.cluster.wait_ready()
         # A start writes through what was there before it.
         for name in "abc":
-            scene.cluster[name].kill()
-        scene.cluster.start()
-        scene.cluster.wait_ready()
+            scenario.cluster[name].kill()
+        scenario.cluster.start()
+        scenario.cluster.wait_ready()
 
-        cut_in_the_midst_of_work(scene, image, clients)
-        scene.cluster.start()
-        scene.cluster.wait_ready()
+        cut_in_the_midst_of_work(scenario, image, clients)
+        scenario.cluster.start()
+        scenario.cluster.wait_ready()
 
-        present = scene.agreed()
+        present = scenario.agreed()
         assert ledger.there
         assert [problem for problem in ledger.problems(present) if "is not there" in problem] != []
 
@@ -76,19 +76,19 @@ def data_dirs(image: DiskImage) -> dict[str, Path]:
     return {name: image.mount_point / name for name in "abc"}
 
 
-def cut_in_the_midst_of_work(scene: Scene, image: DiskImage, clients: Clients) -> None:
+def cut_in_the_midst_of_work(scenario: Scenario, image: DiskImage, clients: Clients) -> None:
     with clients.at_work():
-        scene.witness.watch(WORK_S)
-        cut(scene, image)
+        scenario.witness.watch(WORK_S)
+        cut(scenario, image)
 
 
-def cut(scene: Scene, image: DiskImage) -> None:
+def cut(scenario: Scenario, image: DiskImage) -> None:
     """Stop all nodes where they stand, take what the disk has, and let them never go on."""
     for name in "abc":
-        scene.cluster[name].freeze()
+        scenario.cluster[name].freeze()
     for name in "abc":
-        scene.cluster[name].wait_frozen()
+        scenario.cluster[name].wait_frozen()
     image.cut_power()
     for name in "abc":
-        scene.cluster[name].kill()
+        scenario.cluster[name].kill()
     image.come_back()

@@ -5,25 +5,25 @@ from __future__ import annotations
 from pathlib import Path
 
 from pydrm.testing.node_process import run_cli
-from tests.acceptance.scene import LEASE_TTL_S, on_stage
+from tests.acceptance.scenario import LEASE_TTL_S, make_scenario
 from tests.waiting import PATIENCE_S
 
 RESOURCES = 30
 
 
 def test_what_one_of_three_has_is_held_again_and_the_others_are_voters_again(tmp_path: Path) -> None:
-    with on_stage(tmp_path, resources=RESOURCES, listed=False) as scene:
-        started_s = scene.cluster.start()
-        scene.cluster.wait_ready()
-        assert scene.add(scene.ids, at="a").exit_code == 0
-        scene.settle("abc", started_s)
-        highest = max(stay.token for [stay] in scene.diary.held().values())
-        c = scene.cluster["c"]
+    with make_scenario(tmp_path, resources=RESOURCES, listed=False) as scenario:
+        started_s = scenario.cluster.start()
+        scenario.cluster.wait_ready()
+        assert scenario.add(scenario.ids, at="a").exit_code == 0
+        scenario.settle("abc", started_s)
+        highest = max(stay.token for [stay] in scenario.diary.held().values())
+        c = scenario.cluster["c"]
         data_dir = str(c.data_dir)
 
         for name in "ab":
-            scene.cluster[name].kill()
-            scene.cluster[name].wipe()
+            scenario.cluster[name].kill()
+            scenario.cluster[name].wipe()
         in_use = run_cli("recover", "--force-new-cluster", data_dir)
         assert in_use.exit_code == 7
         assert f"in use by process {c.pid}" in in_use.stderr
@@ -35,17 +35,17 @@ def test_what_one_of_three_has_is_held_again_and_the_others_are_voters_again(tmp
         assert run_cli("wal", "verify", data_dir).exit_code == 0
 
         restarted_s = c.start()
-        scene.settle("c", restarted_s)
-        held = [stay for [stay] in scene.diary.held().values()]
+        scenario.settle("c", restarted_s)
+        held = [stay for [stay] in scenario.diary.held().values()]
         assert len(held) == RESOURCES
         assert min(stay.token for stay in held) > highest
         assert min(stay.from_s for stay in held) - restarted_s >= LEASE_TTL_S
 
-        started_s = scene.cluster.start("a", "b")
-        scene.settle("abc", started_s)
+        started_s = scenario.cluster.start("a", "b")
+        scenario.settle("abc", started_s)
         for name in "ab":
             added = c.cli("nodes", "add", name, timeout_s=PATIENCE_S)
             assert added.exit_code == 0, added.stderr
         killed_s = c.kill()
-        scene.settle("ab", killed_s)
-        scene.verify()
+        scenario.settle("ab", killed_s)
+        scenario.verify()

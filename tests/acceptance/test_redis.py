@@ -20,8 +20,8 @@ import redis
 
 from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.json_lines import JsonLines
-from tests.acceptance.scene import LEASE_TTL_S, with_app
-from tests.counterparts import Server, redis_server
+from tests.acceptance.scenario import LEASE_TTL_S, with_app
+from tests.servers import Server, redis_server
 from tests.waiting import PATIENCE_S
 
 RESOURCES = 12
@@ -62,7 +62,7 @@ class Writer:
 
 
 @attrs.frozen
-class Stage:
+class Scenario:
     cluster: ProcessCluster
     server: Server
     lines: JsonLines[dict[str, Any]]
@@ -102,7 +102,7 @@ class Stage:
 
 
 @contextlib.contextmanager
-def on_stage(directory: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Stage, Writer]]:
+def make_scenario(directory: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Scenario, Writer]]:
     diary = directory / "diary.jsonl"
     monkeypatch.setenv("REDIS_DIARY", str(diary))
     with redis_server(directory) as server:
@@ -126,54 +126,54 @@ def on_stage(directory: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple
         ) as cluster:
             cluster.start()
             cluster.wait_ready()
-            stage = Stage(cluster, server, JsonLines(directory, diary.name))
+            scenario = Scenario(cluster, server, JsonLines(directory, diary.name))
             with Writer(server.port).at_work() as writer:
-                stage.wait_until_heard(1)
-                yield stage, writer
+                scenario.wait_until_heard(1)
+                yield scenario, writer
             # What was published last may have come while a channel was on its way back.
-            stage.wait_until_heard(writer.written, kinds=("stream",))
-            stage.verify(writer.written, writer.unknown)
+            scenario.wait_until_heard(writer.written, kinds=("stream",))
+            scenario.verify(writer.written, writer.unknown)
 
 
 def test_kill_9_loses_no_entry_and_delivers_none_under_an_old_token(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rounds: range
 ) -> None:
-    with on_stage(tmp_path, monkeypatch) as (stage, writer):
+    with make_scenario(tmp_path, monkeypatch) as (scenario, writer):
         for _ in rounds:
-            victim = stage.holder_of("stream-0")
-            stage.cluster[victim].kill()
-            stage.wait_until_heard(writer.written + 1)
-            stage.cluster.start(victim)
-            stage.cluster.wait_ready()
-            stage.wait_until_heard(writer.written + 1)
+            victim = scenario.holder_of("stream-0")
+            scenario.cluster[victim].kill()
+            scenario.wait_until_heard(writer.written + 1)
+            scenario.cluster.start(victim)
+            scenario.cluster.wait_ready()
+            scenario.wait_until_heard(writer.written + 1)
 
 
 def test_a_planned_move_loses_no_entry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with on_stage(tmp_path, monkeypatch) as (stage, writer):
+    with make_scenario(tmp_path, monkeypatch) as (scenario, writer):
         for victim in "ab":
-            stage.cluster[victim].terminate()
-            assert stage.cluster[victim].wait(timeout_s=PATIENCE_S) == 0
-            stage.cluster.start(victim)
-            stage.cluster.wait_ready()
-            stage.wait_until_heard(writer.written + 1)
+            scenario.cluster[victim].terminate()
+            assert scenario.cluster[victim].wait(timeout_s=PATIENCE_S) == 0
+            scenario.cluster.start(victim)
+            scenario.cluster.wait_ready()
+            scenario.wait_until_heard(writer.written + 1)
 
 
 def test_a_frozen_holder_delivers_nothing_when_it_thaws(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its sockets were open all the time, and what came is in its buffers."""
-    with on_stage(tmp_path, monkeypatch) as (stage, writer):
-        victim = stage.holder_of("channel-0")
-        stage.cluster[victim].freeze()
-        stage.wait_until_heard(writer.written + 1)
-        stage.cluster[victim].thaw()
-        stage.wait_until_heard(writer.written + 50)
+    with make_scenario(tmp_path, monkeypatch) as (scenario, writer):
+        victim = scenario.holder_of("channel-0")
+        scenario.cluster[victim].freeze()
+        scenario.wait_until_heard(writer.written + 1)
+        scenario.cluster[victim].thaw()
+        scenario.wait_until_heard(writer.written + 50)
 
 
 def test_when_the_server_is_killed_the_streams_go_on_where_they_were(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with on_stage(tmp_path, monkeypatch) as (stage, writer):
-        stage.server.kill()
+    with make_scenario(tmp_path, monkeypatch) as (scenario, writer):
+        scenario.server.kill()
         time.sleep(1.0)
-        stage.server.start()
+        scenario.server.start()
         # The next number may be one of which some was published before the kill.
-        stage.wait_until_heard(writer.written + 2)
+        scenario.wait_until_heard(writer.written + 2)

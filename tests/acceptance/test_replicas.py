@@ -24,7 +24,7 @@ from pydrm.testing.ports import Ports
 from pydrm.testing.witness import Witness
 from tests.acceptance import name_server
 from tests.acceptance.forks import CODE_AFTER_IMPORTS
-from tests.acceptance.scene import LONG_TTL_S, ROOT
+from tests.acceptance.scenario import LONG_TTL_S, ROOT
 from tests.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs more loopback addresses than 127.0.0.1")

@@ -23,8 +23,8 @@ from aiohttp import web
 
 from pydrm.client.client import Client
 from pydrm.testing.processes import ProcessCluster
-from tests.acceptance.scene import with_app
-from tests.counterparts import mosquitto, postgres
+from tests.acceptance.scenario import with_app
+from tests.servers import mosquitto, postgres
 from tests.waiting import PATIENCE_S
 
 GUARDED = ("prices", "lines", "sensors", "orders")

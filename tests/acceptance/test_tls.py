@@ -15,7 +15,7 @@ from pydrm.cli.authority import Authority, KeyPair
 from pydrm.testing.node_process import NodeProcess, run_cli
 from pydrm.testing.processes import ProcessCluster
 from pydrm.testing.witness import Witness
-from tests.acceptance.scene import LEASE_TTL_S, Scene
+from tests.acceptance.scenario import LEASE_TTL_S, Scenario
 from tests.waiting import PATIENCE_S, wait_until
 
 DAY = timedelta(days=1)
@@ -34,8 +34,8 @@ class SecuredCluster(ProcessCluster):
 
 
 @contextlib.contextmanager
-def on_stage(directory: Path, *, resources: int) -> Iterator[tuple[Scene, Path]]:
-    """A scene in which nothing has been started but the third party, and the directory of certificates."""
+def make_scenario(directory: Path, *, resources: int) -> Iterator[tuple[Scenario, Path]]:
+    """A scenario in which nothing has been started but the third party, and the directory of certificates."""
     certificates = directory / "certs"
     make("init", "--cluster", "orders", at=certificates)
     for name in "abc":
@@ -46,7 +46,7 @@ def on_stage(directory: Path, *, resources: int) -> Iterator[tuple[Scene, Path]]
             "abc", resources=definitions, lease_ttl_s=LEASE_TTL_S, directory=directory, certificates=certificates
         ) as cluster:
             try:
-                yield Scene(cluster, witness, [str(definition["id"]) for definition in definitions]), certificates
+                yield Scenario(cluster, witness, [str(definition["id"]) for definition in definitions]), certificates
             except BaseException as error:
                 error.add_note(cluster.log_tails())
                 raise
@@ -77,8 +77,8 @@ def put(pair: KeyPair, certificates: Path, name: str) -> None:
 
 def test_a_certificate_that_expired_and_one_of_another_ca_do_not_get_in_until_they_are_replaced(tmp_path: Path) -> None:
     """Both sides say why, once; the others hold everything meanwhile. Nobody is restarted for the new ones."""
-    with on_stage(tmp_path, resources=30) as (scene, certificates):
-        scene.start_all()
+    with make_scenario(tmp_path, resources=30) as (scenario, certificates):
+        scenario.start_all()
         authority = Authority.read(
             KeyPair((certificates / "ca.pem").read_bytes(), (certificates / "ca.key").read_bytes())
         )
@@ -89,61 +89,63 @@ def test_a_certificate_that_expired_and_one_of_another_ca_do_not_get_in_until_th
             (expired, "its certificate has expired", "this node's certificate has expired"),
             (foreign, "its certificate is not signed by", "this node's certificate is not signed by"),
         ):
-            killed_s = scene.cluster["c"].kill()
+            killed_s = scenario.cluster["c"].kill()
             put(pair, certificates, "c")
-            scene.settle("ab", killed_s)
-            started_s = scene.cluster.start("c")
+            scenario.settle("ab", killed_s)
+            started_s = scenario.cluster.start("c")
             for name in "ab":
-                wait_until(lambda name=name, found=found: lines(scene.cluster[name], f"rejected 'c'.*{found}"))
-                wait_until(lambda name=name, told=told: lines(scene.cluster["c"], f"{name} rejected this node: {told}"))
-            scene.witness.watch(LEASE_TTL_S)
+                wait_until(lambda name=name, found=found: lines(scenario.cluster[name], f"rejected 'c'.*{found}"))
+                wait_until(
+                    lambda name=name, told=told: lines(scenario.cluster["c"], f"{name} rejected this node: {told}")
+                )
+            scenario.witness.watch(LEASE_TTL_S)
 
-            assert scene.diary.stays(since_s=started_s, nodes="c") == []
-            assert scene.diary.ended(started_s) == []
-            assert "this node's certificate" in problem(scene.cluster["c"])
+            assert scenario.diary.stays(since_s=started_s, nodes="c") == []
+            assert scenario.diary.ended(started_s) == []
+            assert "this node's certificate" in problem(scenario.cluster["c"])
             for name in "ab":
-                assert found in problem(scene.cluster[name])
-                assert len(lines(scene.cluster[name], f"rejected 'c'.*{found}")) == 1
-                assert len(lines(scene.cluster["c"], f"{name} rejected this node: {told}")) == 1
+                assert found in problem(scenario.cluster[name])
+                assert len(lines(scenario.cluster[name], f"rejected 'c'.*{found}")) == 1
+                assert len(lines(scenario.cluster["c"], f"{name} rejected this node: {told}")) == 1
 
             make("node", "c", "--force", at=certificates)
-            scene.settle("abc", started_s)
+            scenario.settle("abc", started_s)
             # A disk that was slow once may be one for a minute.
-            wait_until(lambda: not any("certificate" in problem(scene.cluster[name]) for name in "abc"))
-        scene.verify()
+            wait_until(lambda: not any("certificate" in problem(scenario.cluster[name]) for name in "abc"))
+        scenario.verify()
 
 
 def test_certificates_are_renewed_under_nodes_that_run(tmp_path: Path) -> None:
     """Nothing is interrupted; a node that is restarted shows the new one to the others, and sees theirs."""
-    with on_stage(tmp_path, resources=30) as (scene, certificates):
-        scene.start_all()
+    with make_scenario(tmp_path, resources=30) as (scenario, certificates):
+        scenario.start_all()
         settled_s = time.monotonic()
         old = {name: serial(certificates / f"{name}.pem") for name in "abc"}
         for name in "abc":
-            wait_until(lambda name=name: lines(scene.cluster[name], f"this node uses certificate {old[name]}"))
+            wait_until(lambda name=name: lines(scenario.cluster[name], f"this node uses certificate {old[name]}"))
             make("node", name, "--force", at=certificates)
         new = {name: serial(certificates / f"{name}.pem") for name in "abc"}
         for name in "abc":
-            wait_until(lambda name=name: lines(scene.cluster[name], f"this node uses certificate {new[name]}"))
-        scene.witness.watch(LEASE_TTL_S)
-        assert scene.diary.ended(settled_s) == []
+            wait_until(lambda name=name: lines(scenario.cluster[name], f"this node uses certificate {new[name]}"))
+        scenario.witness.watch(LEASE_TTL_S)
+        assert scenario.diary.ended(settled_s) == []
 
-        scene.cluster["c"].terminate()
-        scene.cluster["c"].wait(timeout_s=PATIENCE_S)
-        started_s = scene.cluster.start("c")
-        scene.settle("abc", started_s)
+        scenario.cluster["c"].terminate()
+        scenario.cluster["c"].wait(timeout_s=PATIENCE_S)
+        started_s = scenario.cluster.start("c")
+        scenario.settle("abc", started_s)
 
         # It is settled once the leader has it; it may be linked with the other one a moment later.
         for name in "ab":
-            wait_until(lambda name=name: lines(scene.cluster[name], f"c presented certificate {new['c']}"))
-            wait_until(lambda name=name: lines(scene.cluster["c"], f"{name} presented certificate {new[name]}"))
-        scene.verify()
+            wait_until(lambda name=name: lines(scenario.cluster[name], f"c presented certificate {new['c']}"))
+            wait_until(lambda name=name: lines(scenario.cluster["c"], f"{name} presented certificate {new[name]}"))
+        scenario.verify()
 
 
 def test_beyond_loopback_a_node_without_tls_exits_and_says_what_to_do(tmp_path: Path) -> None:
     """Before it listens anywhere."""
     with ProcessCluster("abc", directory=tmp_path) as cluster:
-        node = cluster.add_stranger("d", bind="0.0.0.0:7001")
+        node = cluster.add_unknown_node("d", bind="0.0.0.0:7001")
         node.start()
 
         assert node.wait(timeout_s=PATIENCE_S) == 7

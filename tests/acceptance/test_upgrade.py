@@ -13,7 +13,7 @@ import pytest
 
 from pydrm.core.decide.protocol import PROTOCOL
 from tests.acceptance.forks import CODE_AFTER_IMPORTS
-from tests.acceptance.scene import LONG_TTL_S, PATIENCE_S, ROOT, Scene, on_stage
+from tests.acceptance.scenario import LONG_TTL_S, PATIENCE_S, ROOT, Scenario, make_scenario
 from tests.archives import unpack
 from tests.released.stored_cluster import RELEASES
 
@@ -41,13 +41,13 @@ def unpack_release(release: str, directory: Path) -> None:
 
 
 class Upgrade:
-    def __init__(self, scene: Scene, directory: Path) -> None:
-        self.scene = scene
+    def __init__(self, scenario: Scenario, directory: Path) -> None:
+        self.scenario = scenario
         self._directory = directory
 
     def start(self, *names: str, old: bool = False) -> None:
         """Start each of *names* as the release or as this version, all of them in place of what runs there."""
-        nodes = [self.scene.cluster[name] for name in names]
+        nodes = [self.scenario.cluster[name] for name in names]
         for node in nodes:
             if node.running:
                 node.terminate()
@@ -56,16 +56,16 @@ class Upgrade:
                 assert node.wait(timeout_s=PATIENCE_S) == 0
             mark = self._directory / f"{node.name}.old"
             mark.touch() if old else mark.unlink(missing_ok=True)
-        started_s = self.scene.cluster.start(*names)
-        self.scene.settle("abc", started_s)
-        self.scene.cluster.wait_ready(*names)
+        started_s = self.scenario.cluster.start(*names)
+        self.scenario.settle("abc", started_s)
+        self.scenario.cluster.wait_ready(*names)
         # Old and new nodes have the same state.
-        assert len(self.scene.agreed()) == RESOURCES
+        assert len(self.scenario.agreed()) == RESOURCES
 
     def wait_told(self, at: str, beginning: str) -> None:
         """Wait until `pydrm upgrade` prints *beginning*. A node looks each second for what is waited for."""
         deadline_s = time.monotonic() + PATIENCE_S
-        while not (answer := self.scene.cluster[at].cli("upgrade")).stdout.startswith(beginning):
+        while not (answer := self.scenario.cluster[at].cli("upgrade")).stdout.startswith(beginning):
             assert time.monotonic() < deadline_s, answer
 
 
@@ -73,12 +73,14 @@ class Upgrade:
 def test_a_cluster_of_a_release_is_upgraded_goes_back_and_is_upgraded_for_good(release: str, tmp_path: Path) -> None:
     unpack_release(release, tmp_path)
     old = RELEASES[release]
-    with on_stage(tmp_path, resources=RESOURCES, program=(*CODE_AFTER_IMPORTS, LAUNCHER), even_after_s=None) as scene:
-        upgrade = Upgrade(scene, tmp_path)
+    with make_scenario(
+        tmp_path, resources=RESOURCES, program=(*CODE_AFTER_IMPORTS, LAUNCHER), even_after_s=None
+    ) as scenario:
+        upgrade = Upgrade(scenario, tmp_path)
         upgrade.start("a", "b", "c", old=True)
         upgrade.start("a")
         upgrade.start("b")
-        too_early = scene.cluster["a"].cli("upgrade", "finish")
+        too_early = scenario.cluster["a"].cli("upgrade", "finish")
         upgrade.start("b", old=True)
         upgrade.start("b", "c")
         upgrade.wait_told(
@@ -88,22 +90,22 @@ def test_a_cluster_of_a_release_is_upgraded_goes_back_and_is_upgraded_for_good(r
         upgrade.start("a", "b", "c")
 
         finished_s = time.monotonic()
-        finished = scene.cluster["b"].cli("upgrade", "finish")
-        scene.agreed()
+        finished = scenario.cluster["b"].cli("upgrade", "finish")
+        scenario.agreed()
 
         assert too_early.exit_code == 5
         assert f"c speaks protocol {old}: install a newer pydrm there" in too_early.stderr
         assert (finished.exit_code, finished.stdout) == (0, f"protocol {PROTOCOL} is active\n")
-        assert scene.diary.ended(finished_s) == []
-        scene.verify()
+        assert scenario.diary.ended(finished_s) == []
+        scenario.verify()
 
         # Too late to go back.
-        scene.cluster["c"].terminate()
-        scene.cluster["c"].wait(timeout_s=PATIENCE_S)
+        scenario.cluster["c"].terminate()
+        scenario.cluster["c"].wait(timeout_s=PATIENCE_S)
         (tmp_path / "c.old").touch()
-        scene.cluster.start("c")
-        assert scene.cluster["c"].wait(timeout_s=PATIENCE_S) != 0
-        assert "start a newer pydrm here" in scene.cluster["c"].log_tail()
+        scenario.cluster.start("c")
+        assert scenario.cluster["c"].wait(timeout_s=PATIENCE_S) != 0
+        assert "start a newer pydrm here" in scenario.cluster["c"].log_tail()
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -112,13 +114,15 @@ def test_refresh_names_an_older_holder_and_works_once_that_node_is_upgraded(rele
     program, listing = (*CODE_AFTER_IMPORTS, LAUNCHER), tmp_path / "list.json"
     listing.write_text("[]")
     sources = [{"id": id, "kind": "source.file", "path": str(listing), "poll": 3600} for id in ("one", "two")]
-    with on_stage(tmp_path, "ab", resources=0, lease_ttl_s=LONG_TTL_S, program=program, even_after_s=None) as scene:
-        a, b = scene.cluster["a"], scene.cluster["b"]
+    with make_scenario(
+        tmp_path, "ab", resources=0, lease_ttl_s=LONG_TTL_S, program=program, even_after_s=None
+    ) as scenario:
+        a, b = scenario.cluster["a"], scenario.cluster["b"]
         (tmp_path / "b.old").touch()
-        scene.cluster.start()
-        scene.cluster.wait_ready()
+        scenario.cluster.start()
+        scenario.cluster.wait_ready()
         assert a.cli("add", "-", stdin=json.dumps(sources)).exit_code == 0
-        held = {row["holder"]: row["id"] for row in scene.resources_at("a")}
+        held = {row["holder"]: row["id"] for row in scenario.resources_at("a")}
 
         refused = a.cli("refresh", held["b"])
         assert refused.exit_code == 5
@@ -128,10 +132,10 @@ def test_refresh_names_an_older_holder_and_works_once_that_node_is_upgraded(rele
         b.terminate()
         b.wait(timeout_s=PATIENCE_S)
         (tmp_path / "b.old").unlink()
-        scene.cluster.start("b")
-        scene.cluster.wait_ready()
-        listing.write_text(json.dumps(scene.witness.resources(1)))
+        scenario.cluster.start("b")
+        scenario.cluster.wait_ready()
+        listing.write_text(json.dumps(scenario.witness.resources(1)))
 
         assert b.cli("refresh", held["b"], "--timeout", str(PATIENCE_S)).exit_code == 0
-        assert len(scene.resources_at("b")) == len(sources) + 1
+        assert len(scenario.resources_at("b")) == len(sources) + 1
         assert b.cli("upgrade").stdout.startswith(f"protocol {RELEASES[release]} is active")

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from pydrm.testing.node_process import NodeProcess
-from tests.acceptance.scene import LONG_TTL_S, on_stage
+from tests.acceptance.scenario import LONG_TTL_S, make_scenario
 from tests.waiting import PATIENCE_S
 
 
@@ -23,17 +23,17 @@ def served_by(server: str, *options: str) -> Sequence[str]:
 @pytest.mark.parametrize("server", ["uvicorn", "gunicorn", "aiohttp"])
 def test_resources_are_held_elsewhere_while_a_client_is_still_served(tmp_path: Path, server: str):
     """An event stream of an open page may last for hours, and a web server waits for it."""
-    with on_stage(tmp_path, resources=30, lease_ttl_s=LONG_TTL_S, program=served_by(server)) as scene:
-        scene.start_all()
-        stopped = scene.cluster["b"]
+    with make_scenario(tmp_path, resources=30, lease_ttl_s=LONG_TTL_S, program=served_by(server)) as scenario:
+        scenario.start_all()
+        stopped = scenario.cluster["b"]
         with opened(stopped, "/ticks") as stream:
             wait_for_event(stream, time.monotonic())
 
-            settled_s = scene.settle("ac", stopped.terminate())
+            settled_s = scenario.settle("ac", stopped.terminate())
 
             wait_for_event(stream, settled_s)
         stopped.wait(timeout_s=PATIENCE_S)
-        scene.verify()
+        scenario.verify()
 
 
 def opened(node: NodeProcess, path: str) -> socket.socket:

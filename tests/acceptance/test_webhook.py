@@ -12,7 +12,7 @@ import pytest
 from pydrm.client.client import Client
 from pydrm.errors import DrmError
 from tests.acceptance.hooks import SECRET, Hooks
-from tests.acceptance.scene import Scene, on_stage
+from tests.acceptance.scenario import Scenario, make_scenario
 from tests.waiting import PATIENCE_S, wait_until
 
 SUBSCRIPTIONS = [f"hook-{number}" for number in range(6)]
@@ -21,7 +21,7 @@ SUBSCRIPTIONS = [f"hook-{number}" for number in range(6)]
 PAUSE_S = DELAY_S = 0.02
 
 
-def subscribe(scene: Scene, hooks: Hooks, delivery: str) -> None:
+def subscribe(scenario: Scenario, hooks: Hooks, delivery: str) -> None:
     lines = (
         json.dumps(
             {
@@ -36,7 +36,7 @@ def subscribe(scene: Scene, hooks: Hooks, delivery: str) -> None:
         )
         for name in SUBSCRIPTIONS
     )
-    answer = scene.cluster["a"].cli("add", "-", stdin="\n".join(lines))
+    answer = scenario.cluster["a"].cli("add", "-", stdin="\n".join(lines))
     assert answer.exit_code == 0, answer.stderr
 
 
@@ -48,9 +48,9 @@ class Publisher:
         acknowledged: What was, each a number.
     """
 
-    def __init__(self, scene: Scene) -> None:
+    def __init__(self, scenario: Scenario) -> None:
         self.acknowledged: list[int] = []
-        self._scene = scene
+        self._scenario = scenario
         self._over = threading.Event()
         self._thread = threading.Thread(target=self._publish)
         self._thread.start()
@@ -66,7 +66,7 @@ class Publisher:
             turn = number
             while True:
                 turn += 1
-                client = Client(self._scene.cluster["abc"[turn % 3]].admin, timeout=2)
+                client = Client(self._scenario.cluster["abc"[turn % 3]].admin, timeout=2)
                 try:
                     client.publish("orders.created", number, event_id=f"order-{number}")
                     break
@@ -76,24 +76,24 @@ class Publisher:
             time.sleep(PAUSE_S)
 
 
-def play(scene: Scene, hooks: Hooks, rounds: range) -> list[int]:
+def run_scenario(scenario: Scenario, hooks: Hooks, rounds: range) -> list[int]:
     """Kill one holder after the other while events are published; what was acknowledged."""
-    publisher = Publisher(scene)
+    publisher = Publisher(scenario)
     try:
         for number in rounds:
             victim = "abc"[number % 3]
             time.sleep(1.0)
-            scene.cluster[victim].kill()
+            scenario.cluster[victim].kill()
             time.sleep(3.0)
-            scene.cluster.start(victim)
-            scene.cluster.wait_ready()
+            scenario.cluster.start(victim)
+            scenario.cluster.wait_ready()
         wait_until(lambda: len(publisher.acknowledged) > 100)
     finally:
         publisher.stop()
     return publisher.acknowledged
 
 
-def wait_quiet(scene: Scene, hooks: Hooks, quiet_s: float = 3.0) -> None:
+def wait_quiet(scenario: Scenario, hooks: Hooks, quiet_s: float = 3.0) -> None:
     # The last event may be sent much later than the one before it.
     begun_s = time.monotonic()
     while time.monotonic() < begun_s + PATIENCE_S:
@@ -111,31 +111,31 @@ def some(rounds: range) -> range:
 
 def test_at_least_once_loses_nothing_and_gives_an_event_one_id(tmp_path: Path, some: range) -> None:
     """An event that was under way when its holder died is sent again, and the receiver can tell."""
-    with Hooks(DELAY_S) as hooks, on_stage(tmp_path, resources=0) as scene:
-        scene.cluster.start()
-        scene.cluster.wait_ready()
-        subscribe(scene, hooks, "at_least_once")
+    with Hooks(DELAY_S) as hooks, make_scenario(tmp_path, resources=0) as scenario:
+        scenario.cluster.start()
+        scenario.cluster.wait_ready()
+        subscribe(scenario, hooks, "at_least_once")
 
-        acknowledged = play(scene, hooks, some)
-        wait_quiet(scene, hooks)
+        acknowledged = run_scenario(scenario, hooks, some)
+        wait_quiet(scenario, hooks)
 
         assert hooks.missing(SUBSCRIPTIONS, acknowledged) == []
         assert hooks.under_two_ids() == []
-        failed = scene.cluster["a"].cli("webhooks", "failed", "--json").json()
+        failed = scenario.cluster["a"].cli("webhooks", "failed", "--json").json()
         assert failed == []
 
 
 def test_at_most_once_sends_nothing_twice_and_says_what_it_does_not_know(tmp_path: Path, some: range) -> None:
     """An event that was under way when its holder died is reported, and sent again only by `replay`."""
-    with Hooks(DELAY_S) as hooks, on_stage(tmp_path, resources=0) as scene:
-        scene.cluster.start()
-        scene.cluster.wait_ready()
-        subscribe(scene, hooks, "at_most_once")
+    with Hooks(DELAY_S) as hooks, make_scenario(tmp_path, resources=0) as scenario:
+        scenario.cluster.start()
+        scenario.cluster.wait_ready()
+        subscribe(scenario, hooks, "at_most_once")
 
-        acknowledged = play(scene, hooks, some)
-        wait_quiet(scene, hooks)
+        acknowledged = run_scenario(scenario, hooks, some)
+        wait_quiet(scenario, hooks)
 
-        failed = scene.cluster["b"].cli("webhooks", "failed", "--json").json()
+        failed = scenario.cluster["b"].cli("webhooks", "failed", "--json").json()
         unknown = {(row["resource"], int(row["event_id"].removeprefix("order-"))) for row in failed}
         assert all(row["reason"].startswith("unknown: ") for row in failed)
         assert hooks.twice() == []

@@ -21,7 +21,7 @@ from pydrm.errors import ClusterRefused, DrmError, Unavailable
 from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.feed import Feed
 from tests.acceptance.json_lines import JsonLines
-from tests.acceptance.scene import with_app
+from tests.acceptance.scenario import with_app
 from tests.waiting import PATIENCE_S, wait_until
 
 LEASE_TTL_S = 2.0
@@ -40,7 +40,7 @@ class Delivery:
 
 
 @attrs.frozen
-class Scene:
+class Scenario:
     feed: Feed
     cluster: ProcessCluster
     lines: JsonLines[Delivery]
@@ -95,7 +95,7 @@ class Scene:
 
 
 @contextlib.contextmanager
-def on_stage(directory: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
+def make_scenario(directory: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scenario]:
     monkeypatch.setenv("FEED_DIARY", str(directory))
     with Feed() as feed:
         definitions = [
@@ -119,49 +119,49 @@ def on_stage(directory: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene
         ) as cluster:
             cluster.start()
             cluster.wait_ready()
-            scene = Scene(feed, cluster, JsonLines(directory, "*.jsonl", Delivery))
-            scene.until_all_are_held()
-            yield scene
+            scenario = Scenario(feed, cluster, JsonLines(directory, "*.jsonl", Delivery))
+            scenario.until_all_are_held()
+            yield scenario
 
 
 def test_kill_9_of_the_holder_loses_nothing_in_between(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rounds: range
 ) -> None:
     """The third party goes on all the while; the next holder asks for what follows the last checkpoint."""
-    with on_stage(tmp_path, monkeypatch) as scene:
+    with make_scenario(tmp_path, monkeypatch) as scenario:
         for number in rounds:
             time.sleep(1.5)
-            victim = scene.holder(RESOURCES[number % len(RESOURCES)])
-            killed_s = scene.cluster[victim].kill()
-            scene.until_all_are_held(killed_s + LEASE_TTL_S)
-            scene.verify()
+            victim = scenario.holder(RESOURCES[number % len(RESOURCES)])
+            killed_s = scenario.cluster[victim].kill()
+            scenario.until_all_are_held(killed_s + LEASE_TTL_S)
+            scenario.verify()
             # Not from where the former holder began, but from what it has saved since.
-            taken_over = [stay for stay in scene.feed.stays if stay.since_s > killed_s]
-            began_at = {stay.resource: stay.last_id for stay in scene.feed.stays if stay.since_s < killed_s}
+            taken_over = [stay for stay in scenario.feed.stays if stay.since_s > killed_s]
+            began_at = {stay.resource: stay.last_id for stay in scenario.feed.stays if stay.since_s < killed_s}
             assert all(stay.last_id >= began_at[stay.resource] for stay in taken_over)
             assert any(stay.last_id > began_at[stay.resource] for stay in taken_over)
-            scene.cluster.start(victim)
-            scene.cluster.wait_ready(victim)
-            scene.until_all_are_held(time.monotonic())
+            scenario.cluster.start(victim)
+            scenario.cluster.wait_ready(victim)
+            scenario.until_all_are_held(time.monotonic())
 
 
 def test_a_frozen_holder_delivers_nothing_when_it_thaws(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rounds: range
 ) -> None:
     """Messages wait in its sockets all the while; its tokens are old when it could read them."""
-    with on_stage(tmp_path, monkeypatch) as scene:
+    with make_scenario(tmp_path, monkeypatch) as scenario:
         for number in rounds:
-            victim = scene.holder(RESOURCES[number % len(RESOURCES)])
-            frozen_s = scene.cluster[victim].freeze()
-            scene.until_all_are_held(frozen_s + LEASE_TTL_S)
-            scene.cluster[victim].thaw()
+            victim = scenario.holder(RESOURCES[number % len(RESOURCES)])
+            frozen_s = scenario.cluster[victim].freeze()
+            scenario.until_all_are_held(frozen_s + LEASE_TTL_S)
+            scenario.cluster[victim].thaw()
             time.sleep(1)
-            scene.verify()
-            if not scene.cluster[victim].running:
-                scene.cluster.start(victim)
-                scene.cluster.wait_ready(victim)
-            scene.until_all_are_held(time.monotonic() + 0.5)
-        scene.verify()
+            scenario.verify()
+            if not scenario.cluster[victim].running:
+                scenario.cluster.start(victim)
+                scenario.cluster.wait_ready(victim)
+            scenario.until_all_are_held(time.monotonic() + 0.5)
+        scenario.verify()
 
 
 class Sender(threading.Thread):
@@ -210,29 +210,29 @@ def test_what_each_node_sends_while_the_holder_is_killed_is_there_if_it_was_said
     or the third party writes to it after that, the connection is reset, and the third party loses what it has not read
     yet. docs/limits.md says so.
     """
-    with on_stage(tmp_path, monkeypatch) as scene:
+    with make_scenario(tmp_path, monkeypatch) as scenario:
         for number in rounds:
-            senders = [Sender(f"{number}{name}", scene.cluster[name].admin) for name in "abc"]
+            senders = [Sender(f"{number}{name}", scenario.cluster[name].admin) for name in "abc"]
             for sender in senders:
                 sender.start()
             wait_until(lambda senders=senders: all(len(sender.delivered) > 20 for sender in senders))
-            victim = scene.holder(RESOURCES[number % len(RESOURCES)])
-            scene.until_all_is_read()
-            killed_s = scene.cluster[victim].kill()
-            scene.until_its_connections_end(victim)
-            scene.feed.silent.clear()
-            scene.until_all_are_held(killed_s + LEASE_TTL_S)
+            victim = scenario.holder(RESOURCES[number % len(RESOURCES)])
+            scenario.until_all_is_read()
+            killed_s = scenario.cluster[victim].kill()
+            scenario.until_its_connections_end(victim)
+            scenario.feed.silent.clear()
+            scenario.until_all_are_held(killed_s + LEASE_TTL_S)
             for sender in senders:
                 sender.stop()
-            scene.cluster.start(victim)
-            scene.cluster.wait_ready(victim)
-            scene.until_all_are_held(time.monotonic())
+            scenario.cluster.start(victim)
+            scenario.cluster.wait_ready(victim)
+            scenario.until_all_are_held(time.monotonic())
 
-            heard: list[Any] = [text for _, text in scene.feed.heard]
+            heard: list[Any] = [text for _, text in scenario.feed.heard]
             assert len(heard) == len(set(heard))
             for sender in senders:
                 assert set(sender.delivered) <= set(heard)
                 assert not set(sender.refused) & set(heard)
                 # What was under way when the holder died, and what was tried while its lease ran on.
                 assert len(sender.unknown) < len(sender.delivered)
-            scene.verify()
+            scenario.verify()

@@ -121,7 +121,7 @@ def test_with_tls_a_certificate_of_the_cluster_will_do_and_so_will_a_token(
 
 
 def test_a_certificate_of_another_cluster_is_none(certificates: Certificates, tmp_path: Path) -> None:
-    """It may even have the same CA, as in a company with one for all."""
+    """It may even have the same CA, as in a agents with one for all."""
     same_ca = Authority("staging", certificates.authority.certificate, certificates.authority.key)
     certificates.make("staging", of="a", by=same_ca)
     certificates.make("foreign", of="a", by=Authority.make("orders", days=5))

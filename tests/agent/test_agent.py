@@ -17,42 +17,42 @@ from pydrm.agent.pacing.scheduler import FEW
 from pydrm.core.commands.handles import Release, Report
 from pydrm.core.state.records.assignments import Condition, Phase
 from pydrm.errors import DiskFailed, Permanent, Temporary, Unavailable
-from tests.agent.stage import Actor, Company, play, refusing, until
+from tests.agent.agent_cluster import Actor, AgentCluster, refusing, run_scenario, until
 from tests.core.build import numbered
 
 
 def test_what_is_assigned_is_opened_and_reported_open() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
 
-        company.add("r1")
-        await until(lambda: company.is_open("r1"))
+        cluster.add("r1")
+        await until(lambda: cluster.is_open("r1"))
 
-        assert node.actor.open == {"r1": [company.claim("r1").token]}
+        assert node.actor.open == {"r1": [cluster.claim("r1").token]}
         assert node.agent.holds("r1")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_what_is_removed_is_closed_before_its_release_is_proposed() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
-        company.add("r1")
-        await until(lambda: company.is_open("r1"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
+        cluster.add("r1")
+        await until(lambda: cluster.is_open("r1"))
         open_at_release = []
-        company.refuse = lambda command: (
+        cluster.refuse = lambda command: (
             isinstance(command, Release) and bool(open_at_release.append(dict(node.actor.open)))
         )
 
-        company.remove("r1")
-        await until(lambda: "r1" not in company.state.records)
+        cluster.remove("r1")
+        await until(lambda: "r1" not in cluster.state.records)
 
         assert open_at_release == [{"r1": []}]
         assert not node.agent.holds("r1")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_the_objects_of_a_closed_handler_are_freed_without_the_collector() -> None:
@@ -65,21 +65,21 @@ def test_the_objects_of_a_closed_handler_are_freed_without_the_collector() -> No
             hold.ready()
             await connection.wait()
 
-    async def scene() -> None:
-        company = Company()
-        company.add_node("a", Connecting())
-        company.add("r1")
-        await until(lambda: company.is_open("r1"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        cluster.add_node("a", Connecting())
+        cluster.add("r1")
+        await until(lambda: cluster.is_open("r1"))
         held = len(connections)
 
-        company.remove("r1")
-        await until(lambda: "r1" not in company.state.records)
+        cluster.remove("r1")
+        await until(lambda: "r1" not in cluster.state.records)
 
         assert (held, len(connections)) == (1, 0)
 
     gc.disable()
     try:
-        play(scene)
+        run_scenario(scenario)
     finally:
         gc.enable()
 
@@ -87,55 +87,55 @@ def test_the_objects_of_a_closed_handler_are_freed_without_the_collector() -> No
 def test_known_conditions_are_not_reported() -> None:
     """The state already shows a new assignment as opening. It does not show that a handle is opened again."""
 
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a", Actor(opens_in_s=1.0))
-        company.add("r1")
-        await until(lambda: company.is_open("r1"))
-        first = [report.condition for said in company.reports() for report in said.reports]
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a", Actor(opens_in_s=1.0))
+        cluster.add("r1")
+        await until(lambda: cluster.is_open("r1"))
+        first = [report.condition for said in cluster.reports() for report in said.reports]
 
         node.lose_lease()
         await asyncio.sleep(0.5)
         node.regain_lease()
-        await until(lambda: company.condition("r1") is Condition.OPENING)
-        await until(lambda: company.is_open("r1"))
+        await until(lambda: cluster.condition("r1") is Condition.OPENING)
+        await until(lambda: cluster.is_open("r1"))
 
         assert first == [Condition.OPEN]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_release_that_was_lost_is_proposed_again() -> None:
     """Releases are level-triggered: one is proposed until the state shows it."""
 
-    async def scene() -> None:
-        company = Company()
-        company.add_node("a")
-        company.add("r1")
-        await until(lambda: company.is_open("r1"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        cluster.add_node("a")
+        cluster.add("r1")
+        await until(lambda: cluster.is_open("r1"))
         losses = iter([True, True])
-        company.refuse = lambda command: isinstance(command, Release) and next(losses, False)
+        cluster.refuse = lambda command: isinstance(command, Release) and next(losses, False)
 
-        company.remove("r1")
-        await until(lambda: "r1" not in company.state.records)
+        cluster.remove("r1")
+        await until(lambda: "r1" not in cluster.state.records)
 
         assert next(losses, None) is None
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_without_a_majority_a_report_is_repeated_and_the_log_says_so(caplog: pytest.LogCaptureFixture) -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
         node.reachable = False
-        company.add("r1")
+        cluster.add("r1")
         await asyncio.sleep(3)
         node.reachable = True
-        await until(lambda: company.condition("r1") is Condition.OPEN)
+        await until(lambda: cluster.condition("r1") is Condition.OPEN)
 
     with caplog.at_level(logging.WARNING):
-        play(scene)
+        run_scenario(scenario)
 
     assert [record.getMessage() for record in caplog.records] == [
         "no response to Report, retrying until this node stops: no majority"
@@ -145,16 +145,16 @@ def test_without_a_majority_a_report_is_repeated_and_the_log_says_so(caplog: pyt
 def test_a_node_that_was_stopped_warns_of_no_proposal(caplog: pytest.LogCaptureFixture):
     """Its last reports may find no engine any more, and that is no problem."""
 
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
         node.failure = Unavailable("this node was stopped")
         node.failure.stopped = True
-        company.add("r1")
+        cluster.add("r1")
         await until(lambda: node.asked > 0)
 
     with caplog.at_level(logging.WARNING):
-        play(scene)
+        run_scenario(scenario)
 
     assert caplog.records == []
 
@@ -164,17 +164,17 @@ def test_a_node_that_stops_by_itself_repeats_no_proposal_and_logs_that(
 ) -> None:
     """The other nodes take over its resources when its lease is over."""
 
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
         node.failure = DiskFailed("writing to /data failed")
-        company.add("r1")
+        cluster.add("r1")
         await asyncio.sleep(60)
 
         assert node.asked == 1
 
     with caplog.at_level(logging.WARNING):
-        play(scene)
+        run_scenario(scenario)
 
     assert [record.getMessage() for record in caplog.records] == [
         "no response to Report, not retrying because this node is stopping: writing to /data failed"
@@ -185,88 +185,88 @@ def test_a_node_that_stops_by_itself_repeats_no_proposal_and_logs_that(
 def test_a_command_that_cannot_be_proposed_does_not_keep_others_from_being_proposed(kind: type) -> None:
     """Only an error that means that the node stops ends the proposing."""
 
-    async def scene() -> None:
-        company = Company()
-        company.add_node("a")
-        company.add("r1")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        cluster.add_node("a")
+        cluster.add("r1")
         if kind is Release:
-            await until(lambda: company.is_open("r1"))
-            company.remove("r1")
-        company.refuse = refusing(kind)
+            await until(lambda: cluster.is_open("r1"))
+            cluster.remove("r1")
+        cluster.refuse = refusing(kind)
         await asyncio.sleep(3)
-        company.refuse = lambda command: False
-        company.add("r2")
+        cluster.refuse = lambda command: False
+        cluster.add("r2")
 
-        await until(lambda: company.is_open("r2"))
-        await until(lambda: company.is_open("r1") if kind is Report else "r1" not in company.state.records)
+        await until(lambda: cluster.is_open("r2"))
+        await until(lambda: cluster.is_open("r1") if kind is Report else "r1" not in cluster.state.records)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_what_moves_on_before_it_was_opened_is_released_all_the_same() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a", open_concurrency=1)
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a", open_concurrency=1)
         node.actor.opens_in_s = 0.5
-        company.add("r1", "r2")
+        cluster.add("r1", "r2")
         await asyncio.sleep(0.1)
 
-        company.remove("r2")
-        await until(lambda: "r2" not in company.state.records)
+        cluster.remove("r2")
+        await until(lambda: "r2" not in cluster.state.records)
 
         assert node.actor.runs == {"r1": 1}
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_move_opens_at_the_new_holder_only_after_the_old_one_closed() -> None:
-    async def scene() -> None:
-        company = Company()
+    async def scenario() -> None:
+        cluster = AgentCluster()
         shared = Actor()
         names = numbered(10)
-        company.add_node("a", shared)
-        company.add(*names)
-        await until(lambda: company.is_open(*names))
+        cluster.add_node("a", shared)
+        cluster.add(*names)
+        await until(lambda: cluster.is_open(*names))
 
-        company.add_node("b", shared)
-        company.drain("a")
-        while not company.is_open(*names, by="b"):
+        cluster.add_node("b", shared)
+        cluster.drain("a")
+        while not cluster.is_open(*names, by="b"):
             assert all(len(tokens) <= 1 for tokens in shared.open.values())
             await asyncio.sleep(0.0005)
 
-        assert company.released() == sorted(company.released(), reverse=True)
+        assert cluster.released() == sorted(cluster.released(), reverse=True)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_with_overlap_the_old_handle_closes_only_when_the_new_one_is_open() -> None:
-    async def scene() -> None:
-        company = Company()
+    async def scenario() -> None:
+        cluster = AgentCluster()
         shared = Actor()
-        company.add_node("a", shared)
-        company.add("r1", overlap=True)
-        await until(lambda: company.is_open("r1"))
-        company.add_node("b", shared)
+        cluster.add_node("a", shared)
+        cluster.add("r1", overlap=True)
+        await until(lambda: cluster.is_open("r1"))
+        cluster.add_node("b", shared)
 
-        company.drain("a")
+        cluster.drain("a")
         most = 0
-        while not (company.is_open("r1", by="b") and company.assignment("r1").phase is Phase.HELD):
+        while not (cluster.is_open("r1", by="b") and cluster.assignment("r1").phase is Phase.HELD):
             assert shared.open["r1"], "a moment without a holder"
             most = max(most, len(shared.open["r1"]))
             await asyncio.sleep(0.0005)
 
         assert most == 2
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_new_definition_is_opened_under_a_new_token() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
-        company.add("r1", url="old")
-        await until(lambda: company.is_open("r1"))
-        old = company.claim("r1").token
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
+        cluster.add("r1", url="old")
+        await until(lambda: cluster.is_open("r1"))
+        old = cluster.claim("r1").token
         seen = []
 
         async def note(hold: Hold) -> None:
@@ -274,42 +274,42 @@ def test_a_new_definition_is_opened_under_a_new_token() -> None:
             await node.actor.keep(hold)
 
         node.actor.script = note
-        company.add("r1", url="new")
-        await until(lambda: company.assignment("r1").holder is not None and company.claim("r1").token > old)
-        await until(lambda: company.is_open("r1"))
+        cluster.add("r1", url="new")
+        await until(lambda: cluster.assignment("r1").holder is not None and cluster.claim("r1").token > old)
+        await until(lambda: cluster.is_open("r1"))
 
         assert seen == ["new"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_taken_by_force_is_cut_and_reported_gone() -> None:
-    async def scene() -> None:
-        company = Company()
-        a = company.add_node("a")
-        company.add("r1")
-        await until(lambda: company.is_open("r1"))
-        b = company.add_node("b")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        a = cluster.add_node("a")
+        cluster.add("r1")
+        await until(lambda: cluster.is_open("r1"))
+        b = cluster.add_node("b")
 
-        company.force("r1")
-        await until(lambda: company.is_open("r1", by="b") and not company.assignment("r1").excluded)
+        cluster.force("r1")
+        await until(lambda: cluster.is_open("r1", by="b") and not cluster.assignment("r1").excluded)
 
         assert a.actor.open == {"r1": []}
         assert len(b.actor.open["r1"]) == 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- leases ----------------------------------------------------------------------------------------------------------
 
 
 def test_fenced_means_that_everything_is_cut_and_nothing_is_released() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
         names = numbered(100)
-        company.add(*names)
-        await until(lambda: company.is_open(*names))
+        cluster.add(*names)
+        await until(lambda: cluster.is_open(*names))
 
         node.lose_lease()
         await asyncio.sleep(0)
@@ -318,17 +318,17 @@ def test_fenced_means_that_everything_is_cut_and_nothing_is_released() -> None:
         assert not any(node.actor.open.values())
         await until(lambda: node.fence.tokens() == [])
         assert not node.agent.holds(names[0])
-        assert company.released() == []
+        assert cluster.released() == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_lease_that_goes_on_brings_everything_back_under_the_same_tokens() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
-        company.add("r1", "r2")
-        await until(lambda: company.is_open("r1", "r2"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
+        cluster.add("r1", "r2")
+        await until(lambda: cluster.is_open("r1", "r2"))
         before = {id: list(tokens) for id, tokens in node.actor.open.items()}
 
         node.lose_lease()
@@ -336,50 +336,50 @@ def test_a_lease_that_goes_on_brings_everything_back_under_the_same_tokens() -> 
         assert node.actor.open == {"r1": [], "r2": []}
         node.regain_lease()
         await until(lambda: node.actor.open == before)
-        await until(lambda: company.is_open("r1", "r2"))
+        await until(lambda: cluster.is_open("r1", "r2"))
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_nothing_is_opened_under_a_lease_that_is_over_even_before_anybody_says_so() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
 
         node.lease.deadline = 0.0
-        company.add("r1")
+        cluster.add("r1")
         await asyncio.sleep(1)
 
         assert node.actor.runs == {}
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_new_incarnation_drops_what_the_old_one_had_without_releasing_it() -> None:
     """The old lease was over, so other nodes may hold the resources. A Release from this node would be wrong."""
 
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
-        company.add("r1")
-        await until(lambda: company.is_open("r1"))
-        old = company.claim("r1").token
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
+        cluster.add("r1")
+        await until(lambda: cluster.is_open("r1"))
+        old = cluster.claim("r1").token
 
         node.expire()
         node.join()
-        await until(lambda: company.is_open("r1"))
+        await until(lambda: cluster.is_open("r1"))
 
-        assert node.actor.open == {"r1": [company.claim("r1").token]}
-        assert company.claim("r1").token > old
-        assert company.released() == []
+        assert node.actor.open == {"r1": [cluster.claim("r1").token]}
+        assert cluster.claim("r1").token > old
+        assert cluster.released() == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_new_incarnation_waits_for_the_old_handle_of_the_same_resource_to_be_gone() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
         leave = asyncio.Event()
 
         async def slow_to_leave(hold: Hold) -> None:
@@ -389,8 +389,8 @@ def test_a_new_incarnation_waits_for_the_old_handle_of_the_same_resource_to_be_g
                 await refuse_cancellation(leave)
 
         node.actor.script = slow_to_leave
-        company.add("r1")
-        await until(lambda: company.is_open("r1"))
+        cluster.add("r1")
+        await until(lambda: cluster.is_open("r1"))
 
         node.expire()
         node.join()
@@ -398,19 +398,19 @@ def test_a_new_incarnation_waits_for_the_old_handle_of_the_same_resource_to_be_g
         assert node.actor.runs == {"r1": 1}
 
         leave.set()
-        await until(lambda: company.is_open("r1"))
+        await until(lambda: cluster.is_open("r1"))
         assert node.actor.runs == {"r1": 2}
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- handlers that fail ----------------------------------------------------------------------------------------------
 
 
 def test_a_handler_that_raises_shows_as_retrying_and_is_run_again_under_its_token() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
         tokens = []
 
         async def fail_twice(hold: Hold) -> None:
@@ -420,37 +420,37 @@ def test_a_handler_that_raises_shows_as_retrying_and_is_run_again_under_its_toke
             await node.actor.keep(hold)
 
         node.actor.script = fail_twice
-        company.add("r1")
-        await until(lambda: company.is_open("r1"))
+        cluster.add("r1")
+        await until(lambda: cluster.is_open("r1"))
 
-        assert tokens == [company.claim("r1").token] * 3
-        [retrying] = [r for report in company.reports() for r in report.reports if r.condition is Condition.RETRYING]
+        assert tokens == [cluster.claim("r1").token] * 3
+        [retrying] = [r for report in cluster.reports() for r in report.reports if r.condition is Condition.RETRYING]
         assert retrying.detail == "OSError: no route"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_handler_that_returns_by_itself_is_run_again() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
 
         async def return_at_once(hold: Hold) -> None:
             hold.ready()
 
         node.actor.script = return_at_once
-        company.add("r1")
+        cluster.add("r1")
         await until(lambda: node.actor.runs["r1"] == 5)
 
-        assert company.released() == []
+        assert cluster.released() == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_temporary_says_when_to_try_again() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
         loop = asyncio.get_running_loop()
         runs = []
 
@@ -459,48 +459,48 @@ def test_temporary_says_when_to_try_again() -> None:
             raise Temporary("come back later", delay=7)
 
         node.actor.script = busy
-        company.add("r1")
+        cluster.add("r1")
         await asyncio.sleep(20)
 
         assert [later - earlier for earlier, later in pairwise(runs)] == pytest.approx([7, 7])
-        assert company.claim("r1").detail == "come back later"
+        assert cluster.claim("r1").detail == "come back later"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_permanent_is_not_tried_again_until_the_definition_changes() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
 
         async def give_up(hold: Hold) -> None:
             raise Permanent("no such symbol")
 
         node.actor.script = give_up
-        company.add("r1", symbol="XYZ")
+        cluster.add("r1", symbol="XYZ")
         await asyncio.sleep(1000)
         assert node.actor.runs == {"r1": 1}
-        assert (company.condition("r1"), company.claim("r1").detail) == (Condition.FAILED, "no such symbol")
+        assert (cluster.condition("r1"), cluster.claim("r1").detail) == (Condition.FAILED, "no such symbol")
 
         node.actor.script = None
-        company.add("r1", symbol="BTC")
-        await until(lambda: company.is_open("r1"))
+        cluster.add("r1", symbol="BTC")
+        await until(lambda: cluster.is_open("r1"))
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_kind_that_no_node_knows_is_quarantined_with_the_reason() -> None:
-    async def scene() -> None:
-        company = Company()
-        company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        cluster.add_node("a")
 
-        company.add("r1", kind="mqtt")
-        await until(lambda: company.assignment("r1").phase is Phase.PARKED)
+        cluster.add("r1", kind="mqtt")
+        await until(lambda: cluster.assignment("r1").phase is Phase.PARKED)
 
-        parked = company.state.records["r1"].parked
+        parked = cluster.state.records["r1"].parked
         assert parked is not None and parked.reason == "kind 'mqtt' is not registered on node 'a'"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 class Mute(Exception):
@@ -525,9 +525,9 @@ def test_an_error_whose_text_cannot_be_encoded_is_reported_and_so_are_others(
     # The error's own traceback cannot be encoded either, and what is captured goes to another process.
     caplog.set_level(logging.CRITICAL, logger="pydrm")
 
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
 
         async def fail(hold: Hold) -> None:
             if hold.resource.id == "bad":
@@ -537,38 +537,38 @@ def test_an_error_whose_text_cannot_be_encoded_is_reported_and_so_are_others(
             await node.actor.keep(hold)
 
         node.actor.script = fail
-        company.add("bad", "good")
-        await until(lambda: company.is_open("good") and company.claim("bad").detail != "")
+        cluster.add("bad", "good")
+        await until(lambda: cluster.is_open("good") and cluster.claim("bad").detail != "")
 
-        assert company.claim("bad").detail == detail
+        assert cluster.claim("bad").detail == detail
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_cancellation_that_the_handler_lets_out_is_a_failure_like_any_other() -> None:
     """If it counted as the end of the hold, the resource would be opened again at once, for ever."""
 
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
 
         async def trip(hold: Hold) -> None:
             raise asyncio.CancelledError
 
         node.actor.script = trip
-        company.add("r1")
-        await until(lambda: company.condition("r1") is Condition.RETRYING)
+        cluster.add("r1")
+        await until(lambda: cluster.condition("r1") is Condition.RETRYING)
         await asyncio.sleep(60)
 
         assert node.actor.runs["r1"] < 30
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_handler_that_was_open_for_long_is_tried_again_soon() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
         loop = asyncio.get_running_loop()
         ended, began = [], []
 
@@ -579,22 +579,22 @@ def test_a_handler_that_was_open_for_long_is_tried_again_soon() -> None:
             ended.append(loop.time())
 
         node.actor.script = last_a_while
-        company.add("r1")
+        cluster.add("r1")
         await asyncio.sleep(120)
 
         assert len(began) == 12
 
         assert max(again - end for end, again in zip(ended, began[1:], strict=False)) <= 0.1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_handler_that_reports_open_again_has_been_open_since_the_first_time() -> None:
     """A handler may call `ready` with each message, to give a new remark."""
 
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
 
         async def talk(hold: Hold) -> None:
             for number in range(10):
@@ -602,12 +602,12 @@ def test_a_handler_that_reports_open_again_has_been_open_since_the_first_time() 
                 await asyncio.sleep(1)
 
         node.actor.script = talk
-        company.add("r1")
+        cluster.add("r1")
         await asyncio.sleep(120)
 
         assert node.actor.runs["r1"] == 12
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- handlers that do not end ----------------------------------------------------------------------------------------
@@ -627,9 +627,9 @@ async def refuse_cancellation(until: asyncio.Event) -> None:
 def test_a_handler_that_refuses_to_end_is_stuck_and_its_resource_goes_to_nobody_else(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a", close_timeout_s=1.0)
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a", close_timeout_s=1.0)
         leave = asyncio.Event()
 
         async def refuse(hold: Hold) -> None:
@@ -637,32 +637,32 @@ def test_a_handler_that_refuses_to_end_is_stuck_and_its_resource_goes_to_nobody_
             await refuse_cancellation(leave)
 
         node.actor.script = refuse
-        company.add("r1")
-        await until(lambda: company.is_open("r1"))
-        token = company.claim("r1").token
-        b = company.add_node("b")
+        cluster.add("r1")
+        await until(lambda: cluster.is_open("r1"))
+        token = cluster.claim("r1").token
+        b = cluster.add_node("b")
 
-        company.drain("a")
-        await until(lambda: company.condition("r1") is Condition.STUCK)
+        cluster.drain("a")
+        await until(lambda: cluster.condition("r1") is Condition.STUCK)
         await asyncio.sleep(600)
-        assert company.released() == []
+        assert cluster.released() == []
         assert b.actor.runs == {}
         assert node.fence.tokens() == [token]
 
         leave.set()
-        await until(lambda: company.is_open("r1", by="b"))
-        assert company.released() == [token]
+        await until(lambda: cluster.is_open("r1", by="b"))
+        assert cluster.released() == [token]
 
     with caplog.at_level(logging.ERROR):
-        play(scene)
+        run_scenario(scenario)
 
     assert [(r.resource, r.node) for r in caplog.records] == [("r1", "a")]
 
 
 def test_a_handler_that_swallows_its_cancellation_and_returns_has_ended() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
 
         async def swallow(hold: Hold) -> None:
             hold.ready()
@@ -670,22 +670,22 @@ def test_a_handler_that_swallows_its_cancellation_and_returns_has_ended() -> Non
                 await asyncio.Event().wait()
 
         node.actor.script = swallow
-        company.add("r1")
-        await until(lambda: company.is_open("r1"))
+        cluster.add("r1")
+        await until(lambda: cluster.is_open("r1"))
 
-        company.remove("r1")
-        await until(lambda: "r1" not in company.state.records)
+        cluster.remove("r1")
+        await until(lambda: "r1" not in cluster.state.records)
         await asyncio.sleep(60)
 
         assert node.actor.runs == {"r1": 1}
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_close_that_takes_too_long_is_cut_off() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a", close_timeout_s=1.0)
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a", close_timeout_s=1.0)
         loop = asyncio.get_running_loop()
 
         async def long_goodbye(hold: Hold) -> None:
@@ -695,35 +695,35 @@ def test_a_close_that_takes_too_long_is_cut_off() -> None:
                 await asyncio.sleep(3600)
 
         node.actor.script = long_goodbye
-        company.add("r1")
-        await until(lambda: company.is_open("r1"))
+        cluster.add("r1")
+        await until(lambda: cluster.is_open("r1"))
 
         began = loop.time()
-        company.remove("r1")
-        await until(lambda: "r1" not in company.state.records)
+        cluster.remove("r1")
+        await until(lambda: "r1" not in cluster.state.records)
 
         assert 1.0 <= loop.time() - began < 1.1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_close_ends_all_at_once_and_opens_nothing_more() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
         names = numbered(200)
-        company.add(*names)
-        await until(lambda: company.is_open(*names))
+        cluster.add(*names)
+        await until(lambda: cluster.is_open(*names))
 
         left = await node.agent.close()
-        company.add("late")
+        cluster.add("late")
         await asyncio.sleep(1)
 
         assert left == 0
         assert not any(node.actor.open.values())
         assert node.actor.runs["late"] == 0
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_closing_many_handles_lets_the_loop_run_in_between() -> None:
@@ -731,9 +731,9 @@ def test_closing_many_handles_lets_the_loop_run_in_between() -> None:
     If all closes began in one turn of the loop, the engine would get no answer meanwhile, and would let the lease end.
     """
 
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
         names = numbered(3 * CLOSE_BATCH)
         others_held = []
 
@@ -745,8 +745,8 @@ def test_closing_many_handles_lets_the_loop_run_in_between() -> None:
 
         node.actor.script = look_at_the_last
         for first in range(0, len(names), CLOSE_BATCH):
-            company.add(*names[first : first + CLOSE_BATCH])
-        await until(lambda: company.is_open(*names))
+            cluster.add(*names[first : first + CLOSE_BATCH])
+        await until(lambda: cluster.is_open(*names))
 
         left = await node.agent.close()
 
@@ -754,15 +754,15 @@ def test_closing_many_handles_lets_the_loop_run_in_between() -> None:
         assert others_held[0]
         assert len(others_held) == len(names)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_other_tasks_have_their_turn_while_many_handles_open() -> None:
     """A websocket must get its messages while thousands of others are opened."""
 
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
         names = numbered(10 * OPEN_BATCH)
         begun = [0]
 
@@ -773,185 +773,185 @@ def test_other_tasks_have_their_turn_while_many_handles_open() -> None:
             await node.actor.keep(hold)
 
         node.actor.script = count
-        company.add(*names)
-        await until(lambda: company.is_open(*names))
+        cluster.add(*names)
+        await until(lambda: cluster.is_open(*names))
 
         assert sum(begun) == len(names)
         # Those of one turn, and of the next one until its first callback.
         assert max(begun) <= 2 * OPEN_BATCH
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_the_agent_has_one_table_of_all_handles() -> None:
     """Tables of one length grow at the same moment: with two, that of the 87,382nd handle took up to 40 ms."""
 
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
         names = numbered(3 * OPEN_BATCH)
-        company.add(*names)
-        await until(lambda: company.is_open(*names))
+        cluster.add(*names)
+        await until(lambda: cluster.is_open(*names))
 
         tables = [table for table in vars(node.agent).values() if isinstance(table, (dict, list, set))]
         assert [len(table) for table in tables if len(table) >= len(names)] == [len(names)]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_close_says_how_many_do_not_go() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a", close_timeout_s=0.5)
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a", close_timeout_s=0.5)
         leave = asyncio.Event()
 
         async def refuse(hold: Hold) -> None:
             hold.ready()
             await refuse_cancellation(leave)
 
-        company.add("polite")
-        await until(lambda: company.is_open("polite"))
+        cluster.add("polite")
+        await until(lambda: cluster.is_open("polite"))
         node.actor.script = refuse
-        company.add("stubborn")
-        await until(lambda: company.is_open("stubborn"))
+        cluster.add("stubborn")
+        await until(lambda: cluster.is_open("stubborn"))
 
         assert await node.agent.close() == 1
         leave.set()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- pace ------------------------------------------------------------------------------------------------------------
 
 
 def test_only_so_many_are_opened_at_once() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a", open_concurrency=8)
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a", open_concurrency=8)
         names = numbered(100)
 
-        company.add(*names)
-        await until(lambda: company.is_open(*names))
+        cluster.add(*names)
+        await until(lambda: cluster.is_open(*names))
 
         assert node.actor.busiest == 8
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_few_are_opened_at_once_while_the_lease_runs_short() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a", open_concurrency=64)
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a", open_concurrency=64)
         node.lease.length_s = 200.0
         node.lease.deadline = asyncio.get_running_loop().time() + 90.0
         names = numbered(100)
 
-        company.add(*names)
-        await until(lambda: company.is_open(*names))
+        cluster.add(*names)
+        await until(lambda: cluster.is_open(*names))
 
         assert node.actor.busiest == FEW
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_handlers_that_never_say_ready_do_not_keep_others_from_being_opened() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a", open_concurrency=2)
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a", open_concurrency=2)
 
         async def silent(hold: Hold) -> None:
             await asyncio.Event().wait()
 
         node.actor.script = silent
-        company.add("s1", "s2", "s3", "s4")
+        cluster.add("s1", "s2", "s3", "s4")
         await until(lambda: len(node.actor.runs) == 4, timeout_s=5)
 
-        assert company.condition("s1") is Condition.OPENING
+        assert cluster.condition("s1") is Condition.OPENING
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_node_that_drains_keeps_each_resource_without_a_holder_for_a_moment_only() -> None:
     """The node hands over one window at a time, and goes on as the receivers report the resources open."""
 
-    async def scene() -> None:
-        company = Company()
+    async def scenario() -> None:
+        cluster = AgentCluster()
         shared = Actor(opens_in_s=0.005)
         names = numbered(300)
-        company.add_node("a", shared, handoff_window=16, handoff_window_most=16)
-        company.add(*names)
-        await until(lambda: company.is_open(*names))
-        company.add_node("b", shared)
-        company.add_node("c", shared)
+        cluster.add_node("a", shared, handoff_window=16, handoff_window_most=16)
+        cluster.add(*names)
+        await until(lambda: cluster.is_open(*names))
+        cluster.add_node("b", shared)
+        cluster.add_node("c", shared)
 
-        company.drain("a")
+        cluster.drain("a")
         most = 0
-        while not all(company.is_open(name) and company.claim(name).node != "a" for name in names):
+        while not all(cluster.is_open(name) and cluster.claim(name).node != "a" for name in names):
             most = max(most, sum(not shared.open[name] for name in names))
             await asyncio.sleep(0.0005)
 
         assert most <= 16
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_drain_goes_on_although_the_receivers_handlers_hang() -> None:
-    async def scene() -> None:
-        company = Company()
-        company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        cluster.add_node("a")
         names = numbered(64)
-        company.add(*names)
-        await until(lambda: company.is_open(*names))
-        b = company.add_node("b")
+        cluster.add(*names)
+        await until(lambda: cluster.is_open(*names))
+        b = cluster.add_node("b")
 
         async def hang(hold: Hold) -> None:
             await asyncio.Event().wait()
 
         b.actor.script = hang
-        company.drain("a")
-        await until(lambda: all(company.assignment(name).holder.node == "b" for name in names), timeout_s=30)
+        cluster.drain("a")
+        await until(lambda: all(cluster.assignment(name).holder.node == "b" for name in names), timeout_s=30)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_reports_of_many_handles_travel_together() -> None:
-    async def scene() -> None:
-        company = Company()
-        company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        cluster.add_node("a")
         names = numbered(500)
 
-        company.add(*names)
-        await until(lambda: company.is_open(*names))
+        cluster.add(*names)
+        await until(lambda: cluster.is_open(*names))
 
-        assert len(company.reports()) < 50
+        assert len(cluster.reports()) < 50
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_large_start_makes_few_reports() -> None:
     """Each report costs all nodes an entry of the log, and nothing waits for these."""
 
-    async def scene() -> None:
-        company = Company()
-        company.add_node("a", Actor(opens_in_s=0.1))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        cluster.add_node("a", Actor(opens_in_s=0.1))
         names = numbered(500)
 
-        company.add(*names)
-        await until(lambda: company.is_open(*names))
+        cluster.add(*names)
+        await until(lambda: cluster.is_open(*names))
 
-        assert len(company.reports()) <= 8
+        assert len(cluster.reports()) <= 8
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_former_holder_does_not_wait_for_reports_of_others() -> None:
-    async def scene() -> None:
-        company = Company()
+    async def scenario() -> None:
+        cluster = AgentCluster()
         shared = Actor()
-        company.add_node("a", shared)
-        company.add("r1", overlap=True)
-        await until(lambda: company.is_open("r1"))
-        b = company.add_node("b", shared)
+        cluster.add_node("a", shared)
+        cluster.add("r1", overlap=True)
+        await until(lambda: cluster.is_open("r1"))
+        b = cluster.add_node("b", shared)
 
         async def hang_or_open(hold: Hold) -> None:
             if hold.resource.id != "r1":
@@ -959,29 +959,29 @@ def test_a_former_holder_does_not_wait_for_reports_of_others() -> None:
             await shared.keep(hold)
 
         shared.script = hang_or_open
-        company.add(*numbered(10))
+        cluster.add(*numbered(10))
         await until(lambda: b.agent.handle_count > 0)
-        company.drain("a")
+        cluster.drain("a")
         await until(lambda: len(shared.open["r1"]) == 2)
         opened_at = asyncio.get_running_loop().time()
         await until(lambda: len(shared.open["r1"]) == 1)
 
         assert asyncio.get_running_loop().time() - opened_at < 0.1  # in virtual time; reports of others wait for longer
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_drain_does_not_wait_until_a_receiver_has_opened_everything_else() -> None:
     """A node goes on handing over when half of a group is reported open, so these reports must come soon."""
 
-    async def scene() -> None:
-        company = Company()
+    async def scenario() -> None:
+        cluster = AgentCluster()
         shared = Actor(opens_in_s=0.01)
-        company.add_node("a", shared)
+        cluster.add_node("a", shared)
         names = numbered(160)
-        company.add(*names)
-        await until(lambda: company.is_open(*names))
-        company.add_node("b", shared)
+        cluster.add(*names)
+        await until(lambda: cluster.is_open(*names))
+        cluster.add_node("b", shared)
 
         async def hang_or_open(hold: Hold) -> None:
             if hold.resource.id.startswith("slow"):
@@ -989,59 +989,59 @@ def test_a_drain_does_not_wait_until_a_receiver_has_opened_everything_else() -> 
             await shared.keep(hold)
 
         shared.script = hang_or_open
-        company.drain("a")
-        company.add(*(f"slow{number}" for number in range(32)))
+        cluster.drain("a")
+        cluster.add(*(f"slow{number}" for number in range(32)))
         began = asyncio.get_running_loop().time()
-        await until(lambda: all(company.claim(name).node == "b" for name in names))
+        await until(lambda: all(cluster.claim(name).node == "b" for name in names))
 
         assert asyncio.get_running_loop().time() - began < 1.0  # in virtual time
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_what_the_state_knows_already_is_not_reported() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
-        company.add("r1")
-        await until(lambda: company.is_open("r1"))
-        before = len(company.commands)
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
+        cluster.add("r1")
+        await until(lambda: cluster.is_open("r1"))
+        before = len(cluster.commands)
 
         node.agent.changed([("r1", 0)])
         await asyncio.sleep(10)
 
-        assert len(company.commands) == before
+        assert len(cluster.commands) == before
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_in_a_minority_it_goes_on_trying_to_say_what_it_must() -> None:
-    async def scene() -> None:
-        company = Company()
-        node = company.add_node("a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
         node.reachable = False
-        company.add("r1")
+        cluster.add("r1")
         await asyncio.sleep(60)
-        assert company.condition("r1") is Condition.OPENING
+        assert cluster.condition("r1") is Condition.OPENING
 
         node.reachable = True
-        await until(lambda: company.is_open("r1"))
+        await until(lambda: cluster.is_open("r1"))
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_releases_of_many_handles_travel_together() -> None:
-    async def scene() -> None:
-        company = Company()
-        company.add_node("a", close_concurrency=64)
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        cluster.add_node("a", close_concurrency=64)
         names = numbered(400)
-        company.add(*names)
-        await until(lambda: company.is_open(*names))
+        cluster.add(*names)
+        await until(lambda: cluster.is_open(*names))
 
-        company.remove(*names)
-        await until(lambda: not company.state.records)
+        cluster.remove(*names)
+        await until(lambda: not cluster.state.records)
 
-        releases = [command for command in company.commands if isinstance(command, Release)]
+        releases = [command for command in cluster.commands if isinstance(command, Release)]
         assert len(releases) <= 20
 
-    play(scene)
+    run_scenario(scenario)

@@ -62,7 +62,7 @@ def test_resources_are_added_changed_and_removed_as_by_a_manager() -> None:
         assert client.get("r1") == R1
         assert client.get(Resource("r3", kind="websocket")) is None
         assert client.compare(R1, Resource("r3", kind="feed")) == {"r3": None}
-        assert client.pause("r1", "r3", reason="moving house") == ["r1"]
+        assert client.pause("r1", "r3", reason="moving machine") == ["r1"]
         assert client.resources() == manager.resources()
         assert client.resume(R1) == ["r1"]
         assert client.force_release(R1, reason="it hangs") is None

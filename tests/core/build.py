@@ -304,12 +304,12 @@ def changed_by(outcome: Outcome) -> list[str]:
     return list(dict.fromkeys(c.assignment.resource for c in outcome.changes if isinstance(c, AssignmentChanged)))
 
 
-def calls(house: Cluster, command: Command) -> int:
+def calls(machine: Cluster, command: Command) -> int:
     """How many functions are called for *command*: the same on every machine."""
-    return len(called(house, command))
+    return len(called(machine, command))
 
 
-def called(house: Cluster, command: Command) -> list[str]:
+def called(machine: Cluster, command: Command) -> list[str]:
     """The names of the functions that are called for *command*; that of the caller for a function in C."""
     names: list[str] = []
 
@@ -319,7 +319,7 @@ def called(house: Cluster, command: Command) -> list[str]:
 
     sys.setprofile(note)
     try:
-        house.do(command)
+        machine.do(command)
     finally:
         sys.setprofile(None)
     return names
@@ -333,19 +333,19 @@ def refused(outcome: Outcome) -> Reason | None:
     return None
 
 
-def begun(house: Cluster) -> list[str]:
+def begun(machine: Cluster) -> list[str]:
     """The resources that are moving from one holder to another."""
     under_way = (Phase.RELEASING, Phase.OPENING)
-    return [a.resource for a in house.state.assignments.values() if a.phase in under_way]
+    return [a.resource for a in machine.state.assignments.values() if a.phase in under_way]
 
 
 def opening_at_b() -> Cluster:
     """r2 is being moved from a to b, with overlap: b is to open it while a keeps it."""
-    house = cluster("a", resources=["r1", "r2"], overlap=True)
-    house.join("b")
-    assert house.phase("r2") is Phase.OPENING
-    assert (house.holder("r2"), house.target("r2").node) == ("a", "b")
-    return house
+    machine = cluster("a", resources=["r1", "r2"], overlap=True)
+    machine.join("b")
+    assert machine.phase("r2") is Phase.OPENING
+    assert (machine.holder("r2"), machine.target("r2").node) == ("a", "b")
+    return machine
 
 
 def through_bytes(state: State) -> State:

@@ -54,6 +54,11 @@ RELEASED = {
     "Uncordon": (42, 2, "MANY"),
     "Move": (43, 2, "FEW"),
     "Describe": (44, 2, "MANY"),
+    "Assess": (50, 3, "MANY"),
+    "StartTokens": (55, 3, "NONE"),
+    "SetCheckpoint": (56, 3, "FEW"),
+    "AddConfigured": (57, 3, "FEW"),
+    "RemoveConfigured": (58, 3, "FEW"),
 }
 
 

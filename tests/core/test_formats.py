@@ -45,7 +45,7 @@ REFUSED: list[Command] = [
 ]
 
 
-def house() -> Cluster:
+def machine() -> Cluster:
     """A state with records in every section."""
     built = opening_at_b()
     built.save("r1", b"checkpoint")
@@ -85,12 +85,12 @@ def test_the_digest_of_a_fixed_log_is_that_of_the_released_versions():
     """
     If this number has to change, the protocol has to be raised too. Otherwise an upgrade stops the nodes one by one.
     """
-    assert f"{house().digest:032x}" == "d5b95b554f05f981c6ab4fec52bf7086"
+    assert f"{machine().digest:032x}" == "d5b95b554f05f981c6ab4fec52bf7086"
 
 
 def test_a_snapshot_of_a_fixed_log_has_the_bytes_of_the_released_versions():
     """The older version has to read it."""
-    picture = take(house().state)
+    picture = take(machine().state)
 
     written = [msgspec.msgpack.encode(picture.head)]
     written += [msgspec.msgpack.encode((section.value, c)) for section in Section for c in picture.chunks(section)]
@@ -100,14 +100,14 @@ def test_a_snapshot_of_a_fixed_log_has_the_bytes_of_the_released_versions():
 
 def test_the_fixed_log_leaves_something_in_every_section():
     """The format of an empty section would not be pinned."""
-    counts = take(house().state).head.counts
+    counts = take(machine().state).head.counts
 
     assert [section.value for section in SECTIONS if not counts[section]] == []
 
 
 def test_each_refusal_of_the_fixed_log_is_one():
     """Accepted, it would not pin a text."""
-    built = house()
+    built = machine()
 
     assert all(isinstance(built.state.sessions.answer(("a", 1), n), Refused) for n in range(1, len(REFUSED) + 1))
 
@@ -115,7 +115,7 @@ def test_each_refusal_of_the_fixed_log_is_one():
 @pytest.mark.parametrize("section", SECTIONS)
 def test_the_digest_of_each_section_counts(section: Section):
     """A table that is left out of `State.digest` could differ between replicas, and no node would notice."""
-    state = house().state
+    state = machine().state
     before = state.digest
 
     section.table(state).digest += 1

@@ -16,7 +16,7 @@ from pydrm.core.state.state import State
 from tests.core.build import add, cluster, remove
 
 
-def house() -> State:
+def machine() -> State:
     """Something of everything: held, opening, releasing, removing with a following one, waiting."""
     built = cluster("a", resources=["r1", "r2", "r3"], overlap=True)
     built.join("b")
@@ -101,14 +101,14 @@ DAMAGE: dict[str, tuple[Callable[[State], Any], str]] = {
 
 def test_a_state_that_only_apply_has_written_has_nothing_wrong():
     """The example below is healthy before it is damaged."""
-    assert check(house()) == []
+    assert check(machine()) == []
 
 
 @pytest.mark.parametrize("name", DAMAGE)
 def test_damage_is_found_and_said(name: str):
     """A check that finds nothing proves nothing."""
     damage, words = DAMAGE[name]
-    state = house()
+    state = machine()
 
     damage(state)
 

@@ -24,7 +24,7 @@ from tests.core.build import LEASE_TTL_MS, Cluster, add, cluster, numbered, open
 Chunks = dict[Section, list[Struct]]
 
 
-def house() -> Cluster:
+def machine() -> Cluster:
     """Something in every section."""
     built = opening_at_b()
     built.apply(add("r3", "r4", "r5"), RequestId("a", 1, sequence=1, floor=1))
@@ -53,7 +53,7 @@ def restore(head: Head, items: Chunks) -> State:
 
 def test_a_picture_becomes_an_equal_state():
     """Records, digests and index, through the bytes of a file."""
-    original = house().state
+    original = machine().state
 
     restored = through_bytes(original)
 
@@ -71,7 +71,7 @@ def test_an_unformed_state_has_a_picture_too():
 
 def test_a_picture_is_of_the_moment_at_which_it_was_taken():
     """The state goes on while the picture is written to a file."""
-    original = house()
+    original = machine()
     digest, count = original.digest, len(original.state.records)
     picture = take(original.state)
 
@@ -150,7 +150,7 @@ WRONG: dict[str, tuple[Callable[[Chunks], object], str]] = {
 def test_records_that_no_picture_can_have_are_refused_by_name(name: str):
     """The bytes are as they were written, so they were written wrongly, and a state of them must not be used."""
     damage, words = WRONG[name]
-    head, items = sections(house().state)
+    head, items = sections(machine().state)
 
     damage(items)
 
@@ -194,7 +194,7 @@ def test_damage_that_restoring_does_not_look_for_is_found_by_verify():
 
 def test_a_state_becomes_another_in_place_and_the_other_what_it_was():
     """Other threads have the object, and go on reading it."""
-    shared, restored = house().state, through_bytes(cluster("a", resources=["r9"]).state)
+    shared, restored = machine().state, through_bytes(cluster("a", resources=["r9"]).state)
     before, after = shared.digest, restored.digest
 
     shared.become(restored)
@@ -217,7 +217,7 @@ def test_a_state_is_emptied_in_steps():
 
 def test_a_head_of_a_version_with_another_section_is_refused():
     """This version does not know the section, so it cannot leave it out."""
-    head, _ = sections(house().state)
+    head, _ = sections(machine().state)
     written = msgspec.msgpack.encode(msgspec.to_builtins(head) | {"counts": {"plans": 1}, "digests": {}})
 
     with pytest.raises(msgspec.ValidationError):

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.counterparts import program
 from tests.deploy.services import DEPLOY, READERS, kubernetes_documents, unit_settings
+from tests.servers import program
 
 UNITS = sorted((DEPLOY / "systemd").glob("*.service"))
 MANIFESTS = sorted(path.name for path in DEPLOY.glob("kubernetes*.yaml"))

@@ -13,9 +13,9 @@ from aiohttp import web
 from psycopg_pool import AsyncConnectionPool
 
 from pydrm import Permanent
-from tests.counterparts import postgres
 from tests.docs.pages import blocks
 from tests.handlers.http_server import site
+from tests.servers import postgres
 from tests.waiting import until
 
 

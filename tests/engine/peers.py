@@ -15,7 +15,7 @@ from pydrm.engine import Security
 from pydrm.engine.links.frames import Frame, Probe, ProbeAnswer, Vote
 from pydrm.engine.links.transport import Transport
 from pydrm.system.clock import SystemClock
-from tests.engine.strangers import Addresses, hello
+from tests.engine.raw_peers import Addresses, hello
 
 
 class Peer:

@@ -410,7 +410,7 @@ class World:
         assert problems == []
 
 
-def random_life(world: World, *, steps: int) -> None:
+def random_run(world: World, *, steps: int) -> None:
     """Break links, crash, restart, submit and deliver by the world's dice; then heal everything and verify."""
     world.start()
     world.calm(1.0)

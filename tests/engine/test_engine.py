@@ -48,7 +48,7 @@ from pydrm.engine.links.transport import Transport
 from pydrm.errors import ClusterRefused, ConfigurationError, DiskFailed, DrmError, Unavailable
 from pydrm.testing.ports import Ports
 from tests.engine.loops import on_a_loop
-from tests.engine.strangers import Addresses, Stranger, hello
+from tests.engine.raw_peers import Addresses, RawPeer, hello
 from tests.waiting import PATIENCE_S, until
 
 LEASE_TTL_MS = 600_000
@@ -179,7 +179,7 @@ class Node:
         return await self.engine.propose(add(*ids, size=size), timeout=timeout)
 
 
-class Scene:
+class Scenario:
     """Nodes that can be started, stopped and started again on the same disk."""
 
     def __init__(self, addresses: Addresses, directory: Path, voters: str) -> None:
@@ -214,8 +214,8 @@ def add(*ids: str, size: int = 10) -> AddResources:
 
 
 @asynccontextmanager
-async def scene(addresses: Addresses, directory: Path, voters: str) -> AsyncIterator[Scene]:
-    made = Scene(addresses, directory, voters)
+async def scenario(addresses: Addresses, directory: Path, voters: str) -> AsyncIterator[Scenario]:
+    made = Scenario(addresses, directory, voters)
     try:
         yield made
     finally:
@@ -268,7 +268,7 @@ def remove(*ids: str) -> RemoveResources:
 @on_a_loop
 async def test_a_node_alone_on_disk_has_after_a_restart_what_it_acknowledged(addresses: Addresses, tmp_path: Path):
     """And the same state as before, to the bit."""
-    async with scene(addresses, tmp_path, "a") as it:
+    async with scenario(addresses, tmp_path, "a") as it:
         (a,) = await it.start("a")
         for number in range(20):
             await a.add(f"r{number}")
@@ -457,7 +457,7 @@ async def test_three_nodes_agree_lose_one_and_then_their_majority(addresses: Add
     Each node may propose. Two of three go on; for one alone the outcome is unknown. When they are linked again, all
     have the same state.
     """
-    async with scene(addresses, tmp_path, "abc") as it:
+    async with scenario(addresses, tmp_path, "abc") as it:
         a, b, c = await it.start("a", "b", "c")
         answers = await asyncio.gather(a.add("from a"), b.add("from b"), c.add("from c"))
         assert answers == [Done(created=1)] * 3
@@ -486,7 +486,7 @@ async def test_three_nodes_agree_lose_one_and_then_their_majority(addresses: Add
 @on_a_loop
 async def test_all_that_was_acknowledged_survives_a_restart_of_all(addresses: Addresses, tmp_path: Path):
     """The order in which they return does not matter."""
-    async with scene(addresses, tmp_path, "abc") as it:
+    async with scenario(addresses, tmp_path, "abc") as it:
         for round in range(2):
             nodes = await it.start(*("abc" if round else "cba"))
             ids = [f"round {round} number {number}" for number in range(10)]
@@ -500,14 +500,14 @@ async def test_all_that_was_acknowledged_survives_a_restart_of_all(addresses: Ad
 @on_a_loop
 async def test_a_voter_that_is_left_alone_comes_back_after_a_crash(addresses: Addresses, tmp_path: Path):
     """Its disk knows, when the removal is answered, that the other one has no vote any more."""
-    async with scene(addresses, tmp_path, "ab") as it:
+    async with scenario(addresses, tmp_path, "ab") as it:
         a, b = await it.start("a", "b")
         await a.add("before")
         await b.add("too")
         await a.engine.remove_voter("b", timeout=PATIENCE_S)
         shutil.copytree(tmp_path / "a", tmp_path / "crashed" / "a")
 
-    async with scene(addresses, tmp_path / "crashed", "ab") as it:
+    async with scenario(addresses, tmp_path / "crashed", "ab") as it:
         (a,) = await it.start("a")
         await until(lambda: a.status.leader == "a" and a.status.has_majority)
         assert a.status.voters == ("a",)
@@ -528,7 +528,7 @@ async def test_a_lone_voter_that_gets_a_second_one_answers_nothing_before_its_di
             assert goes_on.wait(PATIENCE_S)
         write(journal, batch)
 
-    async with scene(addresses, tmp_path, "a") as it:
+    async with scenario(addresses, tmp_path, "a") as it:
         (a,) = await it.start("a")
         await a.add("first")
         b = it.nodes["b"] = Node("b", addresses, "ab", tmp_path / "b")
@@ -559,13 +559,13 @@ async def test_nodes_that_have_all_moved_find_each_other_at_the_configured_addre
     addresses: Addresses, tmp_path: Path
 ):
     """Restored on other hosts. What their disks say is right for none of them."""
-    async with scene(addresses, tmp_path, "abc") as it:
+    async with scenario(addresses, tmp_path, "abc") as it:
         a, b, c = await it.start("a", "b", "c")
         await a.add("before")
         await it.agree("a", "b", "c")
 
     with Ports() as ports:
-        async with scene(Addresses(ports), tmp_path, "abc") as it:
+        async with scenario(Addresses(ports), tmp_path, "abc") as it:
             a, b, c = await it.start("a", "b", "c")
             assert await a.add("after") == Done(created=1)
             await until(lambda: a.records == b.records == c.records == {"before", "after"})
@@ -574,7 +574,7 @@ async def test_nodes_that_have_all_moved_find_each_other_at_the_configured_addre
 @on_a_loop
 async def test_a_node_whose_disk_fails_stops_with_an_error_and_the_others_go_on(addresses: Addresses, tmp_path: Path):
     """Nothing that it would send from then on could be trusted, even if it leads."""
-    async with scene(addresses, tmp_path, "abc") as it:
+    async with scenario(addresses, tmp_path, "abc") as it:
         a, b, c = await it.start("a", "b", "c")
         await a.add("before")
         sick = it.nodes[a.status.leader]
@@ -608,7 +608,7 @@ async def test_a_disk_that_hangs_does_not_hold_up_the_loop(
         assert goes_on.wait(PATIENCE_S)
         fdatasync(descriptor)
 
-    async with scene(addresses, tmp_path, "a") as it:
+    async with scenario(addresses, tmp_path, "a") as it:
         (a,) = await it.start("a")
         await a.add("first")
         monkeypatch.setattr(os, "fdatasync", slow)
@@ -644,7 +644,7 @@ async def test_a_bug_of_the_participant_stops_this_node_alone(addresses: Address
 @on_a_loop
 async def test_a_voter_that_comes_back_empty_is_refused_and_does_not_vote(addresses: Addresses, tmp_path: Path):
     """It may have forgotten votes and acknowledgements, so with it alone there is no majority."""
-    async with scene(addresses, tmp_path, "abc") as it:
+    async with scenario(addresses, tmp_path, "abc") as it:
         a, _, _ = await it.start("a", "b", "c")
         await a.add("x")
         await it.stop("c")
@@ -688,7 +688,7 @@ async def test_a_leader_sends_the_commit_index_before_it_applies(
 
     monkeypatch.setattr(Transport, "send", noted_send)
     monkeypatch.setattr(Applier, "apply", noted_apply)
-    async with scene(addresses, tmp_path, "ab") as it:
+    async with scenario(addresses, tmp_path, "ab") as it:
         a, _ = await it.start("a", "b")
         await a.add("watched")
         await it.agree("a", "b")
@@ -700,7 +700,7 @@ async def test_a_leader_sends_the_commit_index_before_it_applies(
 # --- a peer that is not what it should be ----------------------------------------------------------------------------
 
 
-async def follow(b: Stranger) -> None:
+async def follow(b: RawPeer) -> None:
     """Form the cluster, vote for whoever asks and acknowledge whatever comes, until the connection is closed."""
     b.send(hello("b", voters=("a", "b")))
     with suppress(EOFError, ConnectionError):
@@ -723,9 +723,9 @@ async def test_a_bad_request_of_a_peer_closes_the_link_and_is_not_logged(
 ):
     """Once it is in the log, what cannot be read stops every replica, and at each start again."""
     good = b"\x00" + encode_entry([encode_request(Request(Drain("a", 1)))])
-    async with scene(addresses, tmp_path, "ab") as it:
+    async with scenario(addresses, tmp_path, "ab") as it:
         (a,) = await it.start("a")
-        async with Stranger.dial(addresses["a"]) as b:
+        async with RawPeer.dial(addresses["a"]) as b:
             following = asyncio.ensure_future(follow(b))
             await until(lambda: a.status.leader == "a" and "a" in a.engine.state.nodes)
             b.send(Forward(good))
@@ -761,7 +761,7 @@ def snapshots(directory: Path) -> list[Path]:
 @pytest.mark.usefixtures("_short_logs")
 async def test_the_log_is_cut_and_a_restart_reads_the_snapshot(addresses: Addresses, tmp_path: Path):
     """Older segments are deleted, and nothing is lost."""
-    async with scene(addresses, tmp_path, "a") as it:
+    async with scenario(addresses, tmp_path, "a") as it:
         (a,) = await it.start("a")
         for number in range(60):
             await a.add(f"r{number}", size=1000)
@@ -781,7 +781,7 @@ async def test_a_damaged_snapshot_is_passed_over(
     addresses: Addresses, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ):
     """The older one and the log since tell the same."""
-    async with scene(addresses, tmp_path, "a") as it:
+    async with scenario(addresses, tmp_path, "a") as it:
         (a,) = await it.start("a")
         for number in range(60):
             await a.add(f"r{number}", size=1000)
@@ -801,7 +801,7 @@ async def test_a_node_that_returns_with_a_damaged_snapshot_and_lags_gets_the_lea
     addresses: Addresses, tmp_path: Path
 ):
     """It starts with its older snapshot and its own log, then receives and keeps a newer snapshot."""
-    async with scene(addresses, tmp_path, "abc") as it:
+    async with scenario(addresses, tmp_path, "abc") as it:
         nodes = await it.start("a", "b", "c")
         for number in range(60):
             await nodes[0].add(f"r{number}", size=1000)
@@ -826,7 +826,7 @@ async def test_a_node_that_returns_with_a_damaged_snapshot_and_lags_gets_the_lea
 @pytest.mark.usefixtures("_short_logs")
 async def test_without_any_good_snapshot_it_does_not_start(addresses: Addresses, tmp_path: Path):
     """It would be a voter that has forgotten what it acknowledged."""
-    async with scene(addresses, tmp_path, "a") as it:
+    async with scenario(addresses, tmp_path, "a") as it:
         (a,) = await it.start("a")
         for number in range(60):
             await a.add(f"r{number}", size=1000)
@@ -843,7 +843,7 @@ async def test_without_any_good_snapshot_it_does_not_start(addresses: Addresses,
 @pytest.mark.usefixtures("_short_logs")
 async def test_a_node_that_was_away_for_long_gets_a_snapshot_and_goes_on(addresses: Addresses, tmp_path: Path):
     """It restores the state while it runs, and then follows the log. After a restart it still has everything."""
-    async with scene(addresses, tmp_path, "abc") as it:
+    async with scenario(addresses, tmp_path, "abc") as it:
         nodes = await it.start("a", "b", "c")
         await nodes[0].add("first")
         await it.agree("a", "b", "c")
@@ -865,7 +865,7 @@ async def test_a_node_that_was_away_for_long_gets_a_snapshot_and_goes_on(address
 @pytest.mark.usefixtures("_short_logs")
 async def test_a_list_of_peers_that_differs_makes_no_second_majority(addresses: Addresses, tmp_path: Path):
     """The state lists the voters. A node whose configuration names only itself waits for the others all the same."""
-    async with scene(addresses, tmp_path, "abc") as it:
+    async with scenario(addresses, tmp_path, "abc") as it:
         nodes = await it.start("a", "b", "c")
         await nodes[0].add("first")
         await it.stop("a", "b", "c")

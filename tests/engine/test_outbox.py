@@ -42,7 +42,7 @@ class SlowDisk(Executor):
             await asyncio.sleep(0)
 
 
-class Scene:
+class Scenario:
     """
     An outbox, its journal and its disk.
 
@@ -101,194 +101,194 @@ class Scene:
 @on_a_loop
 async def test_a_message_that_depends_on_nothing_new_leaves_at_once():
     """There is nothing to wait for."""
-    scene = Scene()
+    scenario = Scenario()
 
-    scene.put(1, 2)
+    scenario.put(1, 2)
 
-    assert scene.left == [("b", 1, 0), ("b", 2, 0)]
-    assert (scene.disk.waiting, scene.syncs) == ([], 0)
+    assert scenario.left == [("b", 1, 0), ("b", 2, 0)]
+    assert (scenario.disk.waiting, scenario.syncs) == ([], 0)
 
 
 @on_a_loop
 async def test_a_message_waits_for_what_was_noted_before_it():
     """It may say "I have this entry" or "you have my vote"."""
-    scene = Scene()
-    scene.note()
+    scenario = Scenario()
+    scenario.note()
 
-    scene.put(1)
-    before = list(scene.left)
-    await scene.disk.catches_up()
+    scenario.put(1)
+    before = list(scenario.left)
+    await scenario.disk.catches_up()
 
     assert before == []
-    assert scene.left == [("b", 1, 1)]
-    assert scene.syncs == 1
+    assert scenario.left == [("b", 1, 1)]
+    assert scenario.syncs == 1
 
 
 @on_a_loop
 async def test_a_command_for_the_leader_does_not_wait_for_the_disk():
     """It says nothing of this node's log, and may be the renewal of its lease."""
-    scene = Scene()
-    scene.note()
+    scenario = Scenario()
+    scenario.note()
 
-    scene.outbox.put([("a", Forward(b"renewal"))])
+    scenario.outbox.put([("a", Forward(b"renewal"))])
 
-    assert scene.forwarded == [b"renewal"]
-    assert scene.on_disk == 0
+    assert scenario.forwarded == [b"renewal"]
+    assert scenario.on_disk == 0
 
 
 def test_what_is_on_disk_already_need_not_wait():
     """Entries of a leader count only with the acknowledgements, and a follower may acknowledge what it had before."""
-    scene = Scene()
+    scenario = Scenario()
     append = Append(term=1, commit_index=0, previous_index=1, previous_term=1, entries=())
 
-    scene.journal.setCurrentTerm(1, "b")
-    in_a_new_term = true_already(append, scene.journal)
-    scene.write()
-    scene.note()
-    scene.write()
-    scene.note()
+    scenario.journal.setCurrentTerm(1, "b")
+    in_a_new_term = true_already(append, scenario.journal)
+    scenario.write()
+    scenario.note()
+    scenario.write()
+    scenario.note()
 
     assert in_a_new_term is None
-    assert true_already(append, scene.journal) is append
-    assert true_already(NextIndex(1, 3, False, True), scene.journal) == NextIndex(1, 2, False, True)
-    assert true_already(Vote(1), scene.journal) is None
+    assert true_already(append, scenario.journal) is append
+    assert true_already(NextIndex(1, 3, False, True), scenario.journal) == NextIndex(1, 2, False, True)
+    assert true_already(Vote(1), scenario.journal) is None
 
 
 def test_a_log_that_was_cut_is_on_disk_up_to_the_cut():
     """Also if it is as long as before, and while the former entries are still being written."""
-    scene = Scene()
+    scenario = Scenario()
     for _ in range(3):
-        scene.note()
-    scene.write()
-    under_way = scene.journal.take_batch()
+        scenario.note()
+    scenario.write()
+    under_way = scenario.journal.take_batch()
 
-    scene.journal.deleteEntriesFrom(1)
-    scene.note()
-    scene.note()
-    before = scene.journal.on_disk
-    scene.journal.write(under_way)
-    scene.journal.written()
-    meanwhile = scene.journal.on_disk
-    scene.write()
+    scenario.journal.deleteEntriesFrom(1)
+    scenario.note()
+    scenario.note()
+    before = scenario.journal.on_disk
+    scenario.journal.write(under_way)
+    scenario.journal.written()
+    meanwhile = scenario.journal.on_disk
+    scenario.write()
 
-    assert (before, meanwhile, scene.journal.on_disk) == (1, 1, 3)
+    assert (before, meanwhile, scenario.journal.on_disk) == (1, 1, 3)
 
 
 @on_a_loop
 async def test_messages_during_a_sync_leave_after_the_next_one_together():
     """This is the group commit: one sync for all of them."""
-    scene = Scene()
-    scene.note()
-    scene.put(1)
+    scenario = Scenario()
+    scenario.note()
+    scenario.put(1)
     for number in (2, 3, 4):
-        scene.note()
-        scene.put(number)
+        scenario.note()
+        scenario.put(number)
 
-    under_way = len(scene.disk.waiting)
-    await scene.disk.catches_up()
-    after_first = list(scene.left)
-    await scene.disk.catches_up()
+    under_way = len(scenario.disk.waiting)
+    await scenario.disk.catches_up()
+    after_first = list(scenario.left)
+    await scenario.disk.catches_up()
 
     assert under_way == 1
     assert after_first == [("b", 1, 1)]
-    assert scene.left == [("b", 1, 1), ("b", 2, 4), ("b", 3, 4), ("b", 4, 4)]
-    assert (scene.disk.waiting, scene.syncs) == ([], 2)
+    assert scenario.left == [("b", 1, 1), ("b", 2, 4), ("b", 3, 4), ("b", 4, 4)]
+    assert (scenario.disk.waiting, scenario.syncs) == ([], 2)
 
 
 @on_a_loop
 async def test_a_message_does_not_overtake_one_that_waits():
     """Although it depends on nothing new itself: order is what PySyncObj relies on."""
-    scene = Scene()
-    scene.note()
-    scene.put(1)
+    scenario = Scenario()
+    scenario.note()
+    scenario.put(1)
 
-    scene.put(2)
-    before = list(scene.left)
-    await scene.disk.catches_up()
+    scenario.put(2)
+    before = list(scenario.left)
+    await scenario.disk.catches_up()
 
     assert before == []
-    assert scene.left == [("b", 1, 1), ("b", 2, 1)]
+    assert scenario.left == [("b", 1, 1), ("b", 2, 1)]
 
 
 @on_a_loop
 async def test_changes_without_messages_are_written_too():
     """A single node has no messages to send, but needs its log on disk."""
-    scene = Scene()
-    scene.note()
-    scene.put()
-    scene.note()
+    scenario = Scenario()
+    scenario.note()
+    scenario.put()
+    scenario.note()
 
-    await scene.disk.catches_up()
-    await scene.disk.catches_up()
+    await scenario.disk.catches_up()
+    await scenario.disk.catches_up()
 
-    assert (scene.on_disk, scene.syncs, scene.left) == (2, 2, [])
+    assert (scenario.on_disk, scenario.syncs, scenario.left) == (2, 2, [])
 
 
 @on_a_loop
 async def test_it_says_whether_it_is_syncing():
     """Alone, the next tick waits for that."""
-    scene = Scene()
-    before = scene.outbox.syncing
-    scene.note()
-    scene.put(1)
-    during = scene.outbox.syncing
+    scenario = Scenario()
+    before = scenario.outbox.syncing
+    scenario.note()
+    scenario.put(1)
+    during = scenario.outbox.syncing
 
-    await scene.disk.catches_up()
+    await scenario.disk.catches_up()
 
-    assert (before, during, scene.outbox.syncing) == (False, True, False)
+    assert (before, during, scenario.outbox.syncing) == (False, True, False)
 
 
 @on_a_loop
 async def test_after_the_first_failure_nothing_leaves_and_nothing_is_written():
     """It is unknown what a failed sync has left on the disk. The failure is reported once."""
-    scene = Scene()
-    scene.memory.fails_after = 10
-    scene.note()
-    scene.put(1)
-    scene.note()
-    scene.put(2)
+    scenario = Scenario()
+    scenario.memory.fails_after = 10
+    scenario.note()
+    scenario.put(1)
+    scenario.note()
+    scenario.put(2)
 
-    await scene.disk.catches_up()
-    scene.memory.fails_after = None
-    scene.put(3)
-    scene.note()
-    scene.put(4)
+    await scenario.disk.catches_up()
+    scenario.memory.fails_after = None
+    scenario.put(3)
+    scenario.note()
+    scenario.put(4)
 
-    assert [str(failure) for failure in scene.failures] == ["[Errno 28] No space left on device"]
-    assert (scene.left, scene.disk.waiting, scene.syncs) == ([], [], 0)
+    assert [str(failure) for failure in scenario.failures] == ["[Errno 28] No space left on device"]
+    assert (scenario.left, scenario.disk.waiting, scenario.syncs) == ([], [], 0)
 
 
 @on_a_loop
 @pytest.mark.parametrize("step", ["take_batch", "write"])
 async def test_any_error_in_the_way_to_the_disk_is_a_failure(step: str, monkeypatch: pytest.MonkeyPatch):
     """Not only the disk's own. The batch is lost, so what depends on it must not leave."""
-    scene = Scene()
+    scenario = Scenario()
 
     def run_out(*arguments: object) -> None:
         raise MemoryError
 
-    monkeypatch.setattr(scene.journal, step, run_out)
-    scene.note()
-    scene.put(1)
-    if scene.disk.waiting:
-        await scene.disk.catches_up()
+    monkeypatch.setattr(scenario.journal, step, run_out)
+    scenario.note()
+    scenario.put(1)
+    if scenario.disk.waiting:
+        await scenario.disk.catches_up()
     monkeypatch.undo()
-    scene.note()
-    scene.put(2)
+    scenario.note()
+    scenario.put(2)
 
-    assert [type(failure) for failure in scene.failures] == [MemoryError]
-    assert (scene.left, scene.disk.waiting, scene.syncs) == ([], [], 0)
+    assert [type(failure) for failure in scenario.failures] == [MemoryError]
+    assert (scenario.left, scenario.disk.waiting, scenario.syncs) == ([], [], 0)
 
 
 @on_a_loop
 async def test_once_closed_nothing_leaves():
     """A write that is under way ends without any effect."""
-    scene = Scene()
-    scene.note()
-    scene.put(1)
+    scenario = Scenario()
+    scenario.note()
+    scenario.put(1)
 
-    scene.outbox.close()
-    scene.put(2)
-    await scene.disk.catches_up()
+    scenario.outbox.close()
+    scenario.put(2)
+    await scenario.disk.catches_up()
 
-    assert (scene.left, scene.disk.waiting, scene.syncs) == ([], [], 0)
+    assert (scenario.left, scenario.disk.waiting, scenario.syncs) == ([], [], 0)

@@ -25,8 +25,8 @@ from pydrm import (
 )
 from pydrm.admin import AdminServer
 from pydrm.testing.third_party import ThirdParty
-from tests.counterparts import redis_server
 from tests.handlers.http_server import site
+from tests.servers import redis_server
 from tests.waiting import PATIENCE_S, until
 
 SECRET = "whsec_" + "A" * 32

@@ -30,8 +30,8 @@ from pydrm.monitoring.meters import Meter
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
 from pydrm.testing.third_party import ThirdParty
-from tests.counterparts import redis_server
 from tests.handlers.http_server import says, site
+from tests.servers import redis_server
 from tests.waiting import until
 
 LEASE_S = 5.0
@@ -45,7 +45,7 @@ class SettableClock(SystemClock):
         return super().now() + self.ahead_s
 
 
-class Scene:
+class Scenario:
     """
     A holder whose clock moves on by two leases while its second message is decoded.
 
@@ -71,7 +71,7 @@ class Scene:
     async def _called(self, message: Message) -> None:
         self.events.append("called")
 
-    async def play(self, held: Held, send: Callable[[], Awaitable[None]]) -> None:
+    async def run_scenario(self, held: Held, send: Callable[[], Awaitable[None]]) -> None:
         """Send two messages; the second one is not delivered."""
         held.hold._clock = self.clock
         held.lease.deadline = self.clock.now() + LEASE_S
@@ -87,7 +87,7 @@ class Scene:
 
 @pytest.mark.usefixtures("each_transport")
 def test_a_websocket_delivers_nothing_if_the_lease_ends_during_decoding(monkeypatch: pytest.MonkeyPatch) -> None:
-    scene = Scene(monkeypatch, session, "json_message")
+    scenario = Scenario(monkeypatch, session, "json_message")
 
     async def run() -> None:
         async with ThirdParty() as third_party:
@@ -95,28 +95,30 @@ def test_a_websocket_delivers_nothing_if_the_lease_ends_during_decoding(monkeypa
             async def send() -> None:
                 third_party.send("r1", '{"n": 1}')
 
-            kind = WebsocketKind(scene.callbacks, counts=scene.counts)
+            kind = WebsocketKind(scenario.callbacks, counts=scenario.counts)
             resource = Resource("r1", kind="websocket", url=third_party.url, on_message="inbox", decode="json")
             held = Held(kind, resource)
             await held.until_open()
-            await scene.play(held, send)
+            await scenario.run_scenario(held, send)
 
     asyncio.run(run())
 
 
 def test_http_poll_delivers_nothing_if_the_lease_ends_during_decoding(monkeypatch: pytest.MonkeyPatch) -> None:
-    scene = Scene(monkeypatch, poller, "decoded")
+    scenario = Scenario(monkeypatch, poller, "decoded")
 
     async def run() -> None:
         async with site() as at:
 
             async def send() -> None:
-                at.answer = says(b'{"n": %d}' % len(scene.events))
+                at.answer = says(b'{"n": %d}' % len(scenario.events))
 
-            kind = HttpPollKind(scene.callbacks, clock=SystemClock(), random=random.Random(7), counts=scene.counts)
+            kind = HttpPollKind(
+                scenario.callbacks, clock=SystemClock(), random=random.Random(7), counts=scenario.counts
+            )
             fields = {"interval": 0.05, "on_change": "inbox", "decode": "json"}
             held = Held(kind, Resource("r1", kind="http_poll", url=at.url, **fields))
-            await scene.play(held, send)
+            await scenario.run_scenario(held, send)
 
     asyncio.run(run())
 
@@ -125,7 +127,7 @@ def test_http_poll_delivers_nothing_if_the_lease_ends_during_decoding(monkeypatc
 def test_redis_kinds_deliver_nothing_if_the_lease_ends_during_decoding(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    scene = Scene(monkeypatch, pubsub if name == "redis_pubsub" else stream, "decoded")
+    scenario = Scenario(monkeypatch, pubsub if name == "redis_pubsub" else stream, "decoded")
 
     async def run(port: int) -> None:
         async with Redis(port=port) as server:
@@ -140,13 +142,15 @@ def test_redis_kinds_deliver_nothing_if_the_lease_ends_during_decoding(
             clock = SystemClock()
             if name == "redis_pubsub":
                 fields["channels"] = "c"
-                kind: Any = RedisPubsubKind(scene.callbacks, clock=clock, random=random.Random(7), counts=scene.counts)
+                kind: Any = RedisPubsubKind(
+                    scenario.callbacks, clock=clock, random=random.Random(7), counts=scenario.counts
+                )
             else:
                 fields["streams"] = "c"
-                kind = RedisStreamKind(scene.callbacks, clock=clock, counts=scene.counts)
+                kind = RedisStreamKind(scenario.callbacks, clock=clock, counts=scenario.counts)
             held = Held(kind, Resource("r1", kind=name, **fields))
             await held.until_open()
-            await scene.play(held, send)
+            await scenario.run_scenario(held, send)
 
     with redis_server(tmp_path) as server:
         asyncio.run(run(server.port))

@@ -94,15 +94,15 @@ LEAKED: list[object] = []
 
 
 def test_a_kind_that_does_as_it_should_passes() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         listener = Listener()
         await check_kind(kind_of(listener, as_it_should), Resource("r", kind="tcp"), listener)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_what_an_app_registers_as_a_handler_is_a_kind_too() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         listener = Listener()
 
         async def handler(hold: Hold) -> None:
@@ -110,7 +110,7 @@ def test_what_an_app_registers_as_a_handler_is_a_kind_too() -> None:
 
         await check_kind(handler, Resource("r", kind="tcp"), listener)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -126,13 +126,13 @@ def test_a_kind_that_breaks_a_promise_is_found_out(
 ) -> None:
     monkeypatch.setattr("pydrm.testing.conformance.checked.PATIENCE_S", 0.5)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         listener = Listener()
         with pytest.raises(AssertionError, match=broken):
             await check_kind(kind_of(listener, hold_it), Resource("r", kind="tcp"), listener)
         LEAKED.clear()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 class Sockets:
@@ -157,7 +157,7 @@ class Sockets:
 
 @pytest.mark.usefixtures("each_transport")
 def test_websocket() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         sockets = Sockets()
         url = f"ws://127.0.0.1:{sockets.port}/r/{{id}}?node={{node}}&token={{token}}"
         await check_kind(
@@ -172,4 +172,4 @@ def test_websocket() -> None:
             ],
         )
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

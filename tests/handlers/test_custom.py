@@ -32,8 +32,8 @@ def kind(handler: object) -> Kind:
     return kind_of("mqtt", handler, clock=SystemClock(), random=random.Random(7))
 
 
-def play(scene: Callable[[], Awaitable[None]]) -> None:
-    asyncio.run(scene())
+def run_scenario(scenario: Callable[[], Awaitable[None]]) -> None:
+    asyncio.run(scenario())
 
 
 class Hooks:
@@ -66,7 +66,7 @@ class Hooks:
 
 
 def test_a_function_runs_while_the_hold_lasts_and_is_open_once_it_says_so() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         events = []
         go = asyncio.Event()
 
@@ -89,11 +89,11 @@ def test_a_function_runs_while_the_hold_lasts_and_is_open_once_it_says_so() -> N
 
         assert events == ["t", "ended"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_function_that_is_cancelled_politely_still_has_a_valid_hold_and_one_that_is_fenced_has_not() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         valid_at_the_end = []
 
         async def mqtt(hold: Hold) -> None:
@@ -111,7 +111,7 @@ def test_a_function_that_is_cancelled_politely_still_has_a_valid_hold_and_one_th
 
         assert valid_at_the_end == [True, False]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_an_object_with_an_async_call_is_a_function_too() -> None:
@@ -120,12 +120,12 @@ def test_an_object_with_an_async_call_is_a_function_too() -> None:
             hold.ready()
             await asyncio.Event().wait()
 
-    async def scene() -> None:
+    async def scenario() -> None:
         held = Held(kind(Handler()), RESOURCE)
         await held.until_open()
         await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def blocking(hold: Hold) -> None:
@@ -155,7 +155,7 @@ def test_what_cannot_be_a_handler_is_refused_when_it_is_registered(handler: obje
 
 
 def test_open_and_close_are_called_once_each() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         hooks = Hooks()
         held = Held(kind(hooks), RESOURCE)
         await held.until_open()
@@ -164,7 +164,7 @@ def test_open_and_close_are_called_once_each() -> None:
 
         assert hooks.diary == [("open", 7), ("close", 7)]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_sync_hooks_do_as_well() -> None:
@@ -177,14 +177,14 @@ def test_sync_hooks_do_as_well() -> None:
         def close(self, hold: Hold) -> None:
             diary.append("close")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         held = Held(kind(Plain()), RESOURCE)
         await held.until_open()
         await held.release()
 
         assert diary == ["open", "close"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_class_gives_each_hold_an_instance_of_its_own() -> None:
@@ -201,7 +201,7 @@ def test_a_class_gives_each_hold_an_instance_of_its_own() -> None:
         async def close(self, hold: Hold) -> None:
             assert self.token == hold.token
 
-    async def scene() -> None:
+    async def scenario() -> None:
         shared = kind(Connection)
         first, second = Held(shared, RESOURCE, token=7), Held(shared, RESOURCE, token=8)
         await first.until_open()
@@ -211,11 +211,11 @@ def test_a_class_gives_each_hold_an_instance_of_its_own() -> None:
 
         assert [connection.token for connection in made] == [7, 8]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_when_open_fails_open_failed_hears_why_and_it_is_tried_again() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         hooks = Hooks(open_failures=2)
 
         held = Held(kind(hooks), RESOURCE)
@@ -226,7 +226,7 @@ def test_when_open_fails_open_failed_hears_why_and_it_is_tried_again() -> None:
         assert held.conditions == [Condition.RETRYING, Condition.OPEN]
         await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_when_the_hold_ends_while_it_is_opened_open_failed_cleans_up() -> None:
@@ -242,7 +242,7 @@ def test_when_the_hold_ends_while_it_is_opened_open_failed_cleans_up() -> None:
         async def open_failed(self, hold: Hold, error: Exception) -> None:
             errors.append(error)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         held = Held(kind(Slow()), RESOURCE)
         await asyncio.sleep(0.01)
         await held.release()
@@ -250,11 +250,11 @@ def test_when_the_hold_ends_while_it_is_opened_open_failed_cleans_up() -> None:
         [error] = errors
         assert isinstance(error, Fenced)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_when_close_fails_close_failed_makes_sure_that_it_is_gone() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         hooks = Hooks(close_failures=1)
         held = Held(kind(hooks), RESOURCE)
         await held.until_open()
@@ -263,13 +263,13 @@ def test_when_close_fails_close_failed_makes_sure_that_it_is_gone() -> None:
 
         assert hooks.diary == [("open", 7), ("close", 7), ("close_failed", 7, "close broke")]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_when_close_failed_fails_too_it_is_stuck_and_close_is_tried_until_it_works() -> None:
     """The resource may still be open, so no other node gets it."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         hooks = Hooks(close_failures=1000, close_failed_failures=1000)
         held = Held(kind(hooks), RESOURCE)
         await held.until_open()
@@ -283,7 +283,7 @@ def test_when_close_failed_fails_too_it_is_stuck_and_close_is_tried_until_it_wor
         assert hooks.diary[-1] == ("close", 7)
         assert held.fence.tokens() == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_close_that_takes_too_long_is_cut_off_and_close_failed_hears_of_it() -> None:
@@ -291,7 +291,7 @@ def test_a_close_that_takes_too_long_is_cut_off_and_close_failed_hears_of_it() -
         async def close(self, hold: Hold) -> None:
             await asyncio.sleep(3600)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         hooks = Slow()
         held = Held(kind(hooks), RESOURCE)
         await held.until_open()
@@ -301,7 +301,7 @@ def test_a_close_that_takes_too_long_is_cut_off_and_close_failed_hears_of_it() -
         assert hooks.diary[-1] == ("close_failed", 7, "close timed out and was cancelled")
         assert Condition.STUCK not in held.conditions
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_class_may_check_definitions_before_they_are_added() -> None:
@@ -346,7 +346,7 @@ def minutely(acts: list[float]) -> Kind:
 def test_the_example_for_timed_acts_acts_once_at_each_time() -> None:
     """The next holder continues after the last one's watermark, and saves its own position at the end."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         acts: list[float] = []
         former = Held(minutely(acts), RESOURCE)
         await until(lambda: len(acts) == 3)
@@ -374,7 +374,7 @@ def test_the_example_for_timed_acts_acts_once_at_each_time() -> None:
         assert former.raised[3] not in acts
         assert min(acts[3:]) > former.raised[3]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("guarded", [False, True])

@@ -130,10 +130,10 @@ def test_a_time_limit_that_is_none_is_refused(timeout: Any) -> None:
         seconds_of(timeout)
 
 
-def play(scene: Callable[[ResourceManager], Awaitable[None]], **options: Any) -> None:
+def run_scenario(scenario: Callable[[ResourceManager], Awaitable[None]], **options: Any) -> None:
     async def run() -> None:
         async with manager(**options) as drm:
-            await scene(drm)
+            await scenario(drm)
 
     asyncio.run(run())
 
@@ -141,7 +141,7 @@ def play(scene: Callable[[ResourceManager], Awaitable[None]], **options: Any) ->
 def test_a_resource_may_stand_for_its_id() -> None:
     r1 = Resource("r1", kind="feed")
 
-    async def scene(drm: ResourceManager) -> None:
+    async def scenario(drm: ResourceManager) -> None:
         async with asyncio.timeout(PATIENCE_S):
             while not drm.holds(r1):
                 await asyncio.sleep(0.01)
@@ -155,7 +155,7 @@ def test_a_resource_may_stand_for_its_id() -> None:
             await drm.force_release("nope", reason="test")
         assert await drm.remove(r1, timeout=None) == ["r1"]  # type: ignore[arg-type]
 
-    play(scene, resources=r1)
+    run_scenario(scenario, resources=r1)
 
 
 def test_a_decorator_without_parentheses_takes_the_name_of_the_function() -> None:
@@ -177,7 +177,7 @@ class Nameless:
 def test_the_loop_has_its_turns_while_many_resources_are_added() -> None:
     """The handlers of the node deliver messages on it."""
 
-    async def scene(drm: ResourceManager) -> None:
+    async def scenario(drm: ResourceManager) -> None:
         turns = 0
 
         async def count() -> None:
@@ -193,7 +193,7 @@ def test_the_loop_has_its_turns_while_many_resources_are_added() -> None:
         assert len(definitions) == 5000
         assert turns >= 49
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(("timeout", "seconds"), [(Decimal("2.5"), 2.5), (Fraction(5), 5.0), (True, 1.0)])

@@ -28,8 +28,8 @@ from pydrm.testing.third_party import ThirdParty
 from tests.waiting import until
 
 
-def play(scene: Callable[[], Awaitable[None]]) -> None:
-    asyncio.run(scene())
+def run_scenario(scenario: Callable[[], Awaitable[None]]) -> None:
+    asyncio.run(scenario())
 
 
 def manager(**options: Any) -> ResourceManager:
@@ -56,7 +56,7 @@ def states(drm: ResourceManager) -> dict[str, str]:
 
 
 def test_an_added_resource_is_held_and_can_be_read_at_once() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with manager() as drm:
             [added] = idle("r1", color="red")
 
@@ -68,13 +68,13 @@ def test_an_added_resource_is_held_and_can_be_read_at_once() -> None:
             assert drm.holds("r1")
             assert drm.assignments() == [AssignmentView("r1", 0, "open", "a", view.token)]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_handler_that_is_registered_while_the_node_runs_can_be_used_at_once() -> None:
     """The node has told the cluster by then what it can hold."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with ResourceManager(cluster="orders", node="a") as drm:
             await until(lambda: drm._running().engine.state.traits.get("a"))
 
@@ -86,21 +86,21 @@ def test_a_handler_that_is_registered_while_the_node_runs_can_be_used_at_once() 
 
             assert (view.state, view.holder) == ("opening", "a")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_add_takes_one_or_many_or_lists_of_them() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with manager() as drm:
             views = await drm.add(idle("r1", "r2"), *idle("r3"), (resource for resource in idle("r4")))
 
             assert [view.resource for view in views] == ["r1", "r2", "r3", "r4"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_many_or_large_resources_are_added_in_parts() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with manager() as drm:
             many = idle(*(f"r{number}" for number in range(1200)))
             large = idle(*(f"large{number}" for number in range(20)), text="x" * 60_000)
@@ -110,11 +110,11 @@ def test_many_or_large_resources_are_added_in_parts() -> None:
             assert len(views) == 1220
             assert len(drm.resources()) == 1220
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_adding_the_same_definition_changes_nothing_and_another_one_replaces_it() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with manager() as drm:
             [first] = await drm.add(idle("r1", color="red"))
             [same] = await drm.add(idle("r1", color="red"))
@@ -125,30 +125,30 @@ def test_adding_the_same_definition_changes_nothing_and_another_one_replaces_it(
 
             assert drm.get("r1") == Resource("r1", kind="idle", color="blue")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_paused_resource_is_closed_until_it_is_resumed() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with manager() as drm:
             await drm.add(idle("r1", "r2"))
             await until(lambda: states(drm) == {"r1": "open", "r2": "open"})
 
-            assert await drm.pause("r1", "nothing", reason="moving house") == ["r1"]
+            assert await drm.pause("r1", "nothing", reason="moving machine") == ["r1"]
             await until(lambda: states(drm) == {"r1": "paused", "r2": "open"})
             assert not drm.holds("r1")
-            assert drm.resources()[0]["detail"] == "moving house"
+            assert drm.resources()[0]["detail"] == "moving machine"
 
             assert await drm.resume("r1", "nothing") == ["r1"]
             await until(lambda: states(drm) == {"r1": "open", "r2": "open"})
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_resource_that_cannot_be_opened_is_quarantined_and_tried_again_later() -> None:
     """The only node gives up after one failure."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         drm = manager(give_up_after=1, quarantine=0.3)
         works = False
 
@@ -167,13 +167,13 @@ def test_a_resource_that_cannot_be_opened_is_quarantined_and_tried_again_later()
             works = True
             await until(lambda: states(drm) == {"r1": "open"})
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_restarted_node_gives_handlers_their_last_checkpoints(tmp_path: Path) -> None:
     """The checkpoints are in the data directory."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         given = []
         for number in range(3):
             drm = manager(data_dir=tmp_path / "data")
@@ -190,11 +190,11 @@ def test_a_restarted_node_gives_handlers_their_last_checkpoints(tmp_path: Path) 
                 await until(lambda drm=drm: states(drm) == {"r1": "open"})
         assert given == [None, {"number": 0}, {"number": 1}]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_remove_returns_the_ids_that_existed() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with manager() as drm:
             await drm.add(idle("r1", "r2", "r3"))
 
@@ -202,11 +202,11 @@ def test_remove_returns_the_ids_that_existed() -> None:
             assert drm.get("r1") is None
             await until(lambda: list(states(drm)) == ["r2"])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_resource_that_is_removed_and_added_again_gets_a_higher_token() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with manager() as drm:
             [first] = await drm.add(idle("r1", color="red"))
 
@@ -217,21 +217,21 @@ def test_a_resource_that_is_removed_and_added_again_gets_a_higher_token() -> Non
 
             assert drm.assignments()[0].token > first.token
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_allocate_and_deallocate_are_other_names_of_add_and_remove() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with manager() as drm:
             await drm.allocate(*idle("r1"))
 
             assert await drm.deallocate("r1") == ["r1"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_force_release_takes_a_resource_from_its_holder() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with manager() as drm:
             [held] = await drm.add(idle("r1"))
 
@@ -243,7 +243,7 @@ def test_force_release_takes_a_resource_from_its_holder() -> None:
             assert refused.value.reason == "not-found"
             assert drm.audit() == [{"number": 1, "id": "r1", "node": "a", "token": held.token, "reason": "it hangs"}]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
@@ -262,7 +262,7 @@ def test_an_invalid_argument_is_refused_and_the_node_goes_on(
 ) -> None:
     """In the log it could not be decoded, and would stop every node."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with manager() as drm:
             await drm.add(idle("r1"))
 
@@ -272,7 +272,7 @@ def test_an_invalid_argument_is_refused_and_the_node_goes_on(
             assert refused.value.field == field
             await drm.add(idle("r2"))
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_invalid_unicode_in_texts_is_shown_as_question_marks(
@@ -282,7 +282,7 @@ def test_invalid_unicode_in_texts_is_shown_as_question_marks(
     # The error's own traceback cannot be encoded either, and what is captured goes to another process.
     caplog.set_level(logging.CRITICAL, logger="pydrm")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         drm = manager()
 
         @drm.handler("wrong")
@@ -298,11 +298,11 @@ def test_invalid_unicode_in_texts_is_shown_as_question_marks(
             details = {row["id"]: row["detail"] for row in drm.resources()}
             assert details == {"bad": "OSError: no file ?", "good": "", "paused": "half ?"}
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_status_counts_nodes_and_resources() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with manager() as drm:
             await drm.add(idle("r1", "r2"))
             await until(lambda: states(drm) == {"r1": "open", "r2": "open"})
@@ -325,13 +325,13 @@ def test_status_counts_nodes_and_resources() -> None:
             assert status["has_majority"] is True
             assert status["lease"] == {"valid": True, "incarnation": 1}
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_status_counts_messages_whose_callback_failed_since_the_node_started() -> None:
     """A restart begins at 0."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with ThirdParty() as third_party:
             drm = manager()
             seen = []
@@ -352,7 +352,7 @@ def test_status_counts_messages_whose_callback_failed_since_the_node_started() -
             async with drm:
                 assert drm.status()["messages"]["callback_failures"] == 0
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- mistakes --------------------------------------------------------------------------------------------------------
@@ -371,7 +371,7 @@ def test_status_counts_messages_whose_callback_failed_since_the_node_started() -
     ],
 )
 def test_one_bad_definition_is_named_and_nothing_is_added(wrong: Any, field: str, complaint: str) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with manager() as drm:
             with pytest.raises(InvalidResource, match=complaint) as refused:
                 await drm.add(*idle("r1"), wrong)
@@ -379,7 +379,7 @@ def test_one_bad_definition_is_named_and_nothing_is_added(wrong: Any, field: str
             assert refused.value.field == field
             assert drm.resources() == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
@@ -420,13 +420,13 @@ def test_a_node_is_refused_where_a_library_has_replaced_the_threads(library: str
 
 
 def test_an_invalid_configured_resource_keeps_the_node_from_starting() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         drm = manager(resources=[Resource("r1", kind="mqtt")])
 
         with pytest.raises(InvalidResource, match="mqtt"):
             await drm.start()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_an_invalid_handler_is_refused_when_it_is_registered() -> None:
@@ -446,7 +446,7 @@ async def idle_function(hold: Hold) -> None:
 
 
 def test_configured_resources_are_added_if_absent(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         options: dict[str, Any] = {"data_dir": tmp_path}
         async with manager(**options) as drm:
             await drm.add(idle("r1", color="changed by hand"))
@@ -455,17 +455,17 @@ def test_configured_resources_are_added_if_absent(tmp_path: Path) -> None:
             assert drm.get("r1") == Resource("r1", kind="idle", color="changed by hand")
             assert drm.get("r2") == Resource("r2", kind="idle", color="configured")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_manager_can_be_made_from_a_config() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         drm = ResourceManager.from_config(Config.load(cluster="orders", node="b"))
 
         async with drm:
             assert drm.status()["node"] == "b"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_close_timeout_beside_a_config_overrides_it() -> None:
@@ -478,7 +478,7 @@ def test_a_close_timeout_beside_a_config_overrides_it() -> None:
 
 
 def test_start_and_stop_may_be_called_again_and_wait_closed_returns_after_stop() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         drm = manager()
         await drm.start()
         await drm.start()
@@ -489,11 +489,11 @@ def test_start_and_stop_may_be_called_again_and_wait_closed_returns_after_stop()
         with pytest.raises(Unavailable, match="is not running"):
             await drm.add(idle("r1"))
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_stopped_manager_can_be_started_again() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         drm = manager()
         async with drm:
             await drm.add(idle("r1"))
@@ -501,11 +501,11 @@ def test_a_stopped_manager_can_be_started_again() -> None:
         async with drm:
             assert drm.resources() == [], "a cluster of one without a data_dir lives in memory"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_stop_ends_a_start_that_waits_for_peers(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         peers = {"a": "127.0.0.1:1", "b": "127.0.0.1:2", "c": "127.0.0.1:3"}
         drm = manager(bind=f"127.0.0.1:{ports.reserve()}", advertise="127.0.0.1:1", peers=peers, data_dir=tmp_path)
         starting = asyncio.create_task(drm.start())
@@ -518,7 +518,7 @@ def test_stop_ends_a_start_that_waits_for_peers(tmp_path: Path) -> None:
             await starting
 
     with Ports() as ports:
-        play(scene)
+        run_scenario(scenario)
 
 
 def test_a_node_that_is_alone_says_for_whom_it_waits(
@@ -527,7 +527,7 @@ def test_a_node_that_is_alone_says_for_whom_it_waits(
     """Also in an app that has not set up logging, which shows warnings only. It would seem to hang."""
     monkeypatch.setattr("pydrm.manager.lifecycle.node.PROGRESS_S", 0.05)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         peers = {"a": "127.0.0.1:1", "b": "127.0.0.1:2", "c": "127.0.0.1:3"}
         drm = manager(bind=f"127.0.0.1:{ports.reserve()}", advertise="127.0.0.1:1", peers=peers, data_dir=tmp_path)
         starting = asyncio.create_task(drm.start())
@@ -539,13 +539,13 @@ def test_a_node_that_is_alone_says_for_whom_it_waits(
             await starting
 
     with Ports() as ports:
-        play(scene)
+        run_scenario(scenario)
     warnings = [record for record in caplog.records if record.levelname == "WARNING"]
     assert [record.getMessage() for record in warnings] == ["waiting to join: b, c cannot be reached node=a"]
 
 
 def test_a_stopped_node_has_closed_its_resources() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with ThirdParty() as third_party:
             async with manager() as drm:
                 await drm.add(Resource("r1", kind="websocket", url=third_party.url))
@@ -553,11 +553,11 @@ def test_a_stopped_node_has_closed_its_resources() -> None:
 
             assert third_party.diary.held() == {}
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_messages_reach_the_callback_that_the_definition_names() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with ThirdParty() as third_party:
             drm = manager()
             heard: list[Message] = []
@@ -577,11 +577,11 @@ def test_messages_reach_the_callback_that_the_definition_names() -> None:
                     ("1 @ 100", resource, view.token)
                 ]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_two_managers_in_one_process_share_nothing() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         one, other = manager(node="one"), manager(node="other")
         one.handler("mqtt", idle_function)
 
@@ -592,7 +592,7 @@ def test_two_managers_in_one_process_share_nothing() -> None:
             with pytest.raises(InvalidResource, match="mqtt"):
                 await other.add(Resource("r1", kind="mqtt"))
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_readings_before_the_start_are_empty() -> None:
@@ -603,7 +603,7 @@ def test_readings_before_the_start_are_empty() -> None:
 
 
 def test_a_data_directory_in_use_is_a_configuration_error_of_start_and_wait_closed(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with manager(data_dir=tmp_path):
             second = manager(data_dir=tmp_path)
 
@@ -613,7 +613,7 @@ def test_a_data_directory_in_use_is_a_configuration_error_of_start_and_wait_clos
                 await second.wait_closed()
             await second.stop()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_what_the_cluster_has_in_another_form_than_the_configuration_is_logged(
@@ -639,14 +639,14 @@ def test_what_the_cluster_has_in_another_form_than_the_configuration_is_logged(
 
 
 def test_a_node_without_problems_logs_no_warnings(caplog: pytest.LogCaptureFixture) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with manager() as drm:
             await drm.add(idle("r1", "r2"))
             await until(lambda: set(states(drm).values()) == {"open"})
             await drm.remove("r1")
 
     with caplog.at_level(logging.WARNING, logger="pydrm"):
-        play(scene)
+        run_scenario(scenario)
 
     assert [record.getMessage() for record in caplog.records] == []
 
@@ -658,8 +658,8 @@ def test_a_subclass_may_have_a_method_validate_of_its_own():
         def validate(self, order: dict[str, object]) -> bool:  # type: ignore[override]
             return bool(order)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with Orders(cluster="orders", node="a") as drm:
             assert drm.validate({"id": 1})
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -19,7 +19,7 @@ async def feed(connection: ServerConnection) -> None:
 def test_an_event_that_follows_from_a_message_is_published_only_while_the_resource_is_held() -> None:
     """Afterwards another node may publish the same one. `drm.publish` does not ask."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         drm, messages = ResourceManager(cluster="orders", node="a"), []
 
         @drm.on_message("trades")
@@ -40,4 +40,4 @@ def test_an_event_that_follows_from_a_message_is_published_only_while_the_resour
 
             assert not (await drm.publish("trades.seen", message.data)).duplicate
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -11,8 +11,8 @@ import json
 from typing import Any
 
 from pydrm import Hold, InvalidResource, Resource, ResourceManager
+from tests.released.constants import definition_of
 from tests.released.python_names import Facts
-from tests.released.whereabouts import definition_of
 
 SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 

@@ -21,12 +21,12 @@ from pathlib import Path
 import pydrm
 from pydrm import event_id
 from tests.released.command_line import command_line_facts
+from tests.released.constants import exit_codes, words
 from tests.released.definitions import definition_facts
 from tests.released.loggers import logger_facts
 from tests.released.python_names import is_documented, manager_facts, python_facts
 from tests.released.running_node import running_node_facts
 from tests.released.settings import settings_facts
-from tests.released.whereabouts import exit_codes, words
 
 LIST = Path(__file__).with_name("surface.json")
 DOCS = Path(__file__).parents[2] / "docs"

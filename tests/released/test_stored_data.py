@@ -22,6 +22,7 @@ from pydrm import Hold, Resource, ResourceManager
 from pydrm.cli.main import main
 from pydrm.engine.runtime.host import SystemHost
 from tests.archives import unpack
+from tests.released.constants import definition_of, stored_definitions
 from tests.released.receiver import Receiver
 from tests.released.stored_cluster import (
     BYTES,
@@ -37,7 +38,6 @@ from tests.released.stored_cluster import (
     shown,
     stage,
 )
-from tests.released.whereabouts import definition_of, stored_definitions
 from tests.waiting import SteadyLoop, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="elsewhere loopback has one address")
@@ -70,7 +70,7 @@ def test_everything_that_was_stored_is_there_again(stored, release, all_feeds):
     highest_token = kept.pop("highest token")
     history = kept.pop("history", [])
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with running(stored) as (nodes, opened):
             await until(lambda: {feed.id for feed in opened} == all_feeds)
 
@@ -83,11 +83,11 @@ def test_everything_that_was_stored_is_there_again(stored, release, all_feeds):
                 assert drm.status()["protocol"]["in_force"] == RELEASES[release]
             assert min(feed.token for feed in opened) > highest_token
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_each_handler_is_given_the_checkpoint_and_the_watermark_that_were_saved(stored, all_feeds):
-    async def scene() -> None:
+    async def scenario() -> None:
         async with running(stored) as (_, opened):
             await until(lambda: {feed.id for feed in opened} == all_feeds)
 
@@ -97,11 +97,11 @@ def test_each_handler_is_given_the_checkpoint_and_the_watermark_that_were_saved(
             assert feeds.pop("feed in bytes").checkpoint == BYTES
             assert {id: feed.checkpoint for id, feed in feeds.items()} == {id: {"of": id, "ratio": 1.0} for id in feeds}
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_events_that_waited_are_delivered_and_what_had_failed_can_be_replayed(stored):
-    async def scene() -> None:
+    async def scenario() -> None:
         async with running(stored) as (nodes, _), Receiver(204, *HOOKS) as receiver:
             await nodes[1].resume("hook", "hook once")
             waiting = {("/hook", "evt_1"), ("/hook", "evt_2"), ("/once", "evt_2")}
@@ -112,7 +112,7 @@ def test_events_that_waited_are_delivered_and_what_had_failed_can_be_replayed(st
 
             await until(lambda: ("/once", "evt_1") in receiver.events)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("name", NODES)
@@ -121,14 +121,14 @@ def test_the_journal_and_the_snapshots_pass_the_checks_of_the_command_line(store
     assert main(["snapshot", str(stored / name), "--json"]) == 0
 
 
-def play(scene: Callable[[], Coroutine[Any, Any, None]]) -> None:
+def run_scenario(scenario: Callable[[], Coroutine[Any, Any, None]]) -> None:
     """
-    Run *scene* on a clock that skips pauses of the process.
+    Run *scenario* on a clock that skips pauses of the process.
 
     The stored lease is short, and protocol 1 cannot change it. "hook once" loses a delivery that its end interrupts.
     """
     with asyncio.Runner(loop_factory=SteadyLoop) as runner:
-        runner.run(scene())
+        runner.run(scenario())
 
 
 @asynccontextmanager

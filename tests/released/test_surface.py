@@ -12,9 +12,9 @@ from pydrm.kinds.described import fields_of
 from tests.admin.fake_manager import FakeManager
 from tests.cli.served import served
 from tests.kinds.tables import KINDS
+from tests.released.constants import definition_of
 from tests.released.definitions import RESOURCES, manager_of_all_kinds
 from tests.released.surface import CHANGED, broken, collected, kept, public
-from tests.released.whereabouts import definition_of
 
 
 def test_everything_that_was_released_is_still_there_and_still_the_same():

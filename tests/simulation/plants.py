@@ -1,8 +1,8 @@
 """
 Planted faults: each function breaks one rule of pydrm by a patch.
 
-`test_lives.py` plants one after the other, and fails if the simulator does not find a violation. So a simulated run
-without violations means something. Whoever adds a rule on which a promise depends plants its fault here.
+`test_random_runs.py` plants each of them, and fails if the simulator finds no violation. Add a planted fault for every
+rule on which safety depends.
 """
 
 from __future__ import annotations

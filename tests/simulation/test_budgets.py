@@ -129,14 +129,14 @@ def test_no_more_are_connected_than_the_limit_whatever_goes_wrong(profile: str) 
 def test_the_same_seed_gives_the_same_life() -> None:
     """With permits, shares and rates in it."""
 
-    def life() -> str:
+    def random_run() -> str:
         cluster, _ = budgeted(3, connections=CONNECTIONS, connects_per_second=CONNECTS_PER_S)
         Budgeted(cluster, PROFILES["crashes"]).run(15)
         cluster.settle()
         assert any(" opens " in line for line in cluster.trace)
         return cluster.fingerprint()
 
-    assert life() == life()
+    assert random_run() == random_run()
 
 
 def test_a_node_that_is_cut_off_connects_no_more_than_the_rate_allows() -> None:

@@ -203,7 +203,7 @@ def test_an_empty_voter_does_not_help_to_elect_a_leader_that_has_forgotten():
 
 
 def test_were_an_empty_voter_to_vote_what_was_acknowledged_would_be_lost(monkeypatch: pytest.MonkeyPatch):
-    """The scene of the test above, with its guard taken out: so that test can fail."""
+    """The scenario of the test above, with its guard taken out: so that test can fail."""
     empty_voter_counts(monkeypatch)
     cluster = an_acknowledged_resource_that_only_b_still_knows()
 

@@ -185,7 +185,7 @@ def test_what_the_lost_nodes_had_taken_over_is_not_held_twice(cluster: Simulated
 def test_were_resources_assigned_at_once_some_would_be_held_twice(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ):
-    """The scene of the test above, with the wait taken out: so that test can fail."""
+    """The scenario of the test above, with the wait taken out: so that test can fail."""
     monkeypatch.setattr("pydrm.core.decide.placement.placement._recovers", lambda state: False)
 
     recovered_while_the_lease_of_another_runs(cluster)

@@ -181,6 +181,6 @@ def test_sources_keep_their_promises_through_everything() -> None:
 
     `tox -e simulation` lives through more seeds.
     """
-    life = live(0, profile="sources")
+    run = live(0, profile="sources")
 
-    assert life.violations == [], "python -m pydrm.testing.simulate --seeds 0 --profile sources --trace"
+    assert run.violations == [], "python -m pydrm.testing.simulate --seeds 0 --profile sources --trace"

@@ -12,7 +12,7 @@ from pydrm.testing.simulation.scheduler import Scheduler
 from pydrm.testing.simulation.third_party import Connection, SimThirdParty
 
 
-class Stage:
+class Scenario:
     def __init__(self) -> None:
         self.scheduler = Scheduler()
         network = SimNetwork(self.scheduler, Random(1))
@@ -42,99 +42,99 @@ class Stage:
 
 
 def test_it_opens_a_connection_as_late_as_it_says():
-    stage = Stage()
-    stage.third_party.late_s = 4.0
+    scenario = Scenario()
+    scenario.third_party.late_s = 4.0
 
-    connection = stage.dial(stage.a, 1)
-    stage.run(1.9)
+    connection = scenario.dial(scenario.a, 1)
+    scenario.run(1.9)
     assert not connection.open
-    stage.run(0.2)
+    scenario.run(0.2)
 
     assert connection.open
-    assert stage.outcomes == [None]
+    assert scenario.outcomes == [None]
 
 
 def test_it_answers_all_at_once_when_it_has_stalled():
-    stage = Stage()
-    stage.third_party.stalls = True
-    first, second = stage.dial(stage.a, 1), stage.dial(stage.a, 2)
-    stage.run(5.0)
+    scenario = Scenario()
+    scenario.third_party.stalls = True
+    first, second = scenario.dial(scenario.a, 1), scenario.dial(scenario.a, 2)
+    scenario.run(5.0)
     first.close()
 
-    stage.third_party.stalls = False
+    scenario.third_party.stalls = False
 
     assert (first.open, second.open) == (False, True)
-    assert stage.third_party.violations == []
+    assert scenario.third_party.violations == []
 
 
 @pytest.mark.parametrize("late", [False, True])
 def test_who_refuses_has_nothing_open(late: bool):
-    stage = Stage()
-    stage.third_party.refuses = True
-    stage.third_party.late_s = 1.0 if late else 0.0
+    scenario = Scenario()
+    scenario.third_party.refuses = True
+    scenario.third_party.late_s = 1.0 if late else 0.0
 
-    connection = stage.dial(stage.a, 1)
-    stage.run(1.0)
+    connection = scenario.dial(scenario.a, 1)
+    scenario.run(1.0)
 
     assert not connection.open
-    assert isinstance(stage.outcomes[0], ConnectionRefusedError)
+    assert isinstance(scenario.outcomes[0], ConnectionRefusedError)
 
 
 def test_a_connection_that_was_cut_before_it_was_answered_is_never_open():
-    stage = Stage()
-    stage.third_party.late_s = 2.0
-    connection = stage.dial(stage.a, 1)
+    scenario = Scenario()
+    scenario.third_party.late_s = 2.0
+    connection = scenario.dial(scenario.a, 1)
 
     connection.shutdown(2)
-    stage.run(5.0)
+    scenario.run(5.0)
 
     assert not connection.open
-    assert isinstance(stage.outcomes[0], ConnectionAbortedError)
+    assert isinstance(scenario.outcomes[0], ConnectionAbortedError)
 
 
 def test_a_process_that_dies_while_it_connects_has_nothing_open():
-    stage = Stage()
-    stage.third_party.late_s = 2.0
-    connection = stage.dial(stage.a, 1)
+    scenario = Scenario()
+    scenario.third_party.late_s = 2.0
+    connection = scenario.dial(scenario.a, 1)
 
-    stage.a.kill()
-    stage.third_party.host_gone(stage.a)
-    stage.run(5.0)
+    scenario.a.kill()
+    scenario.third_party.host_gone(scenario.a)
+    scenario.run(5.0)
 
     assert not connection.open
 
 
 def test_it_objects_to_a_late_answer_to_somebody_who_is_not_the_holder_any_more():
     """A handler that does not close a connection that is being made is found out."""
-    stage = Stage()
-    stage.third_party.late_s = 4.0
-    stage.dial(stage.a, 1)
-    stage.third_party.late_s = 0.0
-    stage.dial(stage.b, 2)
+    scenario = Scenario()
+    scenario.third_party.late_s = 4.0
+    scenario.dial(scenario.a, 1)
+    scenario.third_party.late_s = 0.0
+    scenario.dial(scenario.b, 2)
 
-    stage.run(5.0)
+    scenario.run(5.0)
 
-    assert len(stage.third_party.violations) == 2
-    assert "a opens r with token 1 after b used token 2" in stage.third_party.violations[0]
-    assert "r is held by b (token 2) and a (token 1)" in stage.third_party.violations[1]
+    assert len(scenario.third_party.violations) == 2
+    assert "a opens r with token 1 after b used token 2" in scenario.third_party.violations[0]
+    assert "r is held by b (token 2) and a (token 1)" in scenario.third_party.violations[1]
 
 
 def test_it_excuses_a_process_that_was_stopped_meanwhile_until_it_has_had_a_moment():
     """It cannot close anything; and the kernel answers for it."""
-    stage = Stage()
-    stage.third_party.late_s = 4.0
-    stage.dial(stage.a, 1)
-    stage.third_party.late_s = 0.0
-    stage.dial(stage.b, 2)
-    stage.a.pause()
-    stage.run(5.0)
-    assert stage.third_party.violations == []
+    scenario = Scenario()
+    scenario.third_party.late_s = 4.0
+    scenario.dial(scenario.a, 1)
+    scenario.third_party.late_s = 0.0
+    scenario.dial(scenario.b, 2)
+    scenario.a.pause()
+    scenario.run(5.0)
+    assert scenario.third_party.violations == []
 
-    stage.a.resume()
-    stage.run(0.1)
-    stage.third_party.check_all()
-    assert stage.third_party.violations == []
-    stage.run(0.2)
-    stage.third_party.check_all()
+    scenario.a.resume()
+    scenario.run(0.1)
+    scenario.third_party.check_all()
+    assert scenario.third_party.violations == []
+    scenario.run(0.2)
+    scenario.third_party.check_all()
 
-    assert len(stage.third_party.violations) == 1
+    assert len(scenario.third_party.violations) == 1

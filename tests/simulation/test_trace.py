@@ -1,4 +1,4 @@
-"""A life can be lived again and read: the same seed gives the same one, and its trace tells what was done."""
+"""A run can be lived again and read: the same seed gives the same one, and its trace tells what was done."""
 
 from __future__ import annotations
 
@@ -29,17 +29,17 @@ def test_the_same_seed_gives_the_same_life_in_every_process(options: list[str]):
 
 
 def test_it_does_not_matter_what_time_it_is(monkeypatch: pytest.MonkeyPatch):
-    """The wall clock is set back and forth by days at each look; the life is the same, event for event."""
+    """The wall clock is set back and forth by days at each look; the run is the same, event for event."""
     undisturbed = live(7, seconds=10)
     jumps = Random(1)
     for name in ("time", "time_ns"):
         real = getattr(time, name)
         monkeypatch.setattr(time, name, lambda real=real: real() + jumps.randrange(-(10**6), 10**6))
 
-    life = live(7, seconds=10)
+    run = live(7, seconds=10)
 
-    assert life.violations == []
-    assert life.fingerprint == undisturbed.fingerprint
+    assert run.violations == []
+    assert run.fingerprint == undisturbed.fingerprint
 
 
 @pytest.mark.parametrize(
@@ -68,7 +68,7 @@ def test_it_does_not_matter_what_time_it_is(monkeypatch: pytest.MonkeyPatch):
     ],
 )
 def test_the_trace_tells_what_was_done(verb: str, arguments: tuple[object, ...], line: str):
-    """So that a life that went wrong can be read."""
+    """So that a run that went wrong can be read."""
     cluster = holding(0)
     before = len(cluster.trace)
 

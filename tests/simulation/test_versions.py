@@ -112,7 +112,7 @@ def upgraded() -> SimulatedCluster:
         restart(cluster, name, new())
         cluster.run(1.0)
     cluster.run(2 * WAIT_S)
-    assert protocols(cluster) == {4}
+    assert protocols(cluster) == {PROTOCOL + 1}
     return cluster
 
 
@@ -183,7 +183,7 @@ def test_an_upgrade_is_survived_under_kills_and_partitions(seed: int):
         cluster.settle()
         cluster.run(2 * WAIT_S)
 
-        assert protocols(cluster) == {4}
+        assert protocols(cluster) == {PROTOCOL + 1}
         assert cluster.verify() == []
 
 
@@ -296,7 +296,7 @@ def test_an_old_node_that_is_started_after_the_raise_stops_and_says_what_to_do()
     cluster.start("c", OLD)
     cluster.run(3.0)
 
-    stopped_as_outdated(cluster, "c", "and this pydrm supports only up to protocol 3; start a newer pydrm here")
+    stopped_as_outdated(cluster, "c", f"supports only up to protocol {PROTOCOL}; start a newer pydrm here")
     assert opened_by(cluster, "c") == opened
     cluster.start("c", new())
     cluster.settle()
@@ -316,7 +316,7 @@ def test_an_old_node_learns_of_the_raise(how: str):
             cluster.kill("c")  # joined as new, it is not waited for
             cluster.run(3.0)
     cluster.run(2 * WAIT_S)
-    assert protocols(cluster) == {4}
+    assert protocols(cluster) == {PROTOCOL + 1}
     if how != "by the log":
         come_and_go(cluster, numbers, 12.0)
     cluster.kill("c")
@@ -352,8 +352,10 @@ def test_were_it_to_take_effect_the_old_nodes_would_stop_and_say_so(monkeypatch:
 
     cluster.run(4.0 + WAIT_S)
 
-    assert protocols(cluster) == {4}
-    stopped_as_outdated(cluster, "c", "protocol 4 is active, and this pydrm supports only up to protocol 3")
+    assert protocols(cluster) == {PROTOCOL + 1}
+    stopped_as_outdated(
+        cluster, "c", f"protocol {PROTOCOL + 1} is active, and this pydrm supports only up to protocol {PROTOCOL}"
+    )
     assert len(cluster.third_party.held()) == 9
     assert cluster.verify() == []
     cluster.start("c", new())

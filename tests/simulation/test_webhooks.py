@@ -187,9 +187,9 @@ def test_webhooks_keep_their_promises_through_everything() -> None:
 
     `tox -e simulation` lives through more seeds.
     """
-    life = live(0, profile="webhooks")
+    run = live(0, profile="webhooks")
 
-    assert life.violations == [], "python -m pydrm.testing.simulate --seeds 0 --profile webhooks --trace"
+    assert run.violations == [], "python -m pydrm.testing.simulate --seeds 0 --profile webhooks --trace"
 
 
 def test_with_handlers_of_its_own_a_simulation_still_sends_no_real_request() -> None:

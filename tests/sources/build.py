@@ -10,11 +10,11 @@ from typing import Any
 
 from pydrm import Hold, InvalidResource, Resource, ResourceManager
 
-__all__ = ["detail", "entry", "ids", "manager", "play", "state"]
+__all__ = ["detail", "entry", "ids", "manager", "run_scenario", "state"]
 
 
-def play(scene: Callable[[], Awaitable[None]]) -> None:
-    asyncio.run(scene())
+def run_scenario(scenario: Callable[[], Awaitable[None]]) -> None:
+    asyncio.run(scenario())
 
 
 def manager(**options: Any) -> ResourceManager:

@@ -167,19 +167,19 @@ def test_an_option_that_cannot_be_used_is_named(fields: dict[str, Any], field: s
 
 
 def fed(*entries: dict[str, Any]) -> Cluster:
-    house = cluster("a", "b", checked=False)
-    house.do(AddResources((Definition("feed", "source.http", b""), Definition("other", "source.http", b""))))
-    bring(house, "feed", *entries)
-    return house
+    machine = cluster("a", "b", checked=False)
+    machine.do(AddResources((Definition("feed", "source.http", b""), Definition("other", "source.http", b""))))
+    bring(machine, "feed", *entries)
+    return machine
 
 
-def bring(house: Cluster, source: str, *entries: dict[str, Any]) -> None:
+def bring(machine: Cluster, source: str, *entries: dict[str, Any]) -> None:
     definitions = tuple(read(*entries).definitions.values())
-    house.do(AddResources(definitions, source=HandleRef(source, 0, house.token(source))))
+    machine.do(AddResources(definitions, source=HandleRef(source, 0, machine.token(source))))
 
 
-def plan(house: Cluster, *entries: object, **fields: Any) -> Comparison:
-    return compare("feed", read(*entries, **fields), options(**fields), house.state)
+def plan(machine: Cluster, *entries: object, **fields: Any) -> Comparison:
+    return compare("feed", read(*entries, **fields), options(**fields), machine.state)
 
 
 def names(plan: Comparison) -> tuple[list[str], list[str], list[str]]:
@@ -191,33 +191,33 @@ def test_a_list_that_is_as_the_cluster_has_it_changes_nothing() -> None:
 
 
 def test_what_is_new_or_differs_is_put_and_what_is_missing_removed() -> None:
-    house = fed(idle("r1"), idle("r2"), idle("r3"))
+    machine = fed(idle("r1"), idle("r2"), idle("r3"))
 
-    assert names(plan(house, idle("r2", color="red"), idle("r1"), idle("r4"))) == (["r2", "r4"], ["r3"], [])
+    assert names(plan(machine, idle("r2", color="red"), idle("r1"), idle("r4"))) == (["r2", "r4"], ["r3"], [])
 
 
 def test_resources_of_other_owners_are_not_touched() -> None:
     """The app's, and another source's."""
-    house = fed(idle("r1"))
-    house.do(add("mine"))
-    bring(house, "other", idle("theirs"))
+    machine = fed(idle("r1"))
+    machine.do(add("mine"))
+    bring(machine, "other", idle("theirs"))
 
-    assert names(plan(house, idle("r1"), idle("mine"), idle("theirs"))) == ([], [], ["mine", "theirs"])
+    assert names(plan(machine, idle("r1"), idle("mine"), idle("theirs"))) == ([], [], ["mine", "theirs"])
 
 
 def test_what_is_being_removed_comes_again_and_what_will_come_back_as_it_should_is_left_alone() -> None:
-    house = fed(idle("r1"), idle("r2"))
-    house.do(remove("r1", "r2"))
-    bring(house, "feed", idle("r2"))
+    machine = fed(idle("r1"), idle("r2"))
+    machine.do(remove("r1", "r2"))
+    bring(machine, "feed", idle("r2"))
 
-    assert names(plan(house, idle("r1"), idle("r2"))) == (["r1"], [], [])
+    assert names(plan(machine, idle("r1"), idle("r2"))) == (["r1"], [], [])
 
 
 def test_what_cannot_be_used_is_not_missing() -> None:
-    house = fed(idle("r1"), idle("r2"))
+    machine = fed(idle("r1"), idle("r2"))
 
-    assert names(plan(house, idle("r1"), idle("r2", weight=0))) == ([], [], [])
-    assert names(plan(house, idle("r1", weight=0), idle("r2", weight=0))) == ([], [], [])
+    assert names(plan(machine, idle("r1"), idle("r2", weight=0))) == ([], [], [])
+    assert names(plan(machine, idle("r1", weight=0), idle("r2", weight=0))) == ([], [], [])
 
 
 def test_nothing_is_missing_from_a_list_with_nameless_entries() -> None:
@@ -232,16 +232,16 @@ def test_an_empty_list_is_doubtful_if_anything_came_from_it() -> None:
 
 @pytest.mark.parametrize(("left", "max_shrink"), [(5, 0.5), (1, 0.9), (10, 0.0), (9, 0.1)])
 def test_as_much_may_go_as_max_shrink_allows(left: int, max_shrink: float) -> None:
-    house = fed(*map(idle, numbered(10)))
+    machine = fed(*map(idle, numbered(10)))
 
-    assert len(plan(house, *map(idle, numbered(left)), max_shrink=max_shrink).remove) == 10 - left
+    assert len(plan(machine, *map(idle, numbered(left)), max_shrink=max_shrink).remove) == 10 - left
 
 
 @pytest.mark.parametrize(("left", "max_shrink"), [(4, 0.5), (0, 0.9), (9, 0.0), (8, 0.1)])
 def test_if_more_would_go_the_list_is_doubtful(left: int, max_shrink: float) -> None:
-    house = fed(*map(idle, numbered(10)))
+    machine = fed(*map(idle, numbered(10)))
 
-    compared = plan(house, *map(idle, numbered(left)), max_shrink=max_shrink)
+    compared = plan(machine, *map(idle, numbered(left)), max_shrink=max_shrink)
 
     assert (compared.remove, compared.withheld) == ([], 10 - left)
 

@@ -18,7 +18,7 @@ from pydrm.handlers.custom import FunctionKind
 from pydrm.sources.file import FileOrigin
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
-from tests.sources.build import detail, entry, ids, manager, play, state
+from tests.sources.build import detail, entry, ids, manager, run_scenario, state
 from tests.waiting import until
 
 
@@ -68,7 +68,7 @@ def test_json_toml_and_yaml_are_read(tmp_path: Path, name: str, content: Any, fi
     if name.endswith(("yaml", "yml")):
         pytest.importorskip("yaml", reason="PyYAML is not installed (pip install pydrm[yaml])")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         put(tmp_path / name, content)
         async with manager() as drm:
             await drm.add(source(tmp_path / name, **fields))
@@ -77,13 +77,13 @@ def test_json_toml_and_yaml_are_read(tmp_path: Path, name: str, content: Any, fi
             await until(lambda: state(drm) == "open")
             assert (drm.get("r2") or {})["color"] == "red"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_file_that_changes_is_read_again(tmp_path: Path) -> None:
     """Whether it is replaced or written in place."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         path = tmp_path / "list.json"
         put(path, {"data": [entry("r1"), entry("r2")]})
         async with manager() as drm:
@@ -95,14 +95,14 @@ def test_a_file_that_changes_is_read_again(tmp_path: Path) -> None:
             path.write_text(json.dumps({"data": [entry("r3"), entry("r4")]}))
             await until(lambda: ids(drm) == ["r3", "r4"])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("content", ['{"data": [', "", "[]", "7"])
 def test_a_file_that_is_half_written_or_empty_changes_nothing(tmp_path: Path, content: str) -> None:
     """The source shows the reason, and uses the next valid file."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         path = tmp_path / "list.json"
         put(path, {"data": [entry("r1")]})
         async with manager() as drm:
@@ -116,11 +116,11 @@ def test_a_file_that_is_half_written_or_empty_changes_nothing(tmp_path: Path, co
 
             await until(lambda: ids(drm) == ["r1", "r2"])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_file_that_is_gone_changes_nothing(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         path = tmp_path / "list.json"
         put(path, {"data": [entry("r1")]})
         async with manager() as drm:
@@ -137,7 +137,7 @@ def test_a_file_that_is_gone_changes_nothing(tmp_path: Path) -> None:
             await until(lambda: ids(drm) == ["r1", "r2"])
             await until(lambda: state(drm) == "open")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_file_that_goes_between_two_looks_is_noticed_at_the_second_one_without_it(tmp_path: Path) -> None:
@@ -153,7 +153,7 @@ def test_a_file_that_goes_between_two_looks_is_noticed_at_the_second_one_without
             looks.append(path.exists())
             assert len(looks) < 10, "it is not noticed"
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async def fetch_and_wait(hold: Hold) -> None:
             fetcher = FileOrigin(Clock(), SecretPolicy()).fetcher(hold)
             await fetcher.fetch({})
@@ -166,27 +166,27 @@ def test_a_file_that_goes_between_two_looks_is_noticed_at_the_second_one_without
         assert held.told[-1][1] == "it is gone"
         await held.release()
 
-    play(scene)
+    run_scenario(scenario)
     assert looks == [True, False, False]
 
 
 def test_without_its_package_yaml_says_what_to_install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "yaml", None)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         put(tmp_path / "list.yaml", YAML)
         async with manager() as drm:
             await drm.add(source(tmp_path / "list.yaml"))
 
             await until(lambda: "pip install pydrm[yaml]" in detail(drm))
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_pipe_is_refused_and_does_not_block(tmp_path: Path) -> None:
     """Opening a pipe would block a thread, which cannot be stopped, until another process writes to it."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         path = tmp_path / "list.json"
         os.mkfifo(path)
         async with manager() as drm:
@@ -197,20 +197,20 @@ def test_a_pipe_is_refused_and_does_not_block(tmp_path: Path) -> None:
             put(path, {"data": [entry("r1")]})
             await until(lambda: ids(drm) == ["r1"])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_tag_that_yaml_stumbles_over_changes_nothing(tmp_path: Path) -> None:
     pytest.importorskip("yaml", reason="PyYAML is not installed (pip install pydrm[yaml])")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         put(tmp_path / "list.yaml", "data: !!int ''")
         async with manager() as drm:
             await drm.add(source(tmp_path / "list.yaml"))
 
             await until(lambda: "list.yaml cannot be parsed: string index out of range" in detail(drm))
 
-    play(scene)
+    run_scenario(scenario)
 
 
 HALVES = "".join(f"- &a{n} [*a{n - 1}, *a{n - 1}]\n" for n in range(1, 60))
@@ -222,7 +222,7 @@ def test_yaml_aliases_that_unfold_to_too_many_values_change_nothing(tmp_path: Pa
     """To follow them would stop the loop, and the next holder's after it."""
     pytest.importorskip("yaml", reason="PyYAML is not installed (pip install pydrm[yaml])")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         put(tmp_path / "list.yaml", content)
         async with manager() as drm:
             await drm.add(source(tmp_path / "list.yaml"))
@@ -231,4 +231,4 @@ def test_yaml_aliases_that_unfold_to_too_many_values_change_nothing(tmp_path: Pa
             put(tmp_path / "list.yaml", "- &a {id: r1, kind: idle}\n- {<<: *a, id: r2}\n")
             await until(lambda: ids(drm) == ["r1", "r2"])
 
-    play(scene)
+    run_scenario(scenario)

@@ -17,7 +17,7 @@ from pydrm.agent.handles.kind import Kinds
 from pydrm.sources.fetching import Api
 from pydrm.sources.registry import Sources
 from pydrm.system.clock import SystemClock
-from tests.sources.build import detail, entry, ids, manager, play, state
+from tests.sources.build import detail, entry, ids, manager, run_scenario, state
 from tests.waiting import until
 
 
@@ -29,7 +29,7 @@ def test_setup_fetch_and_tear_down_are_called_in_this_order_with_the_config() ->
     """Async ones on the loop."""
     said: list[Any] = []
 
-    async def scene() -> None:
+    async def scenario() -> None:
         drm = manager()
 
         @drm.source("customers")
@@ -49,7 +49,7 @@ def test_setup_fetch_and_tear_down_are_called_in_this_order_with_the_config() ->
             await until(lambda: ids(drm) == ["r1", "r2"])
             await until(lambda: said.count("fetch") > 2)
 
-    play(scene)
+    run_scenario(scenario)
     assert said[0] == ("setup", {"table": "customers"}, "feed")
     assert said[-1] == "tear down"
     assert set(said[1:-1]) == {"fetch"}
@@ -59,7 +59,7 @@ def test_sync_methods_may_block_and_are_all_run_in_one_thread() -> None:
     """Objects such as sqlite3 connections must stay in one thread. The event loop goes on meanwhile."""
     threads = set()
 
-    async def scene() -> None:
+    async def scenario() -> None:
         drm = manager()
 
         class Customers:
@@ -83,7 +83,7 @@ def test_sync_methods_may_block_and_are_all_run_in_one_thread() -> None:
                 ticks += 1
             assert ticks > 3
 
-    play(scene)
+    run_scenario(scenario)
     assert len(threads) == 1
     assert threading.main_thread() not in threads
 
@@ -92,7 +92,7 @@ def test_what_hands_out_its_list_bit_by_bit_does_so_in_its_thread_too() -> None:
     """A generator's body runs as it is read, and a cursor of sqlite3 is bound to the thread that made it."""
     threads = []
 
-    async def scene() -> None:
+    async def scenario() -> None:
         drm = manager()
 
         @drm.source("generator")
@@ -114,12 +114,12 @@ def test_what_hands_out_its_list_bit_by_bit_does_so_in_its_thread_too() -> None:
             await drm.add(Resource("one", kind="source.generator"), Resource("two", kind="source.cursor"))
             await until(lambda: ids(drm) == ["r1", "r2"])
 
-    play(scene)
+    run_scenario(scenario)
     assert threading.main_thread() not in threads
 
 
 def test_what_it_raises_half_way_through_its_list_is_a_failed_fetch() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         drm = manager()
 
         @drm.source("customers")
@@ -134,13 +134,13 @@ def test_what_it_raises_half_way_through_its_list_is_a_failed_fetch() -> None:
             assert detail(drm) == "cannot be fetched: fetch_resources raised RuntimeError: the connection is lost"
             assert ids(drm) == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_what_it_raises_shows_and_changes_nothing() -> None:
     fail = [False]
 
-    async def scene() -> None:
+    async def scenario() -> None:
         drm = manager()
 
         @drm.source("customers")
@@ -161,13 +161,13 @@ def test_what_it_raises_shows_and_changes_nothing() -> None:
             fail[0] = False
             await until(lambda: state(drm) == "open")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_setup_is_tried_again_until_it_works_each_time_on_a_new_instance() -> None:
     made: list[Any] = []
 
-    async def scene() -> None:
+    async def scenario() -> None:
         drm = manager()
 
         @drm.source("customers")
@@ -190,14 +190,14 @@ def test_setup_is_tried_again_until_it_works_each_time_on_a_new_instance() -> No
             await drm.add(feed())
             await until(lambda: ids(drm) == ["r1"])
 
-    play(scene)
+    run_scenario(scenario)
     assert [plugin.torn_down for plugin in made] == [True, True, True]
 
 
 def test_its_entries_may_be_resources() -> None:
     """As everywhere else in Python."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         drm = manager()
 
         @drm.source("customers")
@@ -214,14 +214,14 @@ def test_its_entries_may_be_resources() -> None:
             await until(lambda: ids(drm) == ["r1", "r2"])
             assert drm.get("r2") == Resource("r2", kind="idle", color="red")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_it_may_push_changes_and_fetch_nothing() -> None:
     """`fetch_resources` returns None, so only pushed entries change. Resources of the app are not touched."""
     apis: list[Api] = []
 
-    async def scene() -> None:
+    async def scenario() -> None:
         drm = manager()
 
         @drm.source("customers")
@@ -248,14 +248,14 @@ def test_it_may_push_changes_and_fetch_nothing() -> None:
             with pytest.raises(InvalidResource, match="'color': must be a string"):
                 await api.add(entry("r3", color=7))
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_it_may_have_itself_fetched_at_once() -> None:
     apis: list[Api] = []
     entries = [entry("r1")]
 
-    async def scene() -> None:
+    async def scenario() -> None:
         drm = manager()
 
         @drm.source("customers")
@@ -275,12 +275,12 @@ def test_it_may_have_itself_fetched_at_once() -> None:
 
             await until(lambda: ids(drm) == ["r1", "r2"])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("returned", ["r1", {"r1": {}}, 7])
 def test_what_is_no_list_changes_nothing(returned: Any) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         drm = manager()
 
         @drm.source("customers")
@@ -292,7 +292,7 @@ def test_what_is_no_list_changes_nothing(returned: Any) -> None:
             await drm.add(feed())
             await until(lambda: "instead of a list" in detail(drm))
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("plugin", [7, object(), dict, lambda: None])
@@ -315,12 +315,12 @@ def test_a_name_is_given_once() -> None:
 
 
 def test_a_source_that_is_not_registered_here_is_named() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with manager() as drm:
             with pytest.raises(InvalidResource, match="no handler is registered for"):
                 await drm.add(feed())
 
-    play(scene)
+    run_scenario(scenario)
 
 
 class Installed:

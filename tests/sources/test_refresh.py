@@ -28,7 +28,7 @@ from pydrm.admin.local_server import LocalServer
 from pydrm.cli.main import main
 from pydrm.manager.web.remote_node import RemoteNode
 from pydrm.sources.fetching import FetchFailed
-from tests.sources.build import entry, ids, manager, play, state
+from tests.sources.build import entry, ids, manager, run_scenario, state
 from tests.waiting import PATIENCE_S, until
 
 
@@ -68,11 +68,11 @@ def refresh(drm: ResourceManager, *, force: bool = False) -> Awaitable[Refreshed
     return asyncio.create_task(drm.refresh("feed", force=force, timeout=PATIENCE_S))
 
 
-def scene(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
-    return lambda: play(test)
+def scenario(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
+    return lambda: run_scenario(test)
 
 
-@scene
+@scenario
 async def test_the_list_is_applied_when_refresh_returns() -> None:
     async with synced("abc") as (drm, table):
         table.set("bcd")
@@ -81,7 +81,7 @@ async def test_the_list_is_applied_when_refresh_returns() -> None:
         assert ids(drm) == [*"bcd"]
 
 
-@scene
+@scenario
 async def test_calls_during_a_fetch_share_the_next_one() -> None:
     async with synced("a") as (drm, table):
         table.gate.clear()
@@ -98,7 +98,7 @@ async def test_calls_during_a_fetch_share_the_next_one() -> None:
         assert table.fetches == 3
 
 
-@scene
+@scenario
 async def test_a_call_does_not_wait_for_the_response_to_an_earlier_one() -> None:
     async with synced("a") as (drm, table):
         table.gate.clear()
@@ -114,7 +114,7 @@ async def test_a_call_does_not_wait_for_the_response_to_an_earlier_one() -> None
         assert table.fetches == 3
 
 
-@scene
+@scenario
 async def test_only_new_changed_and_invalid_entries_are_validated_again() -> None:
     validated: list[str] = []
 
@@ -143,7 +143,7 @@ async def test_only_new_changed_and_invalid_entries_are_validated_again() -> Non
         assert validated == ["changed", "invalid", "new"]
 
 
-@scene
+@scenario
 async def test_a_failed_fetch_is_retried_and_three_are_an_error() -> None:
     async with synced("a") as (drm, table):
         table.set("ab")
@@ -157,7 +157,7 @@ async def test_a_failed_fetch_is_retried_and_three_are_an_error() -> None:
         assert caught.value.reason == "not-open"
 
 
-@scene
+@scenario
 async def test_refresh_honours_the_delay_that_the_server_asked_for() -> None:
     async with synced("a") as (drm, table):
         table.errors = [FetchFailed("HTTP 429", delay_s=3600)]
@@ -172,7 +172,7 @@ async def test_refresh_honours_the_delay_that_the_server_asked_for() -> None:
             await waiting
 
 
-@scene
+@scenario
 async def test_what_cannot_be_refreshed_is_rejected_with_the_remedy() -> None:
     async with synced("a") as (drm, _):
         await drm.pause("feed")
@@ -181,7 +181,7 @@ async def test_what_cannot_be_refreshed_is_rejected_with_the_remedy() -> None:
                 await drm.refresh(id)
 
 
-@scene
+@scenario
 async def test_refresh_uses_the_latest_definition_of_the_source() -> None:
     async with synced("a") as (drm, _):
         await drm.add(Resource("feed", kind="source.table", poll=0, defaults={"color": "red"}))
@@ -190,7 +190,7 @@ async def test_refresh_uses_the_latest_definition_of_the_source() -> None:
         assert drm.get("a") == Resource("a", kind="idle", color="red")
 
 
-@scene
+@scenario
 async def test_the_guard_withholds_only_removals_until_they_are_confirmed() -> None:
     async with synced("abcd") as (drm, table):
         table.set("uvwxyz", entry("a", color="red"))
@@ -205,7 +205,7 @@ async def test_the_guard_withholds_only_removals_until_they_are_confirmed() -> N
         assert (await refresh(drm)).withheld == 6
 
 
-@scene
+@scenario
 async def test_the_correct_list_removes_what_a_wrong_one_added() -> None:
     async with synced("ab") as (drm, table):
         table.set("wxyz")
@@ -228,10 +228,10 @@ def test_other_wrong_lists_in_between_do_not_disarm_the_guard(between: list[dict
 
             assert ids(drm) == [*"abcdetuvwxyz"]
 
-    play(run)
+    run_scenario(run)
 
 
-@scene
+@scenario
 async def test_a_forced_refresh_that_timed_out_confirms_nothing_later() -> None:
     async with synced("ab") as (drm, table):
         table.gate.clear()
@@ -254,13 +254,13 @@ def test_add_warns_when_it_takes_a_resource_from_its_source(caplog: pytest.LogCa
             await refresh(drm)
             assert ids(drm) == ["a", "b", "mine"]
 
-    play(run)
+    run_scenario(run)
 
     [warning] = [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING]
     assert "add takes 'a' away from the source 'feed'" in warning
 
 
-@scene
+@scenario
 async def test_why_advises_refresh_for_a_failed_resource_of_a_source() -> None:
     async with synced("") as (drm, table):
 
@@ -292,7 +292,7 @@ def test_the_client_and_the_command_line(capsys: pytest.CaptureFixture[str]) -> 
             assert json.loads(capsys.readouterr().out) == {"refreshed": "feed", "withheld": 0, "detail": ""}
             assert ids(drm) == []
 
-    play(run)
+    run_scenario(run)
 
 
 def test_a_web_worker_forwards_the_call_to_the_node(tmp_path: Path) -> None:
@@ -310,4 +310,4 @@ def test_a_web_worker_forwards_the_call_to_the_node(tmp_path: Path) -> None:
                 await server.close()
             assert ids(drm) == ["b"]
 
-    play(run)
+    run_scenario(run)

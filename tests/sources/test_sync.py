@@ -30,7 +30,7 @@ from pydrm.system.clock import SystemClock
 from pydrm.system.incremental_free import PART_MAX
 from pydrm.testing.held import Held
 from tests.core.build import Cluster, cluster
-from tests.sources.build import entry, play
+from tests.sources.build import entry, run_scenario
 from tests.waiting import until
 
 
@@ -50,15 +50,15 @@ class Reach:
         down_after: After how many more proposals none will; None: whenever `down` is set.
     """
 
-    def __init__(self, house: Cluster) -> None:
-        self._house = house
+    def __init__(self, machine: Cluster) -> None:
+        self._machine = machine
         self.proposed: list[Command] = []
         self.down = False
         self.down_after: int | None = None
 
     @property
     def state(self) -> State:
-        return self._house.state
+        return self._machine.state
 
     async def propose(self, command: Command, *, timeout: float) -> Answer:
         await asyncio.sleep(0)
@@ -68,7 +68,7 @@ class Reach:
         if self.down_after is not None:
             self.down_after -= 1
             self.down = self.down_after == 0
-        return self._house.do(command)
+        return self._machine.do(command)
 
 
 class Scripted:
@@ -121,11 +121,11 @@ def feed(**fields: Any) -> Resource:
 
 def fed(*answers: Sequence[Any] | Exception, **fields: Any) -> tuple[Cluster, Reach, Scripted, Held]:
     """A source that node a holds, in a cluster of two; on the loop that runs."""
-    house = cluster("a", "b", checked=False)
+    machine = cluster("a", "b", checked=False)
     resource = feed(**fields)
-    house.do(AddResources((definition_of(resource),)))
-    reach, script = Reach(house), Scripted(*answers)
-    return house, reach, script, Held(kind(script, reach), resource, token=house.token("feed"))
+    machine.do(AddResources((definition_of(resource),)))
+    reach, script = Reach(machine), Scripted(*answers)
+    return machine, reach, script, Held(kind(script, reach), resource, token=machine.token("feed"))
 
 
 def kind(origin: Any, reach: Reach) -> SourceKind:
@@ -134,12 +134,12 @@ def kind(origin: Any, reach: Reach) -> SourceKind:
     return SourceKind(origin, DefinitionBuilder(kinds), lambda: reach, clock=SystemClock(), random=random.Random(7))
 
 
-def there(house: Cluster) -> list[str]:
-    return sorted(house.state.ownership.owned_by("feed"))
+def there(machine: Cluster) -> list[str]:
+    return sorted(machine.state.ownership.owned_by("feed"))
 
 
-def under_management(house: Cluster, id: str) -> dict[str, Any]:
-    return resource_of(house.state.records[id].definition).to_dict()
+def under_management(machine: Cluster, id: str) -> dict[str, Any]:
+    return resource_of(machine.state.records[id].definition).to_dict()
 
 
 def entries(*ids: str) -> list[dict[str, Any]]:
@@ -155,20 +155,20 @@ def definitions(commands: Sequence[Command]) -> Iterator[Definition]:
 def test_it_is_open_once_the_cluster_agrees_and_says_so_once() -> None:
     """Not anew with each fetch: how long it has been open is what a failure is judged by."""
 
-    async def scene() -> None:
-        house, _, script, held = fed(entries("r1", "r2"))
+    async def scenario() -> None:
+        machine, _, script, held = fed(entries("r1", "r2"))
         await held.until_open()
-        assert there(house) == ["r1", "r2"]
+        assert there(machine) == ["r1", "r2"]
         await until(lambda: script.fetched > 5)
 
         assert held.told == [(Condition.OPEN, "")]
         await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_nothing_is_proposed_when_nothing_changed() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         _, reach, script, held = fed(entries("r1", "r2"))
         await held.until_open()
         await until(lambda: script.fetched > 5)
@@ -176,11 +176,11 @@ def test_nothing_is_proposed_when_nothing_changed() -> None:
         assert len(reach.proposed) == 1
         await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_long_list_goes_in_parts() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         _, reach, _, held = fed(entries(*(f"r{number}" for number in range(1200))))
         await held.until_open()
 
@@ -189,13 +189,13 @@ def test_a_long_list_goes_in_parts() -> None:
         assert len({*definitions(reach.proposed)}) == 1200
         await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_long_list_is_freed_in_parts() -> None:
     """All at once, 100,000 entries would keep the event loop busy for many milliseconds."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         _, _, script, held = fed(entries(*(f"r{number}" for number in range(2 * PART_MAX + 1))), poll=3600)
         sizes = []
 
@@ -212,46 +212,46 @@ def test_a_long_list_is_freed_in_parts() -> None:
         assert max(before - after for before, after in pairwise(sizes)) == PART_MAX
         await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_holder_that_was_overtaken_writes_nothing() -> None:
     """The former holder does not know yet that another node holds the source, but the cluster does."""
 
-    async def scene() -> None:
-        house, _, script, held = fed(entries("r1"), entries("r1"), entries("r1", "r2"))
+    async def scenario() -> None:
+        machine, _, script, held = fed(entries("r1"), entries("r1"), entries("r1", "r2"))
         await held.until_open()
-        house.force("feed")
-        assert house.token("feed") > held.hold.token
+        machine.force("feed")
+        assert machine.token("feed") > held.hold.token
 
         await until(lambda: script.fetched >= 3)
         await asyncio.sleep(0.05)
 
-        assert there(house) == ["r1"]
+        assert there(machine) == ["r1"]
         await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_while_no_majority_answers_it_tries_again() -> None:
-    async def scene() -> None:
-        house, reach, _, held = fed(entries("r1"))
+    async def scenario() -> None:
+        machine, reach, _, held = fed(entries("r1"))
         reach.down = True
         await until(lambda: held.conditions == [Condition.RETRYING])
         assert held.told[0][1] == "was fetched but not applied yet: no majority answered"
 
         reach.down = False
         await held.until_open()
-        assert there(house) == ["r1"]
+        assert there(machine) == ["r1"]
         await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_the_first_fetch_is_tried_again_and_when_max_retry_is_over_the_agent_hears_of_a_failure() -> None:
     """The agent may then give the source to another node."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         _, _, script, held = fed(FetchFailed("it is away"), max_retry=0.2)
         await until(lambda: held.told[-1:] == [(Condition.RETRYING, "cannot be fetched: it is away")])
         await until(lambda: script.fetched > 3)
@@ -260,13 +260,13 @@ def test_the_first_fetch_is_tried_again_and_when_max_retry_is_over_the_agent_hea
         await held.until_open()
         await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_fetch_that_hangs_is_cut_when_the_lease_ends() -> None:
     """Its socket is shut down; nothing of it is left, and nothing was written."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         gone = asyncio.Event()
 
         async def hang(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -277,11 +277,11 @@ def test_a_fetch_that_hangs_is_cut_when_the_lease_ends() -> None:
 
         async with await asyncio.start_server(hang, "127.0.0.1", 0) as server:
             port = server.sockets[0].getsockname()[1]
-            house = cluster("a", checked=False)
+            machine = cluster("a", checked=False)
             resource = Resource("feed", kind="source.http", url=f"http://127.0.0.1:{port}/")
-            house.do(AddResources((definition_of(resource),)))
-            reach = Reach(house)
-            held = Held(kind(HttpOrigin(SystemClock()), reach), resource, token=house.token("feed"))
+            machine.do(AddResources((definition_of(resource),)))
+            reach = Reach(machine)
+            held = Held(kind(HttpOrigin(SystemClock()), reach), resource, token=machine.token("feed"))
             await until(lambda: any(held.fence._handles.values()))
             await asyncio.sleep(0.05)
 
@@ -290,13 +290,13 @@ def test_a_fetch_that_hangs_is_cut_when_the_lease_ends() -> None:
             await asyncio.wait_for(gone.wait(), 5)
             assert (held.task.done(), reach.proposed) == (True, [])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_server_that_named_a_time_is_not_asked_earlier_because_max_retry_is_over() -> None:
     """The error for the agent has the time before which no node may fetch."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         _, _, script, held = fed(FetchFailed("it is busy", delay_s=600), max_retry=0)
         await until(lambda: held.conditions == [Condition.RETRYING])
         await asyncio.sleep(0.2)
@@ -305,33 +305,33 @@ def test_a_server_that_named_a_time_is_not_asked_earlier_because_max_retry_is_ov
         assert held.handle.next_try_ms > 0
         await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_list_that_was_written_in_part_and_then_taken_back_is_written_again() -> None:
     """The server is back at the former list, but the cluster has some changes of the one in between."""
 
-    async def scene() -> None:
-        house = cluster("a", "b", checked=False)
+    async def scenario() -> None:
+        machine = cluster("a", "b", checked=False)
         resource = feed()
-        house.do(AddResources((definition_of(resource),)))
+        machine.do(AddResources((definition_of(resource),)))
         before = [entry("r1"), entry("r2"), entry("r3")]
-        reach, script = Reach(house), Versioned(before)
-        held = Held(kind(script, reach), resource, token=house.token("feed"))
+        reach, script = Reach(machine), Versioned(before)
+        held = Held(kind(script, reach), resource, token=machine.token("feed"))
         await held.until_open()
 
         reach.down_after = 1
         script.answers = [[entry("r1", color="red"), entry("r3")]]
         await until(lambda: reach.down)
-        assert there(house) == ["r1", "r2", "r3"]
-        assert under_management(house, "r1") == entry("r1", color="red")
+        assert there(machine) == ["r1", "r2", "r3"]
+        assert under_management(machine, "r1") == entry("r1", color="red")
         fetched = script.fetched
         script.answers = [before]
         await until(lambda: script.fetched > fetched)
         reach.down = False
         await until(lambda: held.told[-1] == (Condition.OPEN, ""))
 
-        assert under_management(house, "r1") == entry("r1")
+        assert under_management(machine, "r1") == entry("r1")
         await held.release()
 
-    play(scene)
+    run_scenario(scenario)

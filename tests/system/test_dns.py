@@ -88,9 +88,9 @@ Run = Callable[[Coroutine[Any, Any, None]], None]
 def run(request: pytest.FixtureRequest) -> Run:
     new_loop = pytest.importorskip(request.param).new_event_loop
 
-    def run(scene: Coroutine[Any, Any, None]) -> None:
+    def run(scenario: Coroutine[Any, Any, None]) -> None:
         with asyncio.Runner(loop_factory=new_loop) as runner:
-            runner.run(asyncio.wait_for(scene, PATIENCE_S))
+            runner.run(asyncio.wait_for(scenario, PATIENCE_S))
 
     return run
 
@@ -100,12 +100,12 @@ def asking(resolver: Resolver, *hosts: str) -> list[asyncio.Task[list[Address]]]
 
 
 def test_an_address_as_such_is_not_looked_up(run: Run, resolver: Resolver, server: NameServer):
-    async def scene() -> None:
+    async def scenario() -> None:
         assert await resolver.resolve("10.0.0.1", 80) == [at("10.0.0.1", 80)]
         assert await resolver.resolve("::1", 80) == [(socket.AF_INET6, ("::1", 80))]
         assert server.asked == []
 
-    run(scene())
+    run(scenario())
 
 
 def test_the_addresses_come_in_the_order_of_the_system_and_each_once(run: Run, monkeypatch: pytest.MonkeyPatch):
@@ -113,26 +113,26 @@ def test_the_addresses_come_in_the_order_of_the_system_and_each_once(run: Run, m
     found = [(socket.AF_INET6, 1, 6, "", six), (socket.AF_INET, 1, 6, "", four), (socket.AF_INET6, 1, 6, "", six)]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         addresses = await resolve("both.test", 80)
 
         assert addresses == [(socket.AF_INET6, ("fe80::1", 80, 0, 2)), at("127.0.0.1", 80)]
         assert [numeric_host(address) for address in addresses] == ["fe80::1%2", "127.0.0.1"]
 
-    run(scene())
+    run(scenario())
 
 
 def test_localhost_is_known(run: Run):
-    async def scene() -> None:
+    async def scenario() -> None:
         assert at("127.0.0.1", 80) in await resolve("localhost", 80)
 
-    run(scene())
+    run(scenario())
 
 
 def test_a_name_is_looked_up_once_for_all_that_wait(run: Run, resolver: Resolver, server: NameServer):
     """And again for those that ask later."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         server.silence("a")
         waiting = asking(resolver, "a", "a", "a")
         await server.heard(1)
@@ -145,11 +145,11 @@ def test_a_name_is_looked_up_once_for_all_that_wait(run: Run, resolver: Resolver
         await resolver.resolve("a", 80)
         assert server.asked == ["a", "a"]
 
-    run(scene())
+    run(scenario())
 
 
 def test_loops_of_different_threads_share_a_look_up(run: Run, resolver: Resolver, server: NameServer):
-    async def scene() -> None:
+    async def scenario() -> None:
         server.silence("a")
         (here,) = asking(resolver, "a")
         await server.heard(1)
@@ -168,11 +168,11 @@ def test_loops_of_different_threads_share_a_look_up(run: Run, resolver: Resolver
         assert await here == await there == [at("127.0.0.1", 80)]
         assert server.asked == ["a"]
 
-    run(scene())
+    run(scenario())
 
 
 def test_who_gives_up_leaves_the_look_up_to_the_others(run: Run, resolver: Resolver, server: NameServer):
-    async def scene() -> None:
+    async def scenario() -> None:
         server.silence("a")
         first, second = asking(resolver, "a", "a")
         await server.heard(1)
@@ -186,23 +186,23 @@ def test_who_gives_up_leaves_the_look_up_to_the_others(run: Run, resolver: Resol
         assert first.cancelled()
         assert server.asked == ["a"]
 
-    run(scene())
+    run(scenario())
 
 
 def test_all_that_wait_for_a_name_without_an_address_get_the_error(run: Run, resolver: Resolver, server: NameServer):
-    async def scene() -> None:
+    async def scenario() -> None:
         answers = await asyncio.gather(*asking(resolver, "no-a", "no-a"), return_exceptions=True)
 
         assert [type(answer) for answer in answers] == [socket.gaierror, socket.gaierror]
 
-    run(scene())
+    run(scenario())
 
 
 def test_names_that_hang_leave_threads_to_names_that_do_not(run: Run, resolver: Resolver, server: NameServer):
     """A third party's name server is silent. Healthy third parties are found, those that are new here as well."""
     hanging = [f"hangs-{number}" for number in range(60)]
 
-    async def scene() -> None:
+    async def scenario() -> None:
         await resolver.resolve("known", 80)
         server.silence(*hanging)
         waiting = asking(resolver, *hanging)
@@ -224,14 +224,14 @@ def test_names_that_hang_leave_threads_to_names_that_do_not(run: Run, resolver: 
         assert await resolver.resolve("known", 80)
         assert server.asked[begun:] == ["new", "known"]
 
-    run(scene())
+    run(scenario())
 
 
 def test_names_that_wait_are_looked_up_when_a_thread_is_free(run: Run, resolver: Resolver, server: NameServer):
     """And threads end when nothing waits."""
     crowd = [f"name-{number}" for number in range(200)]
 
-    async def scene() -> None:
+    async def scenario() -> None:
         server.silence(*crowd)
         waiting = asking(resolver, *crowd)
         await server.heard(names._BUSY_MAX[names._Speed.NEW])
@@ -241,7 +241,7 @@ def test_names_that_wait_are_looked_up_when_a_thread_is_free(run: Run, resolver:
         assert sorted(server.asked) == sorted(crowd)
         assert resolver._busy == 0
 
-    run(scene())
+    run(scenario())
 
 
 def test_without_a_thread_a_look_up_fails_and_the_next_one_may_succeed(
@@ -250,7 +250,7 @@ def test_without_a_thread_a_look_up_fails_and_the_next_one_may_succeed(
     def refuse(thread: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with monkeypatch.context() as patched:
             patched.setattr(threading.Thread, "start", refuse)
             with pytest.raises(OSError, match="cannot look up a: can't start new thread"):
@@ -258,7 +258,7 @@ def test_without_a_thread_a_look_up_fails_and_the_next_one_may_succeed(
 
         assert await resolver.resolve("a", 80) == [at("127.0.0.1", 80)]
 
-    run(scene())
+    run(scenario())
 
 
 def test_a_forked_child_looks_names_up_by_itself(monkeypatch: pytest.MonkeyPatch):

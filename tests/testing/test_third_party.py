@@ -17,12 +17,12 @@ from pydrm.testing.third_party import ThirdParty
 from tests.waiting import PATIENCE_S, until
 
 
-def run(scene: Callable[[ThirdParty], Awaitable[None]]) -> None:
-    async def play() -> None:
+def run(scenario: Callable[[ThirdParty], Awaitable[None]]) -> None:
+    async def run_scenario() -> None:
         async with ThirdParty() as third_party:
-            await scene(third_party)
+            await scenario(third_party)
 
-    asyncio.run(play())
+    asyncio.run(run_scenario())
 
 
 async def join(third_party: ThirdParty, resource: str, node: str = "a", token: int = 1) -> ClientConnection:
@@ -46,7 +46,7 @@ def whats(diary: Diary, resource: str) -> list[tuple[str, int, bool]]:
 
 
 def test_a_connection_is_in_the_diary_before_its_client_knows_of_it() -> None:
-    async def scene(third_party: ThirdParty) -> None:
+    async def scenario(third_party: ThirdParty) -> None:
         before_s = time.monotonic()
 
         await join(third_party, "r1", node="a", token=17)
@@ -55,35 +55,35 @@ def test_a_connection_is_in_the_diary_before_its_client_knows_of_it() -> None:
         assert (stay.resource, stay.node, stay.token, stay.lasts) == ("r1", "a", 17, True)
         assert before_s <= stay.from_s <= time.monotonic()
 
-    run(scene)
+    run(scenario)
 
 
 def test_a_closing_handshake_ends_the_stay() -> None:
-    async def scene(third_party: ThirdParty) -> None:
+    async def scenario(third_party: ThirdParty) -> None:
         client = await join(third_party, "r1")
 
         await client.close()
 
         await until(lambda: whats(third_party.diary, "r1") == [("a", 1, False)])
 
-    run(scene)
+    run(scenario)
 
 
 def test_a_connection_cut_without_a_handshake_ends_the_stay_at_once() -> None:
-    async def scene(third_party: ThirdParty) -> None:
+    async def scenario(third_party: ThirdParty) -> None:
         client = await join(third_party, "r1")
 
         client.transport.abort()
 
         await until(lambda: whats(third_party.diary, "r1") == [("a", 1, False)])
 
-    run(scene)
+    run(scenario)
 
 
 def test_a_client_that_began_to_close_is_there_until_its_own_side_is_closed() -> None:
     """A closing frame is a wish: whoever sent it still has the connection."""
 
-    async def scene(third_party: ThirdParty) -> None:
+    async def scenario(third_party: ThirdParty) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", third_party.port)
         writer.write(request("r1", "a", 1))
         await reader.readuntil(b"\r\n\r\n")
@@ -96,14 +96,14 @@ def test_a_client_that_began_to_close_is_there_until_its_own_side_is_closed() ->
         writer.close()
         await until(lambda: whats(third_party.diary, "r1") == [("a", 1, False)])
 
-    run(scene)
+    run(scenario)
 
 
 @pytest.mark.parametrize("reset", [True, False])
 def test_one_that_left_before_the_next_came_is_never_seen_beside_it(reset: bool) -> None:
     """Also when the loop learns of both in one go, and of a reset a round later than of a request."""
 
-    async def scene(third_party: ThirdParty) -> None:
+    async def scenario(third_party: ThirdParty) -> None:
         for number in range(50):
             resource = f"r{number}"
             old = await asyncio.to_thread(raw_client, third_party)
@@ -123,11 +123,11 @@ def test_one_that_left_before_the_next_came_is_never_seen_beside_it(reset: bool)
         assert third_party.diary.overlaps() == []
         assert third_party.diary.tokens_out_of_order() == []
 
-    run(scene)
+    run(scenario)
 
 
 def test_messages_are_written_down_also_when_they_come_in_fragments() -> None:
-    async def scene(third_party: ThirdParty) -> None:
+    async def scenario(third_party: ThirdParty) -> None:
         client = await join(third_party, "r1")
 
         await client.send("subscribe")
@@ -136,11 +136,11 @@ def test_messages_are_written_down_also_when_they_come_in_fragments() -> None:
         await until(lambda: len(third_party.diary.messages("r1")) == 2)
         assert [event.text for event in third_party.diary.messages("r1")] == ["subscribe", "in two parts"]
 
-    run(scene)
+    run(scenario)
 
 
 def test_send_reaches_whoever_is_connected_for_the_resource() -> None:
-    async def scene(third_party: ThirdParty) -> None:
+    async def scenario(third_party: ThirdParty) -> None:
         client = await join(third_party, "r1")
         await join(third_party, "r2")
 
@@ -150,11 +150,11 @@ def test_send_reaches_whoever_is_connected_for_the_resource() -> None:
         assert await client.recv() == "news"
         assert third_party.send("r3", "news") == 0
 
-    run(scene)
+    run(scenario)
 
 
 def test_drop_cuts_the_connections_of_one_resource() -> None:
-    async def scene(third_party: ThirdParty) -> None:
+    async def scenario(third_party: ThirdParty) -> None:
         client = await join(third_party, "r1")
         await join(third_party, "r2")
 
@@ -164,32 +164,32 @@ def test_drop_cuts_the_connections_of_one_resource() -> None:
             await client.recv()
         assert set(third_party.diary.held()) == {"r2"}
 
-    run(scene)
+    run(scenario)
 
 
 def test_a_resource_may_be_percent_encoded() -> None:
-    async def scene(third_party: ThirdParty) -> None:
+    async def scenario(third_party: ThirdParty) -> None:
         await join(third_party, "a%2Fb%20c%C3%BC")
 
         assert list(third_party.diary.held()) == ["a/b cü"]
 
-    run(scene)
+    run(scenario)
 
 
 @pytest.mark.parametrize("target", ["/", "/r/", "/other?node=a", "/r/r1?node=a&token=many"])
 def test_any_other_request_is_refused_and_is_not_in_the_diary(target: str) -> None:
-    async def scene(third_party: ThirdParty) -> None:
+    async def scenario(third_party: ThirdParty) -> None:
         with pytest.raises(InvalidStatus) as refused:
             await connect(f"ws://127.0.0.1:{third_party.port}{target}", proxy=None)
 
         assert refused.value.response.status_code == 404
         assert third_party.diary.stays() == []
 
-    run(scene)
+    run(scenario)
 
 
 def test_whoever_speaks_no_http_is_not_in_the_diary() -> None:
-    async def scene(third_party: ThirdParty) -> None:
+    async def scenario(third_party: ThirdParty) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", third_party.port)
 
         writer.write(b"\x00" * 100 + b"\r\n\r\n")
@@ -199,20 +199,20 @@ def test_whoever_speaks_no_http_is_not_in_the_diary() -> None:
         assert third_party.diary.stays() == []
         await join(third_party, "r1")  # and the server lives
 
-    run(scene)
+    run(scenario)
 
 
 def test_many_connections_at_once_are_each_there_once() -> None:
-    async def scene(third_party: ThirdParty) -> None:
+    async def scenario(third_party: ThirdParty) -> None:
         await asyncio.gather(*(join(third_party, f"r{number}", token=number) for number in range(300)))
 
         assert third_party.diary.settled([f"r{number}" for number in range(300)], ["a"], 0) < time.monotonic()
 
-    run(scene)
+    run(scenario)
 
 
 def test_the_listener_hears_every_event_in_order() -> None:
-    async def scene() -> list[What]:
+    async def scenario() -> list[What]:
         heard: list[What] = []
         async with ThirdParty(listener=lambda event: heard.append(event.what)) as third_party:
             client = await join(third_party, "r1")
@@ -221,4 +221,4 @@ def test_the_listener_hears_every_event_in_order() -> None:
             await until(lambda: len(heard) == 3)
         return heard
 
-    assert asyncio.run(scene()) == [What.CONNECTED, What.MESSAGE, What.DISCONNECTED]
+    assert asyncio.run(scenario()) == [What.CONNECTED, What.MESSAGE, What.DISCONNECTED]

@@ -73,7 +73,7 @@ def test_a_killed_client_is_gone_from_the_diary_at_once(tmp_path: Path) -> None:
 def test_the_process_ends_when_its_parent_is_gone(tmp_path: Path) -> None:
     """Its standard input is a pipe that the kernel closes with the parent."""
 
-    async def scene() -> int:
+    async def scenario() -> int:
         process = await asyncio.create_subprocess_exec(
             sys.executable,
             *("-m", "pydrm.testing.third_party", "--diary", str(tmp_path / "diary.jsonl")),
@@ -87,7 +87,7 @@ def test_the_process_ends_when_its_parent_is_gone(tmp_path: Path) -> None:
         async with asyncio.timeout(PATIENCE_S):
             return await process.wait()
 
-    assert asyncio.run(scene()) == 0
+    assert asyncio.run(scenario()) == 0
 
 
 def test_a_signal_ends_the_process_and_the_diary_is_whole(tmp_path: Path) -> None:

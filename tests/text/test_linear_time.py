@@ -200,14 +200,14 @@ def test_a_definition_that_expands_too_much_is_accepted_with_a_warning_and_fails
 ) -> None:
     resource = Resource("r", kind="websocket", a="x" * 30_000, **fields)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with ResourceManager(cluster="c", node="a") as drm:
             await drm.add(resource)
             assert "expand to more than 4 MiB, so the resource will fail to open" in caplog.text
             await until(lambda: drm.why("r")["state"] == "failed")
             assert "expand to more than 4 MiB" in drm.why("r")["because"]
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_validation_does_not_expand_a_template_without_bound() -> None:

@@ -58,7 +58,7 @@ def run(fields: Callable[[str], dict[str, Any]], response: bytes, caplog: pytest
         writer.write(response)
         writer.close()
 
-    async def scene() -> str:
+    async def scenario() -> str:
         drm = manager()
 
         @drm.on_message("m")
@@ -73,7 +73,7 @@ def run(fields: Callable[[str], dict[str, Any]], response: bytes, caplog: pytest
             return f"{drm.resources()} {drm.status()} {messages}"
 
     with caplog.at_level(logging.DEBUG, "pydrm"):
-        return asyncio.run(scene()) + caplog.text
+        return asyncio.run(scenario()) + caplog.text
 
 
 @pytest.mark.parametrize(

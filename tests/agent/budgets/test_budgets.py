@@ -21,7 +21,7 @@ from pydrm.core.state.changes import BudgetChanged
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.budgets import Budget
 from pydrm.errors import Fenced, Permanent, Temporary
-from tests.agent.stage import Actor, Company, NodeOnStage, play, until
+from tests.agent.agent_cluster import Actor, AgentCluster, AgentNode, run_scenario, until
 from tests.core.build import cluster
 
 API = "api.example.com"
@@ -49,7 +49,7 @@ class ThirdParty:
         answer: Called with the hold when a connection is open; by default the connection stays.
     """
 
-    def __init__(self, company: Company) -> None:
+    def __init__(self, agents: AgentCluster) -> None:
         self.visits: list[Visit] = []
         self.requests: list[float] = []
         self.holds: dict[str, Hold] = {}
@@ -57,12 +57,12 @@ class ThirdParty:
         self.closing_takes_s = 0.01
         self.lingers_s = 0.0
         self.answer: Callable[[Hold], Awaitable[None]] | None = None
-        self._company = company
+        self._cluster = agents
 
-    def node(self, name: str, **options: float) -> NodeOnStage:
+    def node(self, name: str, **options: float) -> AgentNode:
         actor = Actor()
         actor.script = self._visit
-        return self._company.add_node(name, actor, **options)
+        return self._cluster.add_node(name, actor, **options)
 
     async def _visit(self, hold: Hold) -> None:
         loop = asyncio.get_running_loop()
@@ -125,160 +125,160 @@ async def once_more(hold: Hold) -> None:
 def test_three_nodes_together_connect_at_the_rate_and_no_more() -> None:
     """In any span at most one more for each node. When all nodes have work, they use nearly the whole rate."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
         third.answer = once_more
-        company.limit(API, connects_per_s=10.0)
+        agents.limit(API, connects_per_s=10.0)
         for name in "abc":
             third.node(name)
-        company.add(*ids(30), group=API)
+        agents.add(*ids(30), group=API)
         await asyncio.sleep(120)
 
         times = [visit.begun for visit in third.visits]
         assert most_over(times, 10.0) <= 3 + ROUNDING
         assert len(times) >= 0.8 * 10 * 120
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_failover_does_not_break_the_rate() -> None:
     """The other nodes open the dead node's resources at the rate, not at the same instant."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
-        company.limit(API, connects_per_s=20.0)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
+        agents.limit(API, connects_per_s=20.0)
         for name in "abc":
             third.node(name)
-        company.add(*ids(60), group=API)
-        await until(lambda: company.is_open(*ids(60)))
-        company.nodes["c"].expire()
+        agents.add(*ids(60), group=API)
+        await until(lambda: agents.is_open(*ids(60)))
+        agents.nodes["c"].expire()
         before = len(third.visits)
         begun = asyncio.get_running_loop().time()
-        await until(lambda: company.is_open(*ids(60)))
+        await until(lambda: agents.is_open(*ids(60)))
 
         assert len(third.visits) == before + 20
         assert most_over([visit.begun for visit in third.visits], 20.0) <= 3 + ROUNDING
         # Two shares of a third for one lease_ttl, and all of it from then on.
         assert asyncio.get_running_loop().time() - begun < 20 / (20 * 2 / 3) / 0.8
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_requests_of_all_nodes_keep_the_rate() -> None:
     """Each node has a part of the rate, in proportion to its resources of the group."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
         third.answer = third.keep_asking
-        company.limit(API, requests_per_s=50.0)
+        agents.limit(API, requests_per_s=50.0)
         for name in "abc":
             third.node(name)
-        company.add(*ids(10), group=API)
+        agents.add(*ids(10), group=API)
         await asyncio.sleep(30)
-        company.nodes["b"].expire()
+        agents.nodes["b"].expire()
         await asyncio.sleep(30)
 
         assert most_over(third.requests, 50.0) <= 3 + ROUNDING
         assert len(third.requests) >= 0.8 * 50 * 60
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_resources_of_higher_priority_are_opened_first() -> None:
     """On each node. Of equals, the resource that has waited longest goes first."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
         third.node("a")
-        company.limit(API, connects_per_s=5.0)
-        company.add("low", group=API, priority=-1)
-        company.add("one", "two", group=API)
-        company.add("high", group=API, priority=7)
-        await until(lambda: company.is_open("low", "one", "two", "high"))
+        agents.limit(API, connects_per_s=5.0)
+        agents.add("low", group=API, priority=-1)
+        agents.add("one", "two", group=API)
+        agents.add("high", group=API, priority=7)
+        await until(lambda: agents.is_open("low", "one", "two", "high"))
 
         assert [visit.resource for visit in third.visits] == ["high", "one", "two", "low"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_resource_without_a_budget_waits_for_nothing() -> None:
     """It does not wait for resources that have one, and it costs no command."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
         third.node("a", open_concurrency=4)
-        company.limit(API, connects_per_s=0.1)
-        company.add(*ids(50), group=API)
+        agents.limit(API, connects_per_s=0.1)
+        agents.add(*ids(50), group=API)
         await asyncio.sleep(0.5)
         begun = asyncio.get_running_loop().time()
-        company.add("free", "of-no-limit", group="")
-        company.add("of-another-group", group="other.example.com")
-        await until(lambda: company.is_open("free", "of-no-limit", "of-another-group"))
+        agents.add("free", "of-no-limit", group="")
+        agents.add("of-another-group", group="other.example.com")
+        await until(lambda: agents.is_open("free", "of-no-limit", "of-another-group"))
 
         assert asyncio.get_running_loop().time() - begun < 0.1
-        assert not [command for command in company.commands if isinstance(command, TakePermits)]
+        assert not [command for command in agents.commands if isinstance(command, TakePermits)]
         await third.holds["free"].may_request()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_resource_that_waits_for_its_budget_shows_that() -> None:
     """The resource shows as opening, with the group that it waits for. The text goes when it is open."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
         third.node("a")
-        company.limit(API, connects_per_s=0.5)
-        company.add("r", "s", group=API)
-        await until(lambda: company.claim("s").detail == f"waiting for the budget of {API}")
-        assert company.condition("s") is Condition.OPENING
+        agents.limit(API, connects_per_s=0.5)
+        agents.add("r", "s", group=API)
+        await until(lambda: agents.claim("s").detail == f"waiting for the budget of {API}")
+        assert agents.condition("s") is Condition.OPENING
 
-        await until(lambda: company.is_open("r", "s"))
-        assert company.claim("s").detail == ""
+        await until(lambda: agents.is_open("r", "s"))
+        assert agents.claim("s").detail == ""
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_resource_that_waits_for_its_budget_is_released_at_once() -> None:
     """There is nothing to close."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
         third.node("a")
-        company.limit(API, connections=1)
-        company.add("r", "s", group=API)
+        agents.limit(API, connections=1)
+        agents.add("r", "s", group=API)
         await until(lambda: third.connected() == 1)
-        waiting = "s" if company.is_open("r") else "r"
+        waiting = "s" if agents.is_open("r") else "r"
         begun = asyncio.get_running_loop().time()
-        company.remove(waiting)
-        await until(lambda: (waiting, 0) not in company.state.assignments)
+        agents.remove(waiting)
+        await until(lambda: (waiting, 0) not in agents.state.assignments)
 
         assert asyncio.get_running_loop().time() - begun < 0.1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_removing_a_budget_ends_all_waits_for_it() -> None:
     """Handles that wait for it connect at once."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
         third.node("a")
-        company.limit(API, connections=1, connects_per_s=0.1)
-        company.add(*ids(200), group=API)
+        agents.limit(API, connections=1, connects_per_s=0.1)
+        agents.add(*ids(200), group=API)
         await asyncio.sleep(3)
-        company.limit(API)
-        await until(lambda: company.is_open(*ids(200)), timeout_s=3)
+        agents.limit(API)
+        await until(lambda: agents.is_open(*ids(200)), timeout_s=3)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- connections ------------------------------------------------------------------------------------------------------
@@ -288,33 +288,33 @@ def test_removing_a_budget_ends_all_waits_for_it() -> None:
 def test_there_are_never_more_connections_than_the_limit(seed: int) -> None:
     """Kills, drains, partitions, restarts, updates and forced releases; the third party counts."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         dice = random.Random(seed)
-        company = Company()
-        third = ThirdParty(company)
+        agents = AgentCluster()
+        third = ThirdParty(agents)
 
         async def moody(hold: Hold) -> None:
             if dice.random() < 0.2:
                 raise Temporary("not now", delay=dice.choice([0.1, 3.0]))
 
         third.answer = moody
-        company.limit(API, connections=7)
+        agents.limit(API, connections=7)
         for name in "abc":
             third.node(name)
-        company.add(*ids(20), group=API)
+        agents.add(*ids(20), group=API)
         for _ in range(60):
             await asyncio.sleep(dice.random() * 3)
-            await happen(company, dice)
+            await happen(agents, dice)
         await until(lambda: third.connected() == 7)
 
         assert third.most_at_once() == 7
-        assert company.state.index.permits[API] == 7
+        assert agents.state.index.permits[API] == 7
 
-    play(scene)
+    run_scenario(scenario)
 
 
-async def happen(company: Company, dice: random.Random) -> None:
-    node = company.nodes[dice.choice("abc")]
+async def happen(agents: AgentCluster, dice: random.Random) -> None:
+    node = agents.nodes[dice.choice("abc")]
     id = dice.choice(ids(20))
     match dice.choice(["kill", "drain", "partition", "update", "remove", "unreachable"]):
         case "kill":
@@ -322,7 +322,7 @@ async def happen(company: Company, dice: random.Random) -> None:
             await asyncio.sleep(dice.random() * 4)
             node.join()
         case "drain":
-            company.drain(node.name)
+            agents.drain(node.name)
             await asyncio.sleep(1)
             node.expire()
             node.join()
@@ -331,11 +331,11 @@ async def happen(company: Company, dice: random.Random) -> None:
             await asyncio.sleep(dice.random())
             node.regain_lease()
         case "update":
-            company.add(id, group=API, version=dice.random())
+            agents.add(id, group=API, version=dice.random())
         case "remove":
-            company.remove(id)
+            agents.remove(id)
             await asyncio.sleep(0.5)
-            company.add(id, group=API)
+            agents.add(id, group=API)
         case "unreachable":
             node.reachable = False
             await asyncio.sleep(dice.random() * 8)
@@ -345,31 +345,31 @@ async def happen(company: Company, dice: random.Random) -> None:
 def test_a_handle_that_was_taken_by_force_is_counted_until_it_is_gone() -> None:
     """A forced release is an exception from "one holder", but not from the budget."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
         third.lingers_s = 1.0
-        company.limit(API, connections=2)
+        agents.limit(API, connections=2)
         for name in "abc":
             third.node(name)
-        company.add(*ids(4), group=API)
+        agents.add(*ids(4), group=API)
         for _ in range(5):
             await asyncio.sleep(3)
-            company.force(next(id for id in ids(4) if company.is_open(id)))
+            agents.force(next(id for id in ids(4) if agents.is_open(id)))
         await asyncio.sleep(3)
 
         assert third.most_at_once() == 2
         assert third.connected() == 2
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_permit_is_kept_over_a_short_wait_and_given_back_before_a_long_one() -> None:
     """So another resource can connect while one waits long."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
         third.node("a")
         delays = {"r": 0.5}
 
@@ -378,27 +378,27 @@ def test_a_permit_is_kept_over_a_short_wait_and_given_back_before_a_long_one() -
                 raise Temporary("not now", delay=delays["r"])
 
         third.answer = fail
-        company.limit(API, connections=1)
-        company.add("r", group=API, priority=1)
+        agents.limit(API, connections=1)
+        agents.add("r", group=API, priority=1)
         await until(lambda: len(third.visits) >= 5)
-        company.add("s", group=API)
+        agents.add("s", group=API)
         await asyncio.sleep(5)
         assert {visit.resource for visit in third.visits} == {"r"}
-        assert not [command for command in company.commands if isinstance(command, ReturnPermits)]
+        assert not [command for command in agents.commands if isinstance(command, ReturnPermits)]
 
         delays["r"] = 20.0
-        await until(lambda: company.is_open("s"))
-        assert company.condition("r") is Condition.RETRYING
+        await until(lambda: agents.is_open("s"))
+        assert agents.condition("r") is Condition.RETRYING
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_handle_that_has_failed_for_good_gives_its_permit_back() -> None:
     """It will not connect again."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
         third.node("a")
 
         async def fail(hold: Hold) -> None:
@@ -406,48 +406,48 @@ def test_a_handle_that_has_failed_for_good_gives_its_permit_back() -> None:
                 raise Permanent("no such feed")
 
         third.answer = fail
-        company.limit(API, connections=1)
-        company.add("r", group=API, priority=1)
-        company.add("s", group=API)
-        await until(lambda: company.is_open("s"))
+        agents.limit(API, connections=1)
+        agents.add("r", group=API, priority=1)
+        agents.add("s", group=API)
+        await until(lambda: agents.is_open("s"))
 
-        assert company.condition("r") is Condition.FAILED
+        assert agents.condition("r") is Condition.FAILED
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_handle_that_was_cut_off_gives_its_permit_back() -> None:
     """If its lease goes on, it asks for a permit again. Meanwhile others can connect."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
         a, _ = third.node("a"), third.node("b")
-        company.limit(API, connections=1)
-        company.add("r", group=API)
-        await until(lambda: company.is_open("r", by="a"))
-        company.add("s", group=API)
+        agents.limit(API, connections=1)
+        agents.add("r", group=API)
+        await until(lambda: agents.is_open("r", by="a"))
+        agents.add("s", group=API)
         await asyncio.sleep(1)
         assert third.connected() == 1
 
         a.lose_lease()
-        await until(lambda: company.is_open("s", by="b"))
+        await until(lambda: agents.is_open("s", by="b"))
         a.regain_lease()
         await asyncio.sleep(5)
         assert third.connected() == third.most_at_once() == 1
 
-        company.remove("s")
-        await until(lambda: company.is_open("r", by="a"))
+        agents.remove("s")
+        await until(lambda: agents.is_open("r", by="a"))
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_permit_that_is_granted_when_its_handle_is_gone_is_given_back() -> None:
     """The grant was under way when the handle was cut."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
         a, _ = third.node("a"), third.node("b")
 
         def cut_before_the_grant(command: Command) -> bool:
@@ -455,50 +455,50 @@ def test_a_permit_that_is_granted_when_its_handle_is_gone_is_given_back() -> Non
                 a.lose_lease()
             return False
 
-        company.refuse = cut_before_the_grant
-        company.limit(API, connections=1)
-        company.add("r", group=API)
-        await until(lambda: any(isinstance(command, TakePermits) for command in company.commands))
-        company.add("s", group=API)
-        await until(lambda: company.is_open("s", by="b"))
+        agents.refuse = cut_before_the_grant
+        agents.limit(API, connections=1)
+        agents.add("r", group=API)
+        await until(lambda: any(isinstance(command, TakePermits) for command in agents.commands))
+        agents.add("s", group=API)
+        await until(lambda: agents.is_open("s", by="b"))
 
         assert [visit.node for visit in third.visits] == ["b"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_connections_that_are_open_when_a_limit_is_set_stay_open_and_count() -> None:
     """Nothing more is opened until there is room."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
         for name in "ab":
             third.node(name)
-        company.add(*ids(4), group=API)
-        await until(lambda: company.is_open(*ids(4)))
-        company.limit(API, connections=3)
-        await until(lambda: company.state.index.permits.get(API) == 4)
-        company.add("more", group=API, priority=5)
+        agents.add(*ids(4), group=API)
+        await until(lambda: agents.is_open(*ids(4)))
+        agents.limit(API, connections=3)
+        await until(lambda: agents.state.index.permits.get(API) == 4)
+        agents.add("more", group=API, priority=5)
         await asyncio.sleep(5)
         assert third.connected() == 4
 
-        company.remove("r000")
+        agents.remove("r000")
         await asyncio.sleep(5)
         assert third.connected() == 3
-        company.remove("r001")
-        await until(lambda: company.is_open("more"))
+        agents.remove("r001")
+        await until(lambda: agents.is_open("more"))
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_sessions_are_counted_for_a_day() -> None:
     """A resource that loses its connection every second does not use up more than there is."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
-        leading = company.lead(every_s=60)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
+        leading = agents.lead(every_s=60)
         for name in "abc":
             third.node(name)
 
@@ -507,8 +507,8 @@ def test_sessions_are_counted_for_a_day() -> None:
             raise Temporary("connection lost", delay=0.0)
 
         third.answer = lose
-        company.limit(API, sessions_per_day=40)
-        company.add(*ids(6), group=API)
+        agents.limit(API, sessions_per_day=40)
+        agents.add(*ids(6), group=API)
         await asyncio.sleep(23 * 3600)
         assert len(third.visits) == 40
 
@@ -517,7 +517,7 @@ def test_sessions_are_counted_for_a_day() -> None:
         assert third.visits[40].begun - third.visits[0].begun >= 24 * 3600
         leading.cancel()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- holdbacks --------------------------------------------------------------------------------------------------------
@@ -526,70 +526,70 @@ def test_sessions_are_counted_for_a_day() -> None:
 def test_a_429_on_one_node_holds_back_all_nodes() -> None:
     """No node connects or sends a request until the time is over. Then they do not all begin at the same instant."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
         third.answer = third.keep_asking
-        leading = company.lead()
-        company.limit(API, requests_per_s=100.0)
+        leading = agents.lead()
+        agents.limit(API, requests_per_s=100.0)
         for name in "abc":
             third.node(name)
-        company.add(*ids(9), group=API)
+        agents.add(*ids(9), group=API)
         await asyncio.sleep(10)
         third.holds["r000"].hold_back(30.0, "429 Too Many Requests")
         begun = asyncio.get_running_loop().time()
-        company.add("late", group=API)
+        agents.add("late", group=API)
         await asyncio.sleep(60)
 
         after = [time for time in third.requests if time > begun + 0.01]
         assert begun + 30 <= min(after) < begun + 31
         assert next(visit for visit in third.visits if visit.resource == "late").begun >= begun + 30
-        assert company.is_open("late")
+        assert agents.is_open("late")
         leading.cancel()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_group_without_a_limit_is_held_back_too() -> None:
     """Resources that are added meanwhile are opened afterwards."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
-        leading = company.lead()
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
+        leading = agents.lead()
         for name in "ab":
             third.node(name)
-        company.add("r", group=API)
-        await until(lambda: company.is_open("r"))
+        agents.add("r", group=API)
+        await until(lambda: agents.is_open("r"))
         third.holds["r"].hold_back(10)
         await asyncio.sleep(0.1)
-        company.add(*ids(300), group=API)
+        agents.add(*ids(300), group=API)
         await asyncio.sleep(9)
         assert len(third.visits) == 1
 
-        await until(lambda: company.is_open(*ids(300)), timeout_s=6)
-        assert dict(company.state.budgets) == {}
+        await until(lambda: agents.is_open(*ids(300)), timeout_s=6)
+        assert dict(agents.state.budgets) == {}
         leading.cancel()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_resource_of_a_group_that_is_held_back_shows_that() -> None:
     """Not that it waits for a budget, which the group does not have."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
         third.node("a")
-        company.add("r", group=API)
-        await until(lambda: company.is_open("r"))
+        agents.add("r", group=API)
+        await until(lambda: agents.is_open("r"))
         third.holds["r"].hold_back(60.0, "refused with 429")
 
-        company.add("s", group=API)
+        agents.add("s", group=API)
 
-        await until(lambda: company.claim("s").detail == f"waiting for the cooldown of {API}: refused with 429")
+        await until(lambda: agents.claim("s").detail == f"waiting for the cooldown of {API}: refused with 429")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
@@ -600,9 +600,9 @@ def test_a_resource_of_a_group_that_is_held_back_shows_that() -> None:
     ],
 )
 def test_a_resource_that_has_failed_shows_why_also_while_it_is_held_back(reason: str, shown: str) -> None:
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
         third.node("a")
 
         async def refuse(hold: Hold) -> None:
@@ -610,19 +610,19 @@ def test_a_resource_that_has_failed_shows_why_also_while_it_is_held_back(reason:
             raise Temporary("closed for lunch", delay=1.0)
 
         third.answer = refuse
-        company.add("r", group=API)
+        agents.add("r", group=API)
 
-        await until(lambda: company.claim("r").detail == shown)
+        await until(lambda: agents.claim("r").detail == shown)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_who_waits_for_a_held_back_port_takes_no_session_and_no_permit_of_the_host() -> None:
     """The budget is for the host, and only one of its ports has said "not now"."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
         a = third.node("a")
         a.actor.held_back_as = lambda resource: resource["at"]  # type: ignore[attr-defined]
 
@@ -632,57 +632,57 @@ def test_who_waits_for_a_held_back_port_takes_no_session_and_no_permit_of_the_ho
                 raise Temporary("not now", delay=3600.0)
 
         third.answer = refuse_the_eleventh
-        company.limit(API, connects_per_s=10.0, connections=50, sessions_per_day=1000)
-        company.add(*ids(100), group=API, at=f"{API}:9443")
+        agents.limit(API, connects_per_s=10.0, connections=50, sessions_per_day=1000)
+        agents.add(*ids(100), group=API, at=f"{API}:9443")
         await asyncio.sleep(60)
         assert len(third.visits) <= 12
-        assert sum(company.state.budgets[API].sessions) <= len(third.visits) + 1
-        assert company.state.index.permits[API] == third.connected() == 10
+        assert sum(agents.state.budgets[API].sessions) <= len(third.visits) + 1
+        assert agents.state.index.permits[API] == third.connected() == 10
 
-        company.add("elsewhere", group=API, at=f"{API}:9444")
-        await until(lambda: company.is_open("elsewhere"), timeout_s=2)
+        agents.add("elsewhere", group=API, at=f"{API}:9444")
+        await until(lambda: agents.is_open("elsewhere"), timeout_s=2)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(("group", "name"), [(API, API), (API, f"{API}:9443"), ("::1", "[::1]:80"), ("", API)])
 def test_what_moves_while_its_third_party_is_held_back_stays_open_at_its_old_holder(group: str, name: str) -> None:
     """Otherwise it would be closed until the third party may be connected to again, for a day at most."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
-        leading = company.lead()
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
+        leading = agents.lead()
         a = third.node("a")
         a.actor.held_back_as = lambda resource: name  # type: ignore[attr-defined]
-        company.add("r", group=group)
-        await until(lambda: company.is_open("r", by="a"))
+        agents.add("r", group=group)
+        await until(lambda: agents.is_open("r", by="a"))
         b = third.node("b")
         b.actor.held_back_as = a.actor.held_back_as  # type: ignore[attr-defined]
-        assert company.state.settings is not None
-        company.state.set_settings(replace(company.state.settings, protocol=2))
+        assert agents.state.settings is not None
+        agents.state.set_settings(replace(agents.state.settings, protocol=2))
         third.holds["r"].hold_back(60.0)
         await asyncio.sleep(0.1)
-        company.drain("a")
+        agents.drain("a")
         await asyncio.sleep(50)
-        assert company.is_open("r", by="a")
+        assert agents.is_open("r", by="a")
 
-        await until(lambda: company.is_open("r", by="b"))
+        await until(lambda: agents.is_open("r", by="b"))
         assert [visit.node for visit in third.visits] == ["a", "b"]
         leading.cancel()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_node_that_is_cut_off_keeps_to_its_holdback_and_proposes_it_again() -> None:
     """It proposes the holdback again for the time that is left."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
         a = third.node("a")
-        company.add("r", group=API)
-        await until(lambda: company.is_open("r"))
+        agents.add("r", group=API)
+        await until(lambda: agents.is_open("r"))
         a.reachable = False
         third.holds["r"].hold_back(60.0)
         asked = asyncio.create_task(third.holds["r"].may_request())
@@ -690,24 +690,24 @@ def test_a_node_that_is_cut_off_keeps_to_its_holdback_and_proposes_it_again() ->
         a.reachable = True
         await asyncio.sleep(10)
 
-        (said,) = [command for command in company.commands if isinstance(command, HoldBack)]
+        (said,) = [command for command in agents.commands if isinstance(command, HoldBack)]
         assert 29_000 <= said.duration_ms <= 41_000
         assert not asked.done()
         asked.cancel()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_holdback_lasts_a_day_at_most_and_no_time_is_no_holdback() -> None:
     """Third parties have been seen to send both extremes."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
         third.node("a")
-        company.add("r", group=API)
-        company.add("of-no-group")
-        await until(lambda: company.is_open("r", "of-no-group"))
+        agents.add("r", group=API)
+        agents.add("of-no-group")
+        await until(lambda: agents.is_open("r", "of-no-group"))
         for seconds in (0.0, -5.0, float("nan")):
             third.holds["r"].hold_back(seconds)
         third.holds["of-no-group"].hold_back(10.0)
@@ -715,22 +715,22 @@ def test_a_holdback_lasts_a_day_at_most_and_no_time_is_no_holdback() -> None:
         third.holds["r"].hold_back(1e12)
         await asyncio.sleep(1)
 
-        (said,) = [command for command in company.commands if isinstance(command, HoldBack)]
+        (said,) = [command for command in agents.commands if isinstance(command, HoldBack)]
         assert (said.group, said.duration_ms) == (API, 24 * 3600 * 1000)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_waiting_for_a_request_raises_fenced_when_the_hold_ends() -> None:
     """`may_request` raises `Fenced`: the handler must not send the request any more."""
 
-    async def scene() -> None:
-        company = Company()
-        third = ThirdParty(company)
-        leading = company.lead()
+    async def scenario() -> None:
+        agents = AgentCluster()
+        third = ThirdParty(agents)
+        leading = agents.lead()
         a = third.node("a")
-        company.add("r", group=API)
-        await until(lambda: company.is_open("r"))
+        agents.add("r", group=API)
+        await until(lambda: agents.is_open("r"))
         hold = third.holds["r"]
         hold.hold_back(1.0)
         asked = asyncio.create_task(hold.may_request())
@@ -740,7 +740,7 @@ def test_waiting_for_a_request_raises_fenced_when_the_hold_ends() -> None:
             await asked
         leading.cancel()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- the leader's part ------------------------------------------------------------------------------------------------
@@ -761,11 +761,11 @@ def test_the_leader_ends_an_hour_once_it_has_passed_on_its_clock() -> None:
 
 def test_a_watch_that_is_restored_goes_on_with_what_it_knew() -> None:
     """A holdback that was known keeps its end."""
-    house = cluster("a")
-    assert isinstance(house.hold_back(API, 10_000), Done)
+    machine = cluster("a")
+    assert isinstance(machine.hold_back(API, 10_000), Done)
     watch = BudgetWatch()
-    watch.restored(house.state, 100.0)
-    watch.restored(house.state, 105.0)
+    watch.restored(machine.state, 100.0)
+    watch.restored(machine.state, 105.0)
     assert watch.due(109.9, 0.0) == []
     assert [end.group for end in watch.due(110.0, 0.0)] == [API]
 
@@ -773,16 +773,16 @@ def test_a_watch_that_is_restored_goes_on_with_what_it_knew() -> None:
 @pytest.mark.parametrize("restarted_every_s", [3600, 10**9])
 def test_a_long_holdback_ends_in_time_however_often_the_leader_is_another_one(restarted_every_s: int) -> None:
     """A leader that has just started counts a holdback from its full length, which is kept up to date."""
-    house = cluster("a")
-    house.hold_back(API, DAY_S * 1000)
+    machine = cluster("a")
+    machine.hold_back(API, DAY_S * 1000)
     watch, now = BudgetWatch(), 0
-    while house.state.budgets:
+    while machine.state.budgets:
         watch = BudgetWatch() if now % restarted_every_s == 0 else watch
-        watch.restored(house.state, now)
-        for command in [*watch.due(now, 0.0), *watch.replacements(now, house.state.nodes["a"], house.state)]:
-            house.do(command)
-            watch.restored(house.state, now)
-        assert 1 <= len(house.budget(API).holdbacks) <= 2 or now >= DAY_S
+        watch.restored(machine.state, now)
+        for command in [*watch.due(now, 0.0), *watch.replacements(now, machine.state.nodes["a"], machine.state)]:
+            machine.do(command)
+            watch.restored(machine.state, now)
+        assert 1 <= len(machine.budget(API).holdbacks) <= 2 or now >= DAY_S
         now += 30
 
     assert DAY_S <= now <= (DAY_S + 60 if restarted_every_s > DAY_S else 1.25 * DAY_S)

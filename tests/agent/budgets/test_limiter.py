@@ -14,7 +14,7 @@ from pydrm.agent.budgets.shares import Shares
 from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.answers import Done
 from pydrm.errors import Temporary
-from tests.agent.stage import Actor, Company, play, until
+from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario, until
 from tests.core.build import Cluster, cluster, numbered
 
 API = "api.example.com"
@@ -34,8 +34,8 @@ class Clock:
         self.time += seconds
 
 
-def limiter(clock: Clock, house: Cluster | None = None, seed: int = 7) -> Limiter:
-    proposer: Any = house or cluster("a")
+def limiter(clock: Clock, machine: Cluster | None = None, seed: int = 7) -> Limiter:
+    proposer: Any = machine or cluster("a")
     return Limiter(
         "a",
         lambda: 1,
@@ -158,15 +158,15 @@ def test_refusals_without_a_time_hold_back_for_twice_as_long_each_time_and_never
 
 def test_a_holdback_that_the_cluster_has_ended_does_not_count_for_its_full_time_after_a_restart() -> None:
     """The next refusal without a time holds the third party back anew, as the last one of several in a row."""
-    clock, house = Clock(), cluster("a")
-    answer = house.hold_back(API, 3_600_000)
+    clock, machine = Clock(), cluster("a")
+    answer = machine.hold_back(API, 3_600_000)
     assert isinstance(answer, Done)
-    restarted = limiter(clock, house)
+    restarted = limiter(clock, machine)
     restarted.changed(API)
     gate = restarted.gate(("r1", 0), 1, API, None)
     assert gate is not None
     clock.time += 60
-    house.end_holdback(API, answer.number)
+    machine.end_holdback(API, answer.number)
     restarted.changed(API)
 
     wait_s = gate.hold_back(None, "429")
@@ -176,15 +176,15 @@ def test_a_holdback_that_the_cluster_has_ended_does_not_count_for_its_full_time_
 
 
 def test_a_holdback_that_is_followed_by_another_one_is_not_counted_from_there_again() -> None:
-    clock, house = Clock(), cluster("a")
-    subject = limiter(clock, house)
+    clock, machine = Clock(), cluster("a")
+    subject = limiter(clock, machine)
     gate = subject.gate(("r1", 0), 1, API, None)
     assert gate is not None
-    house.hold_back(API, 60_000)
+    machine.hold_back(API, 60_000)
     subject.changed(API)
     clock.time += 50
     gate.hold_back(30.0, "429")
-    house.hold_back(API, 30_000)
+    machine.hold_back(API, 30_000)
     subject.changed(API)
 
     assert subject.holdbacks.left_s(API) == 30.0
@@ -194,11 +194,11 @@ def test_a_holdback_that_is_followed_by_another_one_is_not_counted_from_there_ag
 def test_nothing_is_kept_of_third_parties_that_were_held_back(reachable: bool) -> None:
     """Apart from the count of refusals, which is bounded. Also if the cluster never heard of the holdbacks."""
 
-    async def scene() -> None:
-        company, actor = Company(), Actor()
-        leading = company.lead()
+    async def scenario() -> None:
+        agents, actor = AgentCluster(), Actor()
+        leading = agents.lead()
         actor.held_back_as = lambda resource: f"{resource.id}.example.com"  # type: ignore[attr-defined]
-        node = company.add_node("a", actor)
+        node = agents.add_node("a", actor)
         agent_limiter = node.agent._limiter
 
         async def refuse_once(hold: Hold) -> None:
@@ -209,46 +209,46 @@ def test_nothing_is_kept_of_third_parties_that_were_held_back(reachable: bool) -
 
         actor.script = refuse_once
         node.reachable = reachable
-        company.add(*numbered(20))
+        agents.add(*numbered(20))
         await asyncio.sleep(1)
         assert len(agent_limiter._held_back_queues) == 20
         await asyncio.sleep(60)
         node.reachable = True
-        await until(lambda: company.is_open(*numbered(20)))
+        await until(lambda: agents.is_open(*numbered(20)))
 
         assert agent_limiter._held_back_queues == agent_limiter._queues == {}
         assert agent_limiter.holdbacks._own == {}
         leading.cancel()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_requests_leave_nothing_behind_once_nothing_limits_them() -> None:
-    async def scene() -> None:
-        house = cluster("a")
-        subject = limiter(Clock(), house)
+    async def scenario() -> None:
+        machine = cluster("a")
+        subject = limiter(Clock(), machine)
         gates = [subject.gate((f"r{number}", 0), number, f"{number}.example.com", None) for number in range(3)]
-        house.limit("0.example.com", requests_per_s=1)
+        machine.limit("0.example.com", requests_per_s=1)
         for gate in gates:
             assert gate is not None
             await gate.may_request()
         assert list(subject._requests) == ["0.example.com"]
 
-        house.limit("0.example.com")
+        machine.limit("0.example.com")
         await gates[0].may_request()  # type: ignore[union-attr]
         subject.changed("0.example.com")
 
         assert subject._requests == {}
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_a_503_spares_what_is_open_at_the_same_third_party_on_another_node() -> None:
     """One of several services behind a host is sick, and each is held by another node."""
 
-    async def scene() -> None:
-        company, sick, well = Company(), Actor(), Actor()
-        leading = company.lead()
+    async def scenario() -> None:
+        agents, sick, well = AgentCluster(), Actor(), Actor()
+        leading = agents.lead()
         requests = 0
 
         async def refuse(hold: Hold) -> None:
@@ -265,14 +265,14 @@ def test_a_503_spares_what_is_open_at_the_same_third_party_on_another_node() -> 
         sick.script, well.script = refuse, poll
         for name, actor in (("well", well), ("sick", sick)):
             actor.held_back_as = lambda resource: resource["host"]  # type: ignore[attr-defined]
-            company.add_node(name, actor)
-            company.add(name, host=API)
-            await until(lambda name=name: company.claim(name).condition.settled)  # type: ignore[misc]
+            agents.add_node(name, actor)
+            agents.add(name, host=API)
+            await until(lambda name=name: agents.claim(name).condition.settled)  # type: ignore[misc]
         await asyncio.sleep(100)
 
         assert sick.runs["sick"] <= 10
         assert requests >= 100
-        assert dict(company.state.budgets) == {}
+        assert dict(agents.state.budgets) == {}
         leading.cancel()
 
-    play(scene)
+    run_scenario(scenario)

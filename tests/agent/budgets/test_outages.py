@@ -15,7 +15,7 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
 from pydrm.core.state.records.definitions import Definition, Record
 from pydrm.errors import Temporary
-from tests.agent.stage import Actor, Company, play, until
+from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario, until
 from tests.core.build import numbered
 
 API = "api.example.com"
@@ -57,52 +57,52 @@ class ThirdParty:
 def test_soon_after_the_first_resource_all_others_are_open_too() -> None:
     """Whether they wait for their next try or are quarantined, which may take a minute."""
 
-    async def scene() -> None:
-        company, actor = Company(), Actor()
-        leading, third_party = company.lead(), ThirdParty(actor)
+    async def scenario() -> None:
+        agents, actor = AgentCluster(), Actor()
+        leading, third_party = agents.lead(), ThirdParty(actor)
         third_party.is_away = True
-        company.add_node("a", actor)
-        company.add(*numbered(100))
+        agents.add_node("a", actor)
+        agents.add(*numbered(100))
         await asyncio.sleep(200)
-        assert len(company.state.quarantined) > 50
+        assert len(agents.state.quarantined) > 50
 
         third_party.is_away = False
-        await until(lambda: any(company.is_open(id) for id in numbered(100) if company.assignment(id).holder))
+        await until(lambda: any(agents.is_open(id) for id in numbered(100) if agents.assignment(id).holder))
         await asyncio.sleep(10)
 
-        assert company.is_open(*numbered(100))
+        assert agents.is_open(*numbered(100))
         leading.cancel()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_with_the_first_resource_all_others_are_open_if_the_third_party_certainly_works() -> None:
-    async def scene() -> None:
-        company, actor = Company(), Actor()
-        leading, third_party = company.lead(), ThirdParty(actor)
+    async def scenario() -> None:
+        agents, actor = AgentCluster(), Actor()
+        leading, third_party = agents.lead(), ThirdParty(actor)
         third_party.is_away = third_party.answers = True
-        company.add_node("a", actor)
-        company.add(*numbered(10))
+        agents.add_node("a", actor)
+        agents.add(*numbered(10))
         await asyncio.sleep(200)
-        assert company.state.quarantined
+        assert agents.state.quarantined
 
         third_party.is_away = False
-        await until(lambda: any(company.is_open(id) for id in numbered(10) if company.assignment(id).holder))
+        await until(lambda: any(agents.is_open(id) for id in numbered(10) if agents.assignment(id).holder))
         await asyncio.sleep(WORKS_S / 2)
 
-        assert company.is_open(*numbered(10))
+        assert agents.is_open(*numbered(10))
         leading.cancel()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_third_party_that_closes_each_connection_at_once_gets_no_more_of_them() -> None:
-    async def scene() -> None:
-        company, actor = Company(), Actor()
-        leading, third_party = company.lead(), ThirdParty(actor)
+    async def scenario() -> None:
+        agents, actor = AgentCluster(), Actor()
+        leading, third_party = agents.lead(), ThirdParty(actor)
         third_party.keeps_s = 0.5
-        company.add_node("a", actor)
-        company.add(*numbered(20))
+        agents.add_node("a", actor)
+        agents.add(*numbered(20))
         await asyncio.sleep(120)
         before = actor.runs.total()
         await asyncio.sleep(600)
@@ -111,16 +111,16 @@ def test_a_third_party_that_closes_each_connection_at_once_gets_no_more_of_them(
         assert actor.runs.total() - before <= 20 * 12
         leading.cancel()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_resource_with_a_fault_of_its_own_is_not_tried_whenever_another_one_reconnects() -> None:
-    async def scene() -> None:
-        company, actor = Company(), Actor()
-        leading, third_party = company.lead(), ThirdParty(actor)
+    async def scenario() -> None:
+        agents, actor = AgentCluster(), Actor()
+        leading, third_party = agents.lead(), ThirdParty(actor)
         third_party.keeps_s, third_party.faulty = 10, "r2"
-        company.add_node("a", actor)
-        company.add("r1", "r2")
+        agents.add_node("a", actor)
+        agents.add("r1", "r2")
         await asyncio.sleep(120)
         before = dict(actor.runs)
         await asyncio.sleep(600)
@@ -129,7 +129,7 @@ def test_a_resource_with_a_fault_of_its_own_is_not_tried_whenever_another_one_re
         assert actor.runs["r2"] - before["r2"] <= 2 * 12
         leading.cancel()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("how", ["a takeover", "a handoff"])
@@ -138,9 +138,9 @@ def test_what_comes_from_another_node_is_opened_at_once_while_lost_connections_a
 ) -> None:
     monkeypatch.setattr(losses, "SPREAD_S", 1e6)
 
-    async def scene() -> None:
-        company, actor, breaks = Company(), Actor(), asyncio.Event()
-        leading = company.lead()
+    async def scenario() -> None:
+        agents, actor, breaks = AgentCluster(), Actor(), asyncio.Event()
+        leading = agents.lead()
         actor.held_back_as = lambda resource: API  # type: ignore[attr-defined]
 
         async def lose_once(hold: Hold) -> None:
@@ -152,25 +152,25 @@ def test_what_comes_from_another_node_is_opened_at_once_while_lost_connections_a
             await actor.keep(hold)
 
         actor.script = lose_once
-        a = company.add_node("a", actor)
-        company.add_node("b", actor)
-        company.add(*numbered(200))
-        await until(lambda: company.is_open(*numbered(200)))
-        of = {name: [id for id in numbered(200) if company.claim(id).node == name] for name in "ab"}
+        a = agents.add_node("a", actor)
+        agents.add_node("b", actor)
+        agents.add(*numbered(200))
+        await until(lambda: agents.is_open(*numbered(200)))
+        of = {name: [id for id in numbered(200) if agents.claim(id).node == name] for name in "ab"}
         breaks.set()
         await asyncio.sleep(1)
-        assert sum(company.is_open(id) for id in of["b"]) < 20
+        assert sum(agents.is_open(id) for id in of["b"]) < 20
 
         if how == "a takeover":
             a.expire()
         else:
-            company.drain("a")
-        await until(lambda: company.is_open(*of["a"], by="b"), timeout_s=5)
+            agents.drain("a")
+        await until(lambda: agents.is_open(*of["a"], by="b"), timeout_s=5)
 
-        assert sum(company.is_open(id) for id in of["b"]) < 20
+        assert sum(agents.is_open(id) for id in of["b"]) < 20
         leading.cancel()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 class SlowToRead(dict[Any, Assignment]):

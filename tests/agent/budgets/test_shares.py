@@ -49,16 +49,16 @@ class Replica:
 def replicas(*names: str) -> tuple[list[Command], list[Replica]]:
     """Begin a log in which *names* join and group g gets a budget."""
     log: list[Command] = []
-    house = Cluster()
-    do = house.apply
+    machine = Cluster()
+    do = machine.apply
 
     def note(command: Command, *rest: object) -> object:
         log.append(command)
         return do(command)
 
-    house.apply = note  # type: ignore[method-assign, assignment]
-    house.apply(Form("orders", VOTERS, LEASE_TTL_MS))
-    house.join(*names)
+    machine.apply = note  # type: ignore[method-assign, assignment]
+    machine.apply(Form("orders", VOTERS, LEASE_TTL_MS))
+    machine.join(*names)
     log.append(SetBudget("g", connects_per_s=10))
     made = [Replica(name, log) for name in names]
     for replica in made:
@@ -135,10 +135,10 @@ def test_the_share_of_a_resource_that_was_removed_and_added_again_is_not_used_at
 
 def test_a_budget_that_is_new_begins_with_nothing() -> None:
     """Earlier shares are unknown. Each node has one request at once in its `TokenBucket`."""
-    house = cluster("a", resources=numbered(2), group="g")
+    machine = cluster("a", resources=numbered(2), group="g")
     shares = Shares("a")
-    outcome = house.apply(SetBudget("g", connects_per_s=10))
-    follow(shares, house.state, outcome, 10.0)
+    outcome = machine.apply(SetBudget("g", connects_per_s=10))
+    follow(shares, machine.state, outcome, 10.0)
 
     assert shares.of("g", 10.0, TTL_S) == 0.0
     assert shares.of("g", 10.0 + TTL_S, TTL_S) == 1.0
@@ -146,10 +146,10 @@ def test_a_budget_that_is_new_begins_with_nothing() -> None:
 
 def test_after_a_snapshot_a_node_begins_with_nothing() -> None:
     """It has not seen the changes before."""
-    house = cluster("a", resources=numbered(2), group="g")
-    house.limit("g", connects_per_s=10)
+    machine = cluster("a", resources=numbered(2), group="g")
+    machine.limit("g", connects_per_s=10)
     shares = Shares("a")
-    shares.restored(house.state, 10.0)
+    shares.restored(machine.state, 10.0)
 
     assert shares.of("g", 10.0, TTL_S) == 0.0
     assert shares.of("g", 10.0 + TTL_S, TTL_S) == 1.0
@@ -172,13 +172,13 @@ def test_a_group_that_grows_without_end_leaves_no_node_without_a_share_and_takes
 
 def test_groups_without_a_budget_are_not_noted() -> None:
     """There may be a group for each of ten thousand hosts."""
-    house = cluster("a")
+    machine = cluster("a")
     shares = Shares("a")
-    outcome = house.apply(add(*numbered(10), group="g"))
-    follow(shares, house.state, outcome, 10.0)
+    outcome = machine.apply(add(*numbered(10), group="g"))
+    follow(shares, machine.state, outcome, 10.0)
 
     assert shares._steps == {}
-    assert house.state.index.touched == {}
+    assert machine.state.index.touched == {}
 
 
 # --- Allowance --------------------------------------------------------------------------------------------------------

@@ -15,17 +15,17 @@ from pydrm.core.codec import decode_checkpoint
 from pydrm.core.commands.handles import SaveCheckpoints
 from pydrm.core.state.records.checkpoints import CHECKPOINT_BYTES_MAX
 from pydrm.errors import Fenced, InvalidResource
-from tests.agent.stage import Actor, Company, NodeOnStage, play, refusing, until
+from tests.agent.agent_cluster import Actor, AgentCluster, AgentNode, refusing, run_scenario, until
 from tests.core.build import numbered
 
 
-def saved(company: Company, id: str) -> object:
-    checkpoint = company.state.checkpoints.get((id, 0))
+def saved(cluster: AgentCluster, id: str) -> object:
+    checkpoint = cluster.state.checkpoints.get((id, 0))
     return decode_checkpoint(checkpoint.value) if checkpoint is not None else None
 
 
-def saves(company: Company) -> list[SaveCheckpoints]:
-    return [command for command in company.commands if isinstance(command, SaveCheckpoints)]
+def saves(cluster: AgentCluster) -> list[SaveCheckpoints]:
+    return [command for command in cluster.commands if isinstance(command, SaveCheckpoints)]
 
 
 class Counting:
@@ -54,124 +54,124 @@ class Counting:
                 hold.note_checkpoint(self.parting)
 
 
-def counting(company: Company, name: str, **options: float) -> tuple[NodeOnStage, Counting]:
+def counting(cluster: AgentCluster, name: str, **options: float) -> tuple[AgentNode, Counting]:
     actor = Actor()
-    return company.add_node(name, actor, **options), Counting(actor)
+    return cluster.add_node(name, actor, **options), Counting(actor)
 
 
 def test_a_checkpoint_is_in_the_log_when_the_handler_goes_on() -> None:
     """The handler then has it as `last_checkpoint`."""
 
-    async def scene() -> None:
-        company = Company()
-        _, handlers = counting(company, "a")
-        company.add("r")
-        await until(lambda: company.is_open("r"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = counting(cluster, "a")
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
 
         await handlers.holds["r"].checkpoint({"position": 42, "raw": b"x"})
 
-        assert saved(company, "r") == {"position": 42, "raw": b"x"}
+        assert saved(cluster, "r") == {"position": 42, "raw": b"x"}
         assert handlers.holds["r"].last_checkpoint == {"position": 42, "raw": b"x"}
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_the_next_holder_begins_where_the_last_one_stopped() -> None:
     """If the last one died, at its last saved checkpoint; if it ended in good order, at its last noted one."""
 
-    async def scene() -> None:
-        company = Company()
-        _, at_a = counting(company, "a", checkpoint_interval_s=3600)
-        company.add("r")
-        await until(lambda: company.is_open("r"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, at_a = counting(cluster, "a", checkpoint_interval_s=3600)
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
         await at_a.holds["r"].checkpoint(1)
         at_a.parting = 2
-        b, at_b = counting(company, "b", checkpoint_interval_s=3600)
-        company.drain("a")
-        await until(lambda: company.is_open("r", by="b"))
+        b, at_b = counting(cluster, "b", checkpoint_interval_s=3600)
+        cluster.drain("a")
+        await until(lambda: cluster.is_open("r", by="b"))
         assert at_b.began_at["r"] == [2]
 
         await at_b.holds["r"].checkpoint(3)
-        counting(company, "c")
+        counting(cluster, "c")
         b.expire()
-        await until(lambda: company.is_open("r", by="c"))
-        assert saved(company, "r") == 3
+        await until(lambda: cluster.is_open("r", by="c"))
+        assert saved(cluster, "r") == 3
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_one_resources_checkpoints_are_saved_once_in_an_interval_and_the_newest_counts() -> None:
     """A thousand notes in ten seconds are ten entries or so, not a thousand."""
 
-    async def scene() -> None:
-        company = Company()
-        _, handlers = counting(company, "a", checkpoint_interval_s=1.0)
-        company.add("r")
-        await until(lambda: company.is_open("r"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = counting(cluster, "a", checkpoint_interval_s=1.0)
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
 
         for number in range(1000):
             handlers.holds["r"].note_checkpoint(number)
             await asyncio.sleep(0.01)
         await handlers.holds["r"].checkpoint("end")
 
-        assert saved(company, "r") == "end"
-        assert 8 <= len(saves(company)) <= 13
+        assert saved(cluster, "r") == "end"
+        assert 8 <= len(saves(cluster)) <= 13
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_many_resources_checkpoints_go_together() -> None:
     """A hundred handlers that note at once are one command."""
 
-    async def scene() -> None:
-        company = Company()
-        _, handlers = counting(company, "a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = counting(cluster, "a")
         ids = [f"r{number}" for number in range(100)]
-        company.add(*ids)
-        await until(lambda: company.is_open(*ids))
+        cluster.add(*ids)
+        await until(lambda: cluster.is_open(*ids))
 
         await asyncio.gather(*(handlers.holds[id].checkpoint(id) for id in ids))
 
-        assert len(saves(company)) == 1
-        assert [saved(company, id) for id in ids] == ids
+        assert len(saves(cluster)) == 1
+        assert [saved(cluster, id) for id in ids] == ids
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_checkpoints_with_patience_wait_for_others_and_all_go_together() -> None:
     """A checkpoint without patience takes the waiting ones with it."""
 
-    async def scene() -> None:
-        company = Company()
-        _, handlers = counting(company, "a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = counting(cluster, "a")
         ids = [f"r{number}" for number in range(20)]
-        company.add(*ids)
-        await until(lambda: company.is_open(*ids))
+        cluster.add(*ids)
+        await until(lambda: cluster.is_open(*ids))
 
         async def one_after_the_other() -> None:
             async with asyncio.TaskGroup() as tasks:
                 for id in ids:
                     tasks.create_task(handlers.holds[id].checkpoint(id, patience=10))
                     await asyncio.sleep(0.02)
-                assert saves(company) == []
+                assert saves(cluster) == []
                 await handlers.holds["r0"].checkpoint("at once")
 
         async with asyncio.timeout(1):
             await one_after_the_other()
 
-        assert len(saves(company)) == 1
-        assert [saved(company, id) for id in ids] == ["at once", *ids[1:]]
+        assert len(saves(cluster)) == 1
+        assert [saved(cluster, id) for id in ids] == ["at once", *ids[1:]]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_patience_ends_when_it_is_over_or_there_are_enough() -> None:
-    async def scene() -> None:
-        company = Company()
-        _, handlers = counting(company, "a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = counting(cluster, "a")
         ids = [f"r{number}" for number in range(GATHERED_MIN)]
-        company.add(*ids)
-        await until(lambda: company.is_open(*ids))
+        cluster.add(*ids)
+        await until(lambda: cluster.is_open(*ids))
         loop = asyncio.get_running_loop()
 
         began_s = loop.time()
@@ -183,18 +183,18 @@ def test_patience_ends_when_it_is_over_or_there_are_enough() -> None:
         await asyncio.gather(*(handlers.holds[id].checkpoint(id, patience=0.5) for id in ids))
         assert loop.time() - began_s < 0.1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_handlers_whose_checkpoints_were_saved_together_go_on_a_few_at_a_time() -> None:
     """Otherwise a node with many pollers would send the requests of a whole entry at the same instant."""
 
-    async def scene() -> None:
-        company = Company()
-        _, handlers = counting(company, "a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = counting(cluster, "a")
         ids = [f"r{number}" for number in range(3 * RESOLVED_AT_ONCE)]
-        company.add(*ids)
-        await until(lambda: company.is_open(*ids))
+        cluster.add(*ids)
+        await until(lambda: cluster.is_open(*ids))
         under_way = most = 0
 
         async def save_and_ask(id: str) -> None:
@@ -207,18 +207,18 @@ def test_handlers_whose_checkpoints_were_saved_together_go_on_a_few_at_a_time() 
 
         await asyncio.gather(*(save_and_ask(id) for id in ids))
 
-        assert len(saves(company)) == 1
+        assert len(saves(cluster)) == 1
         assert most == RESOLVED_AT_ONCE
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_one_that_has_to_wait_for_its_interval_holds_up_no_other() -> None:
-    async def scene() -> None:
-        company = Company()
-        _, handlers = counting(company, "a", checkpoint_interval_s=3600)
-        company.add("often", "seldom")
-        await until(lambda: company.is_open("often", "seldom"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = counting(cluster, "a", checkpoint_interval_s=3600)
+        cluster.add("often", "seldom")
+        await until(lambda: cluster.is_open("often", "seldom"))
         await handlers.holds["often"].checkpoint(1)
         handlers.holds["often"].note_checkpoint(2)
         await asyncio.sleep(1)
@@ -226,53 +226,53 @@ def test_one_that_has_to_wait_for_its_interval_holds_up_no_other() -> None:
         async with asyncio.timeout(1):
             await handlers.holds["seldom"].checkpoint(1)
 
-        assert saved(company, "often") == 1
+        assert saved(cluster, "often") == 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_whoever_gives_up_waiting_leaves_the_others_waiting_and_it_is_saved_all_the_same() -> None:
-    async def scene() -> None:
-        company = Company()
-        _, handlers = counting(company, "a")
-        company.add("r")
-        await until(lambda: company.is_open("r"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = counting(cluster, "a")
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
         waiters = [asyncio.create_task(handlers.holds["r"].checkpoint(number, patience=0.5)) for number in (1, 2)]
         await asyncio.sleep(0)
         waiters[1].cancel()
 
         await waiters[0]
-        assert saved(company, "r") == 2
+        assert saved(cluster, "r") == 2
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_waiting_for_a_checkpoint_raises_fenced_when_its_token_is_over() -> None:
     """The next holder may have gone on from an older checkpoint."""
 
-    async def scene() -> None:
-        company = Company()
-        _, handlers = counting(company, "a", checkpoint_interval_s=0.0)
-        company.add("r")
-        await until(lambda: company.is_open("r"))
-        counting(company, "b")
-        company.force("r")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = counting(cluster, "a", checkpoint_interval_s=0.0)
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
+        counting(cluster, "b")
+        cluster.force("r")
 
         with pytest.raises(Fenced):
             await handlers.holds["r"].checkpoint("late")
-        assert saved(company, "r") is None
+        assert saved(cluster, "r") is None
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_checkpoint_that_was_not_answered_is_saved_again() -> None:
     """Its handler goes on waiting, even if a newer checkpoint has replaced it."""
 
-    async def scene() -> None:
-        company = Company()
-        a, handlers = counting(company, "a", checkpoint_interval_s=0.0)
-        company.add("r")
-        await until(lambda: company.is_open("r"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        a, handlers = counting(cluster, "a", checkpoint_interval_s=0.0)
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
         a.reachable = False
         first = asyncio.create_task(handlers.holds["r"].checkpoint(1))
         await asyncio.sleep(1.0)
@@ -283,36 +283,36 @@ def test_a_checkpoint_that_was_not_answered_is_saved_again() -> None:
         a.reachable = True
         async with asyncio.timeout(10):
             await asyncio.gather(first, second)
-        assert saved(company, "r") == 2
+        assert saved(cluster, "r") == 2
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_node_that_stops_saves_what_its_handlers_noted() -> None:
     """Even if no other node can take over."""
 
-    async def scene() -> None:
-        company = Company()
-        a, handlers = counting(company, "a", checkpoint_interval_s=3600)
-        company.add("r")
-        await until(lambda: company.is_open("r"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        a, handlers = counting(cluster, "a", checkpoint_interval_s=3600)
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
         await handlers.holds["r"].checkpoint(1)
         handlers.parting = 2
 
         await a.agent.close()
-        assert saved(company, "r") == 2
+        assert saved(cluster, "r") == 2
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_an_invalid_checkpoint_is_refused_before_anything_is_saved() -> None:
     """The error names the problem."""
 
-    async def scene() -> None:
-        company = Company()
-        _, handlers = counting(company, "a")
-        company.add("r")
-        await until(lambda: company.is_open("r"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = counting(cluster, "a")
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
         hold = handlers.holds["r"]
 
         with pytest.raises(InvalidResource, match="4097 bytes, more than 4096"):
@@ -320,30 +320,30 @@ def test_an_invalid_checkpoint_is_refused_before_anything_is_saved() -> None:
         with pytest.raises(InvalidResource, match="JSON values or bytes"):
             await hold.checkpoint(object())
         assert hold.last_checkpoint is None
-        assert saves(company) == []
+        assert saves(cluster) == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_large_checkpoints_go_in_as_many_commands_as_the_engine_takes() -> None:
     """Both while the handlers run and with their releases."""
 
-    async def scene() -> None:
-        company = Company()
-        _, handlers = counting(company, "a", close_concurrency=300, checkpoint_interval_s=3600)
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = counting(cluster, "a", close_concurrency=300, checkpoint_interval_s=3600)
         names = numbered(300)
-        company.add(*names)
-        await until(lambda: company.is_open(*names))
+        cluster.add(*names)
+        await until(lambda: cluster.is_open(*names))
 
         large = "x" * (CHECKPOINT_BYTES_MAX - 3)
         await asyncio.gather(*(handlers.holds[name].checkpoint(large) for name in names))
-        assert all(saved(company, name) == large for name in names)
+        assert all(saved(cluster, name) == large for name in names)
 
         handlers.parting = large
-        company.remove(*names)
-        await until(lambda: not company.state.records)
+        cluster.remove(*names)
+        await until(lambda: not cluster.state.records)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_command_that_cannot_be_proposed_does_not_keep_later_checkpoints_from_being_saved(
@@ -351,19 +351,19 @@ def test_a_command_that_cannot_be_proposed_does_not_keep_later_checkpoints_from_
 ) -> None:
     """Only an error that means that the node stops ends the saving."""
 
-    async def scene() -> None:
-        company = Company()
-        _, handlers = counting(company, "a", checkpoint_interval_s=0.01)
-        company.add("r")
-        await until(lambda: company.is_open("r"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = counting(cluster, "a", checkpoint_interval_s=0.01)
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
 
-        company.refuse = refusing(SaveCheckpoints)
+        cluster.refuse = refusing(SaveCheckpoints)
         with pytest.raises(Fenced):
             await handlers.holds["r"].checkpoint(1)
-        company.refuse = lambda command: False
+        cluster.refuse = lambda command: False
         await handlers.holds["r"].checkpoint(2)
 
-        assert saved(company, "r") == 2
+        assert saved(cluster, "r") == 2
 
-    play(scene)
+    run_scenario(scenario)
     assert "SaveCheckpoints cannot be proposed; please report it: says the test" in caplog.text

@@ -14,7 +14,7 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.core.codec import encode_checkpoint
 from pydrm.core.commands.handles import RaiseWatermark
 from pydrm.errors import Fenced, InvalidResource
-from tests.agent.stage import Actor, Company, NodeOnStage, play, refusing, until
+from tests.agent.agent_cluster import Actor, AgentCluster, AgentNode, refusing, run_scenario, until
 from tests.core.build import numbered
 
 
@@ -47,39 +47,39 @@ class Acting:
             await asyncio.sleep(self.closes_in_s)
 
 
-def acting(company: Company, name: str, **options: float) -> tuple[NodeOnStage, Acting]:
+def acting(cluster: AgentCluster, name: str, **options: float) -> tuple[AgentNode, Acting]:
     actor = Actor()
-    return company.add_node(name, actor, **options), Acting(actor)
+    return cluster.add_node(name, actor, **options), Acting(actor)
 
 
-def raised(company: Company) -> list[float]:
-    return [command.until_us / 1e6 for command in company.commands if isinstance(command, RaiseWatermark)]
+def raised(cluster: AgentCluster) -> list[float]:
+    return [command.until_us / 1e6 for command in cluster.commands if isinstance(command, RaiseWatermark)]
 
 
 def test_it_is_in_the_log_when_the_handler_goes_on() -> None:
-    async def scene() -> None:
-        company = Company()
-        node, handlers = acting(company, "a")
-        company.add("r")
-        await until(lambda: company.is_open("r"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        node, handlers = acting(cluster, "a")
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
 
         await handlers.holds["r"].raise_watermark(987.5)
 
-        [watermark] = company.state.watermarks.values()
+        [watermark] = cluster.state.watermarks.values()
         assert (watermark.by, watermark.until_us) == (("a", node.agent.incarnation), 987_500_000)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_one_record_is_enough_for_all_handlers_that_wait() -> None:
     """It is proposed when the least patient handler can wait no longer, with the latest of their times."""
 
-    async def scene() -> None:
-        company = Company()
-        _, handlers = acting(company, "a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = acting(cluster, "a")
         ids = numbered(100)
-        company.add(*ids)
-        await until(lambda: company.is_open(*ids))
+        cluster.add(*ids)
+        await until(lambda: cluster.is_open(*ids))
         loop = asyncio.get_running_loop()
 
         began_s = loop.time()
@@ -88,37 +88,37 @@ def test_one_record_is_enough_for_all_handlers_that_wait() -> None:
                 tasks.create_task(handlers.holds[id].raise_watermark(500.0 + number, patience=0.4 + number))
                 await asyncio.sleep(0.001)
 
-        assert raised(company) == [599.0]
+        assert raised(cluster) == [599.0]
         assert 0.4 <= loop.time() - began_s < 0.5
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_what_is_due_by_then_already_need_not_wait() -> None:
-    async def scene() -> None:
-        company = Company()
-        _, handlers = acting(company, "a")
-        company.add("r", "s")
-        await until(lambda: company.is_open("r", "s"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = acting(cluster, "a")
+        cluster.add("r", "s")
+        await until(lambda: cluster.is_open("r", "s"))
         await handlers.holds["r"].raise_watermark(500.0)
 
         async with asyncio.timeout(0.001):
             await handlers.holds["s"].raise_watermark(499.0, patience=60)
 
-        assert raised(company) == [500.0]
+        assert raised(cluster) == [500.0]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_handlers_that_waited_together_go_on_a_few_at_a_time() -> None:
     """As with checkpoints, and for the same reason."""
 
-    async def scene() -> None:
-        company = Company()
-        _, handlers = acting(company, "a")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = acting(cluster, "a")
         ids = numbered(3 * RESOLVED_AT_ONCE)
-        company.add(*ids)
-        await until(lambda: company.is_open(*ids))
+        cluster.add(*ids)
+        await until(lambda: cluster.is_open(*ids))
         under_way = most = 0
 
         async def act(id: str) -> None:
@@ -131,116 +131,116 @@ def test_handlers_that_waited_together_go_on_a_few_at_a_time() -> None:
 
         await asyncio.gather(*(act(id) for id in ids))
 
-        assert len(raised(company)) == 1
+        assert len(raised(cluster)) == 1
         assert most == RESOLVED_AT_ONCE
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_the_next_holder_is_given_that_of_a_node_that_died() -> None:
-    async def scene() -> None:
-        company = Company()
-        a, at_a = acting(company, "a")
-        company.add("r")
-        await until(lambda: company.is_open("r"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        a, at_a = acting(cluster, "a")
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
         await at_a.holds["r"].raise_watermark(500.0)
-        _, at_b = acting(company, "b")
+        _, at_b = acting(cluster, "b")
         a.expire()
-        await until(lambda: company.is_open("r", by="b"))
+        await until(lambda: cluster.is_open("r", by="b"))
 
         assert (at_a.given["r"], at_b.given["r"]) == ([0.0], [500.0])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_after_an_end_in_good_order_the_next_holder_gets_no_watermark() -> None:
     """The checkpoint that the handler notes while it ends is complete. The next one needs no watermark."""
 
-    async def scene() -> None:
-        company = Company()
-        _, at_a = acting(company, "a")
-        company.add("r")
-        await until(lambda: company.is_open("r"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, at_a = acting(cluster, "a")
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
         await at_a.holds["r"].raise_watermark(500.0)
         at_a.parting = "here"
-        _, at_b = acting(company, "b")
-        company.drain("a")
-        await until(lambda: company.is_open("r", by="b"))
+        _, at_b = acting(cluster, "b")
+        cluster.drain("a")
+        await until(lambda: cluster.is_open("r", by="b"))
 
         assert at_b.given["r"] == [0.0]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_watermark_that_rises_while_a_handler_closes_does_not_count_for_it() -> None:
     """The handler's final checkpoint was saved long before the handler was gone."""
 
-    async def scene() -> None:
-        company = Company()
-        _, at_a = acting(company, "a", checkpoint_interval_s=0.1)
-        company.add("r", "s")
-        await until(lambda: company.is_open("r", "s"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, at_a = acting(cluster, "a", checkpoint_interval_s=0.1)
+        cluster.add("r", "s")
+        await until(lambda: cluster.is_open("r", "s"))
         at_a.parting = "here"
         at_a.closes_in_s = 1.5
-        _, at_b = acting(company, "b")
-        company.drain("a")
+        _, at_b = acting(cluster, "b")
+        cluster.drain("a")
         await asyncio.sleep(0.5)
-        assert company.state.checkpoints["r", 0].value == encode_checkpoint("here")
+        assert cluster.state.checkpoints["r", 0].value == encode_checkpoint("here")
         await at_a.holds["s"].raise_watermark(500.0)
-        await until(lambda: company.is_open("r", "s", by="b"))
+        await until(lambda: cluster.is_open("r", "s", by="b"))
 
         assert at_b.given == {"r": [0.0], "s": [0.0]}
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_after_an_end_without_a_final_checkpoint_the_next_holder_gets_the_watermark() -> None:
     """The handler's unsaved checkpoint may be older than its last act."""
 
-    async def scene() -> None:
-        company = Company()
-        a, at_a = acting(company, "a", checkpoint_interval_s=3600)
-        company.add("r")
-        await until(lambda: company.is_open("r"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        a, at_a = acting(cluster, "a", checkpoint_interval_s=3600)
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
         at_a.holds["r"].note_checkpoint("of before")
         await at_a.holds["r"].raise_watermark(500.0)
         a.lose_lease()
         await until(lambda: a.agent.handle_count == 0)
-        _, at_b = acting(company, "b")
-        company.drain("a")
+        _, at_b = acting(cluster, "b")
+        cluster.drain("a")
         a.regain_lease()
-        await until(lambda: company.is_open("r", by="b"))
+        await until(lambda: cluster.is_open("r", by="b"))
 
         assert at_b.holds["r"].last_checkpoint == "begun"
         assert at_b.given["r"] == [500.0]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_with_overlap_the_next_holder_gets_the_watermark_of_the_one_that_still_works() -> None:
-    async def scene() -> None:
-        company = Company()
-        _, at_a = acting(company, "a")
-        company.add("r", overlap=True)
-        await until(lambda: company.is_open("r"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, at_a = acting(cluster, "a")
+        cluster.add("r", overlap=True)
+        await until(lambda: cluster.is_open("r"))
         await at_a.holds["r"].raise_watermark(500.0)
-        _, at_b = acting(company, "b")
-        company.drain("a")
-        await until(lambda: company.is_open("r", by="b"))
+        _, at_b = acting(cluster, "b")
+        cluster.drain("a")
+        await until(lambda: cluster.is_open("r", by="b"))
 
         assert at_b.given["r"] == [500.0]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_handler_that_runs_again_gets_the_watermark_of_its_own_node() -> None:
     """Its lease was over for a moment, so it could not save its position."""
 
-    async def scene() -> None:
-        company = Company()
-        a, handlers = acting(company, "a")
-        company.add("r")
-        await until(lambda: company.is_open("r"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        a, handlers = acting(cluster, "a")
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
         await handlers.holds["r"].raise_watermark(500.0)
         a.lose_lease()
         await until(lambda: a.agent.handle_count == 0)
@@ -249,15 +249,15 @@ def test_a_handler_that_runs_again_gets_the_watermark_of_its_own_node() -> None:
 
         assert handlers.given["r"] == [0.0, 500.0]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_without_a_majority_it_waits_and_is_said_again() -> None:
-    async def scene() -> None:
-        company = Company()
-        a, handlers = acting(company, "a")
-        company.add("r")
-        await until(lambda: company.is_open("r"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        a, handlers = acting(cluster, "a")
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
         a.reachable = False
         waiting = asyncio.create_task(handlers.holds["r"].raise_watermark(500.0))
         await asyncio.sleep(10)
@@ -265,19 +265,19 @@ def test_without_a_majority_it_waits_and_is_said_again() -> None:
 
         a.reachable = True
         await waiting
-        assert raised(company) == [500.0]
+        assert raised(cluster) == [500.0]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_handlers_of_a_former_incarnation_get_fenced_and_its_watermark_does_not_count() -> None:
     """Handlers of the former incarnation get `Fenced`, and its watermark does not count for the new one."""
 
-    async def scene() -> None:
-        company = Company()
-        a, handlers = acting(company, "a")
-        company.add("r", "s")
-        await until(lambda: company.is_open("r", "s"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        a, handlers = acting(cluster, "a")
+        cluster.add("r", "s")
+        await until(lambda: cluster.is_open("r", "s"))
         await handlers.holds["s"].raise_watermark(600.0)
         a.reachable = False
         hold = handlers.holds["r"]
@@ -291,45 +291,45 @@ def test_handlers_of_a_former_incarnation_get_fenced_and_its_watermark_does_not_
             with pytest.raises(Fenced):
                 await task
         a.reachable = True
-        await until(lambda: company.is_open("r", "s"))
+        await until(lambda: cluster.is_open("r", "s"))
 
         await handlers.holds["r"].raise_watermark(550.0)
 
-        assert raised(company) == [600.0, 550.0]
+        assert raised(cluster) == [600.0, 550.0]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_new_incarnation_raises_its_watermark_although_the_former_one_had_begun_to() -> None:
     """No handler of the former one is left, and the new one has more patience than the former had left."""
 
-    async def scene() -> None:
-        company = Company()
-        a, handlers = acting(company, "a")
-        company.add("r")
-        await until(lambda: company.is_open("r"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        a, handlers = acting(cluster, "a")
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
         waiting = asyncio.create_task(handlers.holds["r"].raise_watermark(700.0, patience=5))
         await asyncio.sleep(1)
         a.expire()
         a.join()
         with pytest.raises(Fenced):
             await waiting
-        await until(lambda: company.is_open("r"))
+        await until(lambda: cluster.is_open("r"))
 
         async with asyncio.timeout(11):
             await handlers.holds["r"].raise_watermark(700.0, patience=10)
 
-        assert raised(company) == [700.0]
+        assert raised(cluster) == [700.0]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_former_holder_may_not_act_however_high_its_nodes_watermark_is() -> None:
-    async def scene() -> None:
-        company = Company()
-        a, handlers = acting(company, "a")
-        company.add("r")
-        await until(lambda: company.is_open("r"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        a, handlers = acting(cluster, "a")
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
         hold = handlers.holds["r"]
         await hold.raise_watermark(500.0)
         a.lose_lease()
@@ -337,52 +337,52 @@ def test_a_former_holder_may_not_act_however_high_its_nodes_watermark_is() -> No
         with pytest.raises(Fenced):
             await hold.raise_watermark(400.0)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("ahead_s", [11.0, 1e6, 1e30, float("inf"), float("nan")])
 def test_a_time_in_the_future_is_refused_before_anything_is_proposed(ahead_s: float) -> None:
     """A time in milliseconds, for example, would cover all acts of this node for years."""
 
-    async def scene() -> None:
-        company = Company()
-        _, handlers = acting(company, "a")
-        company.add("r")
-        await until(lambda: company.is_open("r"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = acting(cluster, "a")
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
 
         with pytest.raises(InvalidResource, match=r"until.*Unix timestamp that is not in the future"):
             await handlers.holds["r"].raise_watermark(asyncio.get_running_loop().time() + ahead_s)
-        assert raised(company) == []
+        assert raised(cluster) == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_one_that_is_refused_lets_nobody_act_and_does_not_keep_later_ones_from_it() -> None:
-    async def scene() -> None:
-        company = Company()
-        _, handlers = acting(company, "a")
-        company.add("r")
-        await until(lambda: company.is_open("r"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = acting(cluster, "a")
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
 
-        company.refuse = refusing(RaiseWatermark)
+        cluster.refuse = refusing(RaiseWatermark)
         with pytest.raises(Fenced):
             await handlers.holds["r"].raise_watermark(500.0)
-        company.refuse = lambda command: False
+        cluster.refuse = lambda command: False
         await handlers.holds["r"].raise_watermark(501.0)
 
-        assert raised(company) == [501.0]
+        assert raised(cluster) == [501.0]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_cancelling_one_wait_does_not_end_the_others() -> None:
     """If no handler is left that waits, nothing is proposed."""
 
-    async def scene() -> None:
-        company = Company()
-        _, handlers = acting(company, "a")
-        company.add("r", "s")
-        await until(lambda: company.is_open("r", "s"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        _, handlers = acting(cluster, "a")
+        cluster.add("r", "s")
+        await until(lambda: cluster.is_open("r", "s"))
         for ids in (["r", "s"], ["r"]):
             tasks = [asyncio.create_task(handlers.holds[id].raise_watermark(500.0, patience=0.1)) for id in ids]
             await asyncio.sleep(0.05)
@@ -392,6 +392,6 @@ def test_cancelling_one_wait_does_not_end_the_others() -> None:
                     await task
             await asyncio.sleep(1)
 
-        assert raised(company) == [500.0]
+        assert raised(cluster) == [500.0]
 
-    play(scene)
+    run_scenario(scenario)

@@ -27,7 +27,7 @@ from pydrm.system.clock import SystemClock
 from tests.core.build import Cluster, cluster, define
 
 
-class House:
+class Harness:
     """
     A state machine that answers at once, unless the test wants otherwise. Node a holds "hook", which has events to
     deliver.
@@ -70,12 +70,12 @@ class House:
         return outcome.answer
 
 
-def play(house: House, scene: Callable[[], Awaitable[None]]) -> None:
+def run_scenario(harness: Harness, scenario: Callable[[], Awaitable[None]]) -> None:
     async def run() -> None:
-        task = asyncio.create_task(house.deliveries.run())
+        task = asyncio.create_task(harness.deliveries.run())
         try:
             async with asyncio.timeout(5):
-                await scene()
+                await scenario()
         finally:
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
@@ -85,124 +85,124 @@ def play(house: House, scene: Callable[[], Awaitable[None]]) -> None:
 
 def test_a_desk_gets_the_existing_deliveries_and_then_the_new_ones():
     """No delivery is missed in between."""
-    house = House(events=2)
+    harness = Harness(events=2)
 
-    async def scene() -> None:
-        access = house.deliveries.access("hook", house.core.token("hook"))
+    async def scenario() -> None:
+        access = harness.deliveries.access("hook", harness.core.token("hook"))
         first = access.take()
-        assert first == sorted(house.state.ledger.events)
-        house.watch.note(DeliveryChanged(Delivery("hook", 99)), now=0.0)
-        house.deliveries.notify(house.watch.news())
+        assert first == sorted(harness.state.ledger.events)
+        harness.watch.note(DeliveryChanged(Delivery("hook", 99)), now=0.0)
+        harness.deliveries.notify(harness.watch.news())
         assert access.news.is_set()
         assert (access.take(), access.take()) == ([99], [])
 
         access.close()
         access.close()
-        assert house.watch.watched == {}
+        assert harness.watch.watched == {}
 
-    play(house, scene)
+    run_scenario(harness, scenario)
 
 
 def test_claims_go_into_the_log_together():
     """However many subscriptions claim at once."""
-    house = House(events=50)
+    harness = Harness(events=50)
 
-    async def scene() -> None:
-        access = house.deliveries.access("hook", house.core.token("hook"))
+    async def scenario() -> None:
+        access = harness.deliveries.access("hook", harness.core.token("hook"))
         granted = await asyncio.gather(*(access.claim(event, 1, once=False) for event in access.take()))
         assert granted == [True] * 50
 
-    play(house, scene)
-    assert len(house.said) <= 2
+    run_scenario(harness, scenario)
+    assert len(harness.said) <= 2
 
 
 @pytest.mark.parametrize("applied", [False, True], ids=["it came to nothing", "it took effect"])
 def test_a_claim_without_an_answer_is_proposed_again(applied: bool):
     """A claim that took effect without an answer still belongs to this holder: nothing was sent for it."""
-    house = House()
-    house.fails = [(applied, Unavailable("who knows"))] * 2
+    harness = Harness()
+    harness.fails = [(applied, Unavailable("who knows"))] * 2
 
-    async def scene() -> None:
-        access = house.deliveries.access("hook", house.core.token("hook"))
+    async def scenario() -> None:
+        access = harness.deliveries.access("hook", harness.core.token("hook"))
         [event] = access.take()
         assert await access.claim(event, 1, once=True)
-        house.fails = [(applied, Unavailable("who knows"))]
+        harness.fails = [(applied, Unavailable("who knows"))]
         await access.settle(event, 1, Verdict.DELIVERED)
-        assert house.state.ledger.deliveries() == []
+        assert harness.state.ledger.deliveries() == []
 
-    play(house, scene)
-    assert [type(command) for command in house.said] == [ClaimDeliveries] * 3 + [SettleDeliveries] * 2
+    run_scenario(harness, scenario)
+    assert [type(command) for command in harness.said] == [ClaimDeliveries] * 3 + [SettleDeliveries] * 2
 
 
 def test_a_claim_under_a_token_that_is_over_is_not_granted():
     """Even if the command was accepted."""
-    house = House()
+    harness = Harness()
 
-    async def scene() -> None:
-        access = house.deliveries.access("hook", house.core.token("hook") - 1)
+    async def scenario() -> None:
+        access = harness.deliveries.access("hook", harness.core.token("hook") - 1)
         assert not await access.claim(access.take()[0], 1, once=False)
 
-    play(house, scene)
+    run_scenario(harness, scenario)
 
 
 def test_a_new_incarnation_drops_the_claims_of_the_old_one():
     """Callers that wait get `Fenced`."""
-    house = House()
-    house.fails = [(False, Unavailable("who knows"))] * 1000
+    harness = Harness()
+    harness.fails = [(False, Unavailable("who knows"))] * 1000
 
-    async def scene() -> None:
-        access = house.deliveries.access("hook", house.core.token("hook"))
+    async def scenario() -> None:
+        access = harness.deliveries.access("hook", harness.core.token("hook"))
         claim = asyncio.create_task(access.claim(access.take()[0], 1, once=False))
         await asyncio.sleep(0.01)
-        house.deliveries.clear()
+        harness.deliveries.clear()
         with pytest.raises(Fenced):
             await claim
 
-    play(house, scene)
+    run_scenario(harness, scenario)
 
 
 def test_a_claim_on_a_node_that_stops_raises_its_error():
     """The callers get the error with which the node stops."""
-    house = House()
-    house.fails = [(False, DiskFailed("it is broken"))]
+    harness = Harness()
+    harness.fails = [(False, DiskFailed("it is broken"))]
 
-    async def scene() -> None:
-        access = house.deliveries.access("hook", house.core.token("hook"))
+    async def scenario() -> None:
+        access = harness.deliveries.access("hook", harness.core.token("hook"))
         with pytest.raises(DiskFailed):
             await access.claim(access.take()[0], 1, once=False)
 
-    play(house, scene)
+    run_scenario(harness, scenario)
 
 
 def test_an_incarnation_that_was_ended_is_refused():
     """Its successor makes its own claims."""
-    house = House()
-    house.core.expire("a")
+    harness = Harness()
+    harness.core.expire("a")
 
-    async def scene() -> None:
-        access = house.deliveries.access("hook", 1)
+    async def scenario() -> None:
+        access = harness.deliveries.access("hook", 1)
         with pytest.raises(Fenced, match="was rejected"):
             await access.settle(access.take()[0], 1, Verdict.DELIVERED)
 
-    play(house, scene)
+    run_scenario(harness, scenario)
 
 
 def test_a_cancelled_claim_is_not_proposed():
     """A claim that no handler acts on would stay open, and with `at_most_once` its outcome would stay unknown."""
 
-    house = House()
+    harness = Harness()
 
-    async def scene() -> None:
-        access = house.deliveries.access("hook", house.core.token("hook"))
+    async def scenario() -> None:
+        access = harness.deliveries.access("hook", harness.core.token("hook"))
         claim = asyncio.create_task(access.claim(access.take()[0], 1, once=True))
         await asyncio.sleep(0)
         claim.cancel()
         await asyncio.wait({claim})
         # What goes into the log only now is what somebody waits for.
-        run = asyncio.create_task(house.deliveries.run())
+        run = asyncio.create_task(harness.deliveries.run())
         await asyncio.sleep(0.02)
         run.cancel()
         await asyncio.wait({run})
 
-    asyncio.run(scene())
-    assert house.said == []
+    asyncio.run(scenario())
+    assert harness.said == []

@@ -17,7 +17,7 @@ from pydrm.core.state.changes import Defined, Undefined
 from pydrm.core.state.records.assignments import Condition, Phase
 from pydrm.core.state.records.definitions import Definition, Parked, ParkedCause, Record
 from pydrm.errors import ConfigurationError, Elsewhere, Temporary
-from tests.agent.stage import Actor, Company, play, until
+from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario, until
 
 
 def no_route() -> Exception:
@@ -32,144 +32,144 @@ def refusing(actor: Actor, error: Callable[[], Exception] = no_route) -> Actor:
     return actor
 
 
-def given_up(company: Company) -> list[GiveUp]:
-    return [command for command in company.commands if isinstance(command, GiveUp)]
+def given_up(cluster: AgentCluster) -> list[GiveUp]:
+    return [command for command in cluster.commands if isinstance(command, GiveUp)]
 
 
 def test_a_resource_that_one_node_fails_to_open_is_opened_by_another() -> None:
     """After a number of failures, whatever the load of the nodes."""
 
-    async def scene() -> None:
-        company = Company()
-        a = company.add_node("a", refusing(Actor()), give_up_after=3)
-        company.add("r")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        a = cluster.add_node("a", refusing(Actor()), give_up_after=3)
+        cluster.add("r")
         await until(lambda: a.actor.runs["r"] >= 1)
-        company.add_node("b")
-        await until(lambda: company.is_open("r", by="b"))
+        cluster.add_node("b")
+        await until(lambda: cluster.is_open("r", by="b"))
 
         assert a.actor.runs["r"] >= 3
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_handler_that_asks_for_another_node_is_given_up_at_its_first_try() -> None:
     """The node may lack something that another node has."""
 
-    async def scene() -> None:
-        company = Company()
-        a = company.add_node("a", refusing(Actor(), lambda: Elsewhere("no card in this machine")), give_up_after=10)
-        company.add("r")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        a = cluster.add_node("a", refusing(Actor(), lambda: Elsewhere("no card in this machine")), give_up_after=10)
+        cluster.add("r")
         await until(lambda: a.actor.runs["r"] >= 1)
-        company.add_node("b")
-        await until(lambda: company.is_open("r", by="b"))
+        cluster.add_node("b")
+        await until(lambda: cluster.is_open("r", by="b"))
 
         assert a.actor.runs["r"] <= 2
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_resource_that_no_node_can_open_is_quarantined_with_the_last_reason() -> None:
     """No node has a handle for it then."""
 
-    async def scene() -> None:
-        company = Company()
+    async def scenario() -> None:
+        cluster = AgentCluster()
         actors = [refusing(Actor()) for _ in "abc"]
         for name, actor in zip("abc", actors, strict=True):
-            company.add_node(name, actor, give_up_after=2, quarantine_s=7)
-        company.add("r")
-        await until(lambda: company.assignment("r").phase is Phase.PARKED)
+            cluster.add_node(name, actor, give_up_after=2, quarantine_s=7)
+        cluster.add("r")
+        await until(lambda: cluster.assignment("r").phase is Phase.PARKED)
 
-        parked = company.state.records["r"].parked
+        parked = cluster.state.records["r"].parked
         assert parked is not None
         assert (parked.cause, parked.duration_ms) == (ParkedCause.QUARANTINED, 7000)
         assert "no route" in parked.reason
         assert all(actor.runs["r"] >= 2 for actor in actors)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_after_a_quarantine_a_single_failure_is_enough() -> None:
     """One node at a time tries a third party that is away, once in a while."""
 
-    async def scene() -> None:
-        company = Company()
-        a = company.add_node("a", refusing(Actor()), give_up_after=5)
-        company.add("r")
-        await until(lambda: company.assignment("r").phase is Phase.PARKED)
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        a = cluster.add_node("a", refusing(Actor()), give_up_after=5)
+        cluster.add("r")
+        await until(lambda: cluster.assignment("r").phase is Phase.PARKED)
         runs = a.actor.runs["r"]
-        company.do(EndQuarantine("r", company.state.quarantined["r"]))
+        cluster.do(EndQuarantine("r", cluster.state.quarantined["r"]))
         await until(lambda: a.actor.runs["r"] > runs)
-        await until(lambda: company.assignment("r").phase is Phase.PARKED)
+        await until(lambda: cluster.assignment("r").phase is Phase.PARKED)
 
         assert a.actor.runs["r"] == runs + 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_the_failure_of_a_living_node_is_remembered_for_ten_minutes() -> None:
     """Otherwise balancing would close a connection that works, every few seconds, to have that node try again."""
 
-    async def scene() -> None:
-        company = Company()
-        company.add_node("a", refusing(Actor()), give_up_after=1)
-        company.add("r")
-        company.add_node("b")
-        await until(lambda: company.is_open("r", by="b"))
-        reports = len(company.reports())
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        cluster.add_node("a", refusing(Actor()), give_up_after=1)
+        cluster.add("r")
+        cluster.add_node("b")
+        await until(lambda: cluster.is_open("r", by="b"))
+        reports = len(cluster.reports())
 
         await asyncio.sleep(REMEMBERED_S - 1)
-        assert company.assignment("r").failed
+        assert cluster.assignment("r").failed
 
-        await until(lambda: not company.assignment("r").failed)
-        assert len(company.reports()) == reports + 1
+        await until(lambda: not cluster.assignment("r").failed)
+        assert len(cluster.reports()) == reports + 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_the_failure_of_a_node_that_has_left_is_forgotten_at_once() -> None:
     """The node may lack nothing when it comes back, and must not wait for its share."""
 
-    async def scene() -> None:
-        company = Company()
-        a = company.add_node("a", refusing(Actor()), give_up_after=1)
-        company.add("r")
-        company.add_node("b")
-        await until(lambda: company.is_open("r", by="b"))
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        a = cluster.add_node("a", refusing(Actor()), give_up_after=1)
+        cluster.add("r")
+        cluster.add_node("b")
+        await until(lambda: cluster.is_open("r", by="b"))
         await asyncio.sleep(60)
-        assert company.assignment("r").failed
+        assert cluster.assignment("r").failed
 
         a.expire()
-        await until(lambda: not company.assignment("r").failed, timeout_s=2 * STABLE_S)
+        await until(lambda: not cluster.assignment("r").failed, timeout_s=2 * STABLE_S)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_node_that_opens_what_it_gave_up_itself_forgets_all_failures_soon() -> None:
     """The third party was away, for all nodes. Remembered, one lost connection would mean a quarantine."""
 
-    async def scene() -> None:
-        company = Company()
-        a = company.add_node("a", refusing(Actor()), give_up_after=3)
-        company.add("r")
-        await until(lambda: company.assignment("r").phase is Phase.PARKED)
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        a = cluster.add_node("a", refusing(Actor()), give_up_after=3)
+        cluster.add("r")
+        await until(lambda: cluster.assignment("r").phase is Phase.PARKED)
         a.actor.script = None
-        company.do(EndQuarantine("r", company.state.quarantined["r"]))
-        await until(lambda: company.is_open("r", by="a"))
-        assert company.assignment("r").failed
+        cluster.do(EndQuarantine("r", cluster.state.quarantined["r"]))
+        await until(lambda: cluster.is_open("r", by="a"))
+        assert cluster.assignment("r").failed
 
-        await until(lambda: not company.assignment("r").failed, timeout_s=3 * STABLE_S)
+        await until(lambda: not cluster.assignment("r").failed, timeout_s=3 * STABLE_S)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_failures_are_not_forgotten_when_the_resource_closes_again() -> None:
     """Even if the handler reconnects within the same run."""
 
-    async def scene() -> None:
-        company = Company()
-        company.add_node("a", refusing(Actor()), give_up_after=1)
-        company.add("r")
-        b = company.add_node("b")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        cluster.add_node("a", refusing(Actor()), give_up_after=1)
+        cluster.add("r")
+        b = cluster.add_node("b")
 
         async def open_for_a_moment(hold: Hold) -> None:
             hold.ready()
@@ -178,65 +178,65 @@ def test_failures_are_not_forgotten_when_the_resource_closes_again() -> None:
             await asyncio.Event().wait()
 
         b.actor.script = open_for_a_moment
-        await until(lambda: company.is_open("r", by="b"))
+        await until(lambda: cluster.is_open("r", by="b"))
         await asyncio.sleep(20)
 
-        assert company.assignment("r").failed
-        assert company.claim("r").detail == "lost"
+        assert cluster.assignment("r").failed
+        assert cluster.claim("r").detail == "lost"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_handler_that_asks_for_a_delay_is_not_given_up() -> None:
     """The third party wants to be left alone. Another node would only ask it too early."""
 
-    async def scene() -> None:
-        company = Company()
-        a = company.add_node("a", refusing(Actor(), lambda: Temporary("too many requests", delay=2.0)), give_up_after=2)
-        company.add_node("b")
-        company.add("r")
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        a = cluster.add_node("a", refusing(Actor(), lambda: Temporary("too many requests", delay=2.0)), give_up_after=2)
+        cluster.add_node("b")
+        cluster.add("r")
         await until(lambda: a.actor.runs["r"] >= 6)
 
-        assert given_up(company) == []
-        assert company.condition("r") is Condition.RETRYING
-        assert company.claim("r").next_try_ms > 0
+        assert given_up(cluster) == []
+        assert cluster.condition("r") is Condition.RETRYING
+        assert cluster.claim("r").next_try_ms > 0
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_resource_can_set_its_own_give_up_after() -> None:
     """With `give_up_after=0` its node never gives it up."""
 
-    async def scene() -> None:
-        company = Company()
-        a = company.add_node("a", refusing(Actor()), give_up_after=2)
-        company.add("patient", give_up_after=0)
-        company.add("hasty", give_up_after=1)
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        a = cluster.add_node("a", refusing(Actor()), give_up_after=2)
+        cluster.add("patient", give_up_after=0)
+        cluster.add("hasty", give_up_after=1)
         await until(lambda: a.actor.runs["patient"] >= 6)
 
-        assert "hasty" in company.state.quarantined
-        assert company.assignment("patient").phase is Phase.HELD
+        assert "hasty" in cluster.state.quarantined
+        assert cluster.assignment("patient").phase is Phase.HELD
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_kind_that_cannot_be_loaded_here_shows_why_and_stops_nothing_else() -> None:
     """An installed package may be broken on one node only."""
 
-    async def scene() -> None:
-        company = Company()
-        company.add_node("a", find=broken)
-        company.add("r", kind="broken")
-        company.add("s")
-        await until(lambda: company.is_open("s") and company.assignment("r").phase is Phase.PARKED)
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        cluster.add_node("a", find=broken)
+        cluster.add("r", kind="broken")
+        cluster.add("s")
+        await until(lambda: cluster.is_open("s") and cluster.assignment("r").phase is Phase.PARKED)
 
-        parked = company.state.records["r"].parked
+        parked = cluster.state.records["r"].parked
         assert parked is not None and parked.reason == "kind: it cannot be loaded"
 
     def broken(name: str) -> None:
         raise ConfigurationError("it cannot be loaded", field="kind")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- when a quarantine ends ------------------------------------------------------------------------------------------

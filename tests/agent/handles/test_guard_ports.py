@@ -27,14 +27,14 @@ from pydrm.testing.held import Held
 from tests.handlers.self_signed import SelfSigned
 from tests.waiting import until
 
-Play = Callable[[Callable[[], Awaitable[None]]], None]
+RunScenario = Callable[[Callable[[], Awaitable[None]]], None]
 
 
 @pytest.fixture(params=[asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
-def play(request: pytest.FixtureRequest) -> Play:
-    def run(scene: Any) -> None:
+def run_scenario(request: pytest.FixtureRequest) -> RunScenario:
+    def run(scenario: Any) -> None:
         with asyncio.Runner(loop_factory=request.param) as runner:
-            runner.run(scene())
+            runner.run(scenario())
 
     return run
 
@@ -96,11 +96,13 @@ async def by_a_thread_that_connects_a_tls_socket(port: int, tls: ssl.SSLContext)
 @pytest.mark.parametrize(
     "connect", [by_streams, by_aiohttp, by_a_thread_that_wraps_its_socket, by_a_thread_that_connects_a_tls_socket]
 )
-def test_a_connection_that_the_handler_leaves_open_ends_with_the_hold(play: Play, connect: Any, tmp_path: Path):
+def test_a_connection_that_the_handler_leaves_open_ends_with_the_hold(
+    run_scenario: RunScenario, connect: Any, tmp_path: Path
+):
     certificate = SelfSigned(tmp_path / "server")
     tls = ssl.create_default_context(cafile=certificate.certificate)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         tasks = []
 
         async def handler(hold: Hold) -> None:
@@ -119,11 +121,11 @@ def test_a_connection_that_the_handler_leaves_open_ends_with_the_hold(play: Play
             await until(lambda: server.ended and tasks[0].done())
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    play(scene)
+    run_scenario(scenario)
 
 
-def test_other_ports_and_other_code_are_left_alone_and_a_leftover_task_cannot_reconnect(play: Play):
-    async def scene() -> None:
+def test_other_ports_and_other_code_are_left_alone_and_a_leftover_task_cannot_reconnect(run_scenario: RunScenario):
+    async def scenario() -> None:
         writers, tasks, ended = [], [], asyncio.Event()
 
         async def connect(server: Server) -> None:
@@ -157,11 +159,11 @@ def test_other_ports_and_other_code_are_left_alone_and_a_leftover_task_cannot_re
                 writer.close()
             await until(lambda: feed.ended == database.ended == 2)
 
-    play(scene)
+    run_scenario(scenario)
 
 
-def test_a_refused_connection_raises_the_usual_error(play: Play):
-    async def scene() -> None:
+def test_a_refused_connection_raises_the_usual_error(run_scenario: RunScenario):
+    async def scenario() -> None:
         async def handler(hold: Hold) -> None:
             await asyncio.open_connection(*unused.getsockname())
 
@@ -172,11 +174,11 @@ def test_a_refused_connection_raises_the_usual_error(play: Play):
             await held.release()
         assert held.told[0][1].startswith("ConnectionRefusedError")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_handler_that_is_ready_without_a_guarded_socket_counts_as_unguarded(caplog: pytest.LogCaptureFixture):
-    async def scene() -> None:
+    async def scenario() -> None:
         class Hooks:
             async def open(self, hold: Hold) -> None:
                 address = ("127.0.0.1", server.port)
@@ -195,7 +197,7 @@ def test_a_handler_that_is_ready_without_a_guarded_socket_counts_as_unguarded(ca
             await until(lambda: server.ended)
             await held.release()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
     assert [record.event_name for record in caplog.records] == ["resource.unguarded", "node.closing_early"]
 

@@ -39,7 +39,7 @@ class Asks:
 def test_a_delay_without_end_is_a_day(delay: float) -> None:
     """The delay may come from a third party."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         kind = Asks(delay)
         held = Held(kind, Resource("r1", kind="asks"))
         await until(lambda: held.handle.condition is Condition.RETRYING)
@@ -49,14 +49,14 @@ def test_a_delay_without_end_is_a_day(delay: float) -> None:
         assert DELAY_MAX_S - 60 < left_s < DELAY_MAX_S + 1
         assert kind.runs == 1
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("delay", [math.nan, "5", True, [1]])
 def test_a_delay_that_is_no_number_is_replaced_by_the_backoff(delay: object) -> None:
     """The handler neither runs without a pause nor ends the agent."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         kind = Asks(delay)
         held = Held(kind, Resource("r1", kind="asks"))
         await until(lambda: kind.runs == 3)
@@ -64,7 +64,7 @@ def test_a_delay_that_is_no_number_is_replaced_by_the_backoff(delay: object) -> 
 
         assert held.handle.detail == "later"
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_a_kind_that_cannot_be_loaded_shows_the_error() -> None:
@@ -73,14 +73,14 @@ def test_a_kind_that_cannot_be_loaded_shows_the_error() -> None:
     def find(name: str) -> Kind | None:
         raise KeyError("a \ud800")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         held = Held(Kinds(find=find).here("brought", "a"), Resource("r1", kind="brought"))
         await until(lambda: held.handle.condition is Condition.RETRYING)
         await held.release()
 
         assert held.handle.detail == r"'a \ud800'"
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_a_hold_that_the_app_has_kept_is_not_valid_once_the_resource_is_released() -> None:
@@ -91,7 +91,7 @@ def test_a_hold_that_the_app_has_kept_is_not_valid_once_the_resource_is_released
             hold.ready()
             await asyncio.Event().wait()
 
-    async def scene() -> None:
+    async def scenario() -> None:
         held = Held(Holds(None), Resource("r1", kind="holds"))
         await held.until_open()
         assert held.hold.valid
@@ -100,4 +100,4 @@ def test_a_hold_that_the_app_has_kept_is_not_valid_once_the_resource_is_released
 
         assert not held.hold.valid
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

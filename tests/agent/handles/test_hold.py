@@ -44,7 +44,7 @@ class Owner:
         raise AssertionError("nothing is saved here")
 
 
-class Scene:
+class Scenario:
     """A hold of token 7 under a lease until 102 s, at 100 s."""
 
     def __init__(self) -> None:
@@ -74,86 +74,86 @@ def is_shut(sock: socket.socket) -> bool:
 
 def test_a_hold_is_valid_until_the_deadline_of_the_lease_by_the_clock_alone() -> None:
     """No event is needed, which could come late."""
-    scene = Scene()
+    scenario = Scenario()
 
-    scene.clock.time_s = 101.999
-    assert scene.hold.valid
+    scenario.clock.time_s = 101.999
+    assert scenario.hold.valid
 
-    scene.clock.time_s = 102.0
-    assert not scene.hold.valid
+    scenario.clock.time_s = 102.0
+    assert not scenario.hold.valid
 
 
 def test_a_renewal_makes_it_valid_for_longer() -> None:
-    scene = Scene()
+    scenario = Scenario()
 
-    scene.lease.deadline = 104.0
-    scene.clock.time_s = 103.0
+    scenario.lease.deadline = 104.0
+    scenario.clock.time_s = 103.0
 
-    assert scene.hold.valid
+    assert scenario.hold.valid
 
 
 def test_the_lease_of_the_next_incarnation_does_not_make_an_old_hold_valid() -> None:
-    scene = Scene()
+    scenario = Scenario()
 
-    scene.lease.deadline, scene.lease.incarnation = 200.0, 4
+    scenario.lease.deadline, scenario.lease.incarnation = 200.0, 4
 
-    assert not scene.hold.valid
+    assert not scenario.hold.valid
 
 
 def test_a_revoked_hold_stays_over_and_its_sockets_are_shut() -> None:
-    scene = Scene()
+    scenario = Scenario()
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        scene.hold.guard(ours)
+        scenario.hold.guard(ours)
 
-        scene.hold.revoke()
+        scenario.hold.revoke()
 
-        assert not scene.hold.valid
+        assert not scenario.hold.valid
         assert is_shut(theirs)
 
 
 def test_a_guarded_socket_can_be_shut_by_the_fence() -> None:
-    scene = Scene()
+    scenario = Scenario()
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        scene.hold.guard(ours)
+        scenario.hold.guard(ours)
 
-        scene.fence.cut(7)
+        scenario.fence.cut(7)
 
         assert is_shut(theirs)
 
 
 def test_guarding_under_a_lease_that_is_over_is_refused_but_registered() -> None:
     """If the check came before the registration, the lease could end in between."""
-    scene = Scene()
-    scene.clock.time_s = 102.0
+    scenario = Scenario()
+    scenario.clock.time_s = 102.0
     ours, theirs = socket.socketpair()
     with ours, theirs:
         with pytest.raises(Fenced, match=r"'r1'.*'a'.*token 7"):
-            scene.hold.guard(ours)
+            scenario.hold.guard(ours)
 
-        assert scene.fence.tokens() == [7]
+        assert scenario.fence.tokens() == [7]
 
 
 def test_a_handler_that_reconnects_for_years_does_not_pile_up_closed_sockets() -> None:
-    scene = Scene()
+    scenario = Scenario()
     for _ in range(3):
         ours, theirs = socket.socketpair()
-        scene.hold.guard(ours)
+        scenario.hold.guard(ours)
         ours.close()
         theirs.close()
 
     last, theirs = socket.socketpair()
     with last, theirs:
-        scene.hold.guard(last)
+        scenario.hold.guard(last)
 
-        assert [sock.fileno() for sock in scene.fence.incarnations()[3][7]] == [last.fileno()]
+        assert [sock.fileno() for sock in scenario.fence.incarnations()[3][7]] == [last.fileno()]
 
 
 def test_a_handler_says_how_its_resource_is() -> None:
-    scene = Scene()
+    scenario = Scenario()
 
-    scene.hold.ready()
-    scene.hold.retrying("it is away")
+    scenario.hold.ready()
+    scenario.hold.retrying("it is away")
 
-    assert scene.told == [(Condition.OPEN, ""), (Condition.RETRYING, "it is away")]
+    assert scenario.told == [(Condition.OPEN, ""), (Condition.RETRYING, "it is away")]

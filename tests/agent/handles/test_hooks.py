@@ -9,13 +9,13 @@ import pytest
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.hooks import HoldHooks
 from pydrm.core.state.records.assignments import Condition
-from tests.agent.stage import Company, play, until
+from tests.agent.agent_cluster import AgentCluster, run_scenario, until
 
 
 def test_when_the_lease_is_over_the_function_is_told_so_and_the_node_loads_anew() -> None:
     """Another node may hold the resource by then."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         told: list[tuple[str, bool]] = []
         hooks = HoldHooks()
 
@@ -28,10 +28,10 @@ def test_when_the_lease_is_over_the_function_is_told_so_and_the_node_loads_anew(
 
         hooks.on_assigned(load)
         hooks.on_released(flush)
-        company = Company()
-        node = company.add_node("a", hooks=hooks)
-        company.add("r")
-        await until(lambda: company.is_open("r", by="a"))
+        cluster = AgentCluster()
+        node = cluster.add_node("a", hooks=hooks)
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r", by="a"))
 
         node.lose_lease()
         node.regain_lease()
@@ -39,7 +39,7 @@ def test_when_the_lease_is_over_the_function_is_told_so_and_the_node_loads_anew(
 
         assert told == [("assigned", True), ("released", False), ("assigned", True)]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("others", [0, 1])
@@ -48,7 +48,7 @@ def test_when_a_function_blocks_the_loop_until_the_lease_is_over_no_other_code_o
 ) -> None:
     """Nothing could cancel the handler meanwhile, and another node may hold the resource when the loop goes on."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         called: list[str] = []
         hooks = HoldHooks()
 
@@ -66,24 +66,24 @@ def test_when_a_function_blocks_the_loop_until_the_lease_is_over_no_other_code_o
 
         for hook in (block, *[load] * others):
             hooks.on_assigned(hook)
-        company = Company()
-        node = company.add_node("a", hooks=hooks)
+        cluster = AgentCluster()
+        node = cluster.add_node("a", hooks=hooks)
         node.actor.script = run
-        company.add("r")
+        cluster.add("r")
         await asyncio.sleep(1)
         assert called == ["first"]
 
         node.lose_lease()
         node.regain_lease()
-        await until(lambda: company.is_open("r", by="a"))
+        await until(lambda: cluster.is_open("r", by="a"))
 
         assert called == ["first", "first", *["second"] * others, "handler"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_function_that_raises_when_a_hold_begins_is_a_failed_try() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         tries: list[int] = []
         hooks = HoldHooks()
 
@@ -93,22 +93,22 @@ def test_a_function_that_raises_when_a_hold_begins_is_a_failed_try() -> None:
                 raise ConnectionError("no database")
 
         hooks.on_assigned(load)
-        company = Company()
-        node = company.add_node("a", hooks=hooks)
-        company.add("r")
-        await until(lambda: company.assignment("r").holder.condition is Condition.RETRYING)
-        assert company.assignment("r").holder.detail == "ConnectionError: no database"
+        cluster = AgentCluster()
+        node = cluster.add_node("a", hooks=hooks)
+        cluster.add("r")
+        await until(lambda: cluster.assignment("r").holder.condition is Condition.RETRYING)
+        assert cluster.assignment("r").holder.detail == "ConnectionError: no database"
         assert node.actor.runs["r"] == 0
 
-        await until(lambda: company.is_open("r", by="a"))
+        await until(lambda: cluster.is_open("r", by="a"))
 
         assert len(tries) == 3
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_function_that_does_not_end_keeps_the_next_holder_waiting_for_the_close_timeout_at_most() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         loop, ended = asyncio.get_running_loop(), []
         hooks = HoldHooks()
 
@@ -119,24 +119,24 @@ def test_a_function_that_does_not_end_keeps_the_next_holder_waiting_for_the_clos
                 ended.append(loop.time())
 
         hooks.on_released(flush)
-        company = Company()
-        company.add_node("a", hooks=hooks, close_timeout_s=2.0)
-        company.add("r")
-        await until(lambda: company.is_open("r", by="a"))
-        company.add_node("b")
+        cluster = AgentCluster()
+        cluster.add_node("a", hooks=hooks, close_timeout_s=2.0)
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r", by="a"))
+        cluster.add_node("b")
         began = loop.time()
 
-        company.drain("a")
-        await until(lambda: company.is_open("r", by="b"))
+        cluster.drain("a")
+        await until(lambda: cluster.is_open("r", by="b"))
 
         assert len(ended) == 1
         assert 1.9 < loop.time() - began < 2.5
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_after_a_handler_that_does_not_close_in_time_the_function_has_only_a_moment_left() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         loop, valid = asyncio.get_running_loop(), []
         hooks = HoldHooks()
 
@@ -152,18 +152,18 @@ def test_after_a_handler_that_does_not_close_in_time_the_function_has_only_a_mom
                 await asyncio.sleep(60)
 
         hooks.on_released(flush)
-        company = Company()
-        node = company.add_node("a", hooks=hooks, close_timeout_s=2.0)
+        cluster = AgentCluster()
+        node = cluster.add_node("a", hooks=hooks, close_timeout_s=2.0)
         node.actor.script = closes_late
-        company.add("r")
-        await until(lambda: company.is_open("r", by="a"))
-        company.add_node("b")
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r", by="a"))
+        cluster.add_node("b")
         began = loop.time()
 
-        company.drain("a")
-        await until(lambda: company.is_open("r", by="b"))
+        cluster.drain("a")
+        await until(lambda: cluster.is_open("r", by="b"))
 
         assert valid == [False]
         assert loop.time() - began < 2.5
 
-    play(scene)
+    run_scenario(scenario)

@@ -9,7 +9,7 @@ import pytest
 
 from pydrm import Hold
 from pydrm.agent.handles import leftovers
-from tests.agent.stage import Actor, Company, play, until
+from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario, until
 
 
 def reports(caplog: pytest.LogCaptureFixture) -> dict[str, str]:
@@ -44,19 +44,19 @@ def test_only_tasks_and_threads_that_outlive_their_handler_are_reported(stops: b
             if hold.resource.id == "tidy":
                 task.cancel()
 
-    async def scene() -> None:
-        company, actor = Company(), Actor()
+    async def scenario() -> None:
+        cluster, actor = AgentCluster(), Actor()
         actor.script = handler
-        node = company.add_node("a", actor)
-        company.add("task", "thread", "tidy")
-        await until(lambda: company.is_open("task", "thread", "tidy"))
+        node = cluster.add_node("a", actor)
+        cluster.add("task", "thread", "tidy")
+        await until(lambda: cluster.is_open("task", "thread", "tidy"))
         assert started.wait(60)
         try:
             if stops:
                 await node.agent.close()
             else:
-                company.add("still held")
-                company.remove("task", "thread", "tidy")
+                cluster.add("still held")
+                cluster.remove("task", "thread", "tidy")
                 await asyncio.sleep(5)
         finally:
             finish.set()
@@ -64,7 +64,7 @@ def test_only_tasks_and_threads_that_outlive_their_handler_are_reported(stops: b
         # Otherwise the runner does this with a timeout, which expires at once in virtual time.
         await asyncio.get_running_loop().shutdown_default_executor()
 
-    play(scene)
+    run_scenario(scenario)
 
     assert reports(caplog).keys() == {"task", "thread"}
     assert "left the task read_feed running" in reports(caplog)["task"]
@@ -78,14 +78,14 @@ def test_many_handlers_share_a_scan(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(leftovers, "_scan", lambda: scans.append(1) or scan())
     ids = [f"r{number}" for number in range(200)]
 
-    async def scene() -> None:
-        company = Company()
-        company.add_node("a")
-        company.add(*ids)
-        await until(lambda: company.is_open(*ids))
-        company.remove(*ids)
+    async def scenario() -> None:
+        cluster = AgentCluster()
+        cluster.add_node("a")
+        cluster.add(*ids)
+        await until(lambda: cluster.is_open(*ids))
+        cluster.remove(*ids)
         await asyncio.sleep(5)
 
-    play(scene)
+    run_scenario(scenario)
 
     assert 1 <= len(scans) <= 2

@@ -76,7 +76,7 @@ def test_they_are_found_wherever_they_stand_in_a_definition(value: Any) -> None:
     assert "{env:HOME}" in SecretPolicy(variables=[]).problem(about(field=value))
 
 
-def play(scene: Callable[[ResourceManager], Any], **limits: Any) -> None:
+def run_scenario(scenario: Callable[[ResourceManager], Any], **limits: Any) -> None:
     async def run() -> None:
         drm = ResourceManager(cluster="c", node="a", give_up_after=0, **limits)
 
@@ -90,7 +90,7 @@ def play(scene: Callable[[ResourceManager], Any], **limits: Any) -> None:
             raise AssertionError("it is not to be run")
 
         async with asyncio.timeout(PATIENCE_S), drm:
-            await scene(drm)
+            await scenario(drm)
 
     asyncio.run(run())
 
@@ -114,17 +114,17 @@ def detail(drm: ResourceManager) -> str:
 def test_whatever_its_kind_what_refers_to_something_else_is_not_opened(resource: Resource) -> None:
     """It shows why, and is tried again: another node may have other limits."""
 
-    async def scene(drm: ResourceManager) -> None:
+    async def scenario(drm: ResourceManager) -> None:
         await drm.add(resource)
         await until(lambda: detail(drm) != "")
 
         assert detail(drm) == "{env:HOME} may not be read here: readable_variables does not allow it on node 'a'"
 
-    play(scene, readable_variables=["FEED_"])
+    run_scenario(scenario, readable_variables=["FEED_"])
 
 
 def test_what_is_listed_is_read(secrets: Path) -> None:
-    async def scene(drm: ResourceManager) -> None:
+    async def scenario(drm: ResourceManager) -> None:
         async with Receiver() as receiver:
             receiver.answer = lambda received: web.Response(status=204)
             secret = f"{{file:{secrets}/key}}"
@@ -133,14 +133,14 @@ def test_what_is_listed_is_read(secrets: Path) -> None:
             await drm.publish("orders", b"")
             await until(lambda: len(receiver.received) == 1)
 
-    play(scene, readable_variables=[], readable_directories=[secrets])
+    run_scenario(scenario, readable_variables=[], readable_directories=[secrets])
 
 
 def test_the_list_of_a_file_source_is_read_only_where_files_may_be(secrets: Path) -> None:
     """Nor is it said whether there is such a file."""
     (secrets / "list.json").write_text("[]")
 
-    async def scene(drm: ResourceManager) -> None:
+    async def scenario(drm: ResourceManager) -> None:
         elsewhere = secrets.parent / "list.json"
         await drm.add(Resource("r1", kind="source.file", path=str(elsewhere), poll=0.05))
         await until(lambda: detail(drm) != "")
@@ -149,7 +149,7 @@ def test_the_list_of_a_file_source_is_read_only_where_files_may_be(secrets: Path
         await drm.add(Resource("r1", kind="source.file", path=str(secrets / "list.json"), poll=0.05))
         await until(lambda: [row["state"] for row in drm.resources()] == ["open"])
 
-    play(scene, readable_directories=[secrets])
+    run_scenario(scenario, readable_directories=[secrets])
 
 
 @pytest.mark.parametrize("where", ["env:A", "env:a b", "file:/a", "file:/a[0]", "file:/a!r", "file:relative", "env:"])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pydrm.agent.leader.rebalancing import RebalanceWatch
 from pydrm.core.commands.nodes import Cordon, Even, Trust, Uncordon
 from pydrm.core.commands.request import Command
-from tests.core.house import House, house
+from tests.core.timed_cluster import TimedCluster, timed_cluster
 
 AFTER_S = 60.0
 
@@ -13,8 +13,8 @@ AFTER_S = 60.0
 class Leader:
     """A leader that sees a cluster change, and whose commands are applied at once."""
 
-    def __init__(self, built: House, even_after_s: float = AFTER_S) -> None:
-        self.house = built
+    def __init__(self, built: TimedCluster, even_after_s: float = AFTER_S) -> None:
+        self.timed_cluster = built
         self.now = 1000.0
         self.watch = RebalanceWatch(even_after_s)
         self.watch.restored(built.state, self.now)
@@ -33,45 +33,45 @@ class Leader:
         begun, proposed = self.now, []
         while self.now < begun + seconds:
             self.now += 1.0
-            for command in self.watch.due(self.now, 0.0, self.house.state):
+            for command in self.watch.due(self.now, 0.0, self.timed_cluster.state):
                 proposed.append((self.now - begun, type(command)))
-                self.house.apply(command)
+                self.timed_cluster.apply(command)
         return proposed
 
 
 def test_nodes_get_their_share_when_none_has_joined_for_a_while():
-    leader = Leader(house(resources=9))
-    leader.house.restart("a")
+    leader = Leader(timed_cluster(resources=9))
+    leader.timed_cluster.restart("a")
     early = leader.pass_time(50.0)
-    leader.house.restart("b")
+    leader.timed_cluster.restart("b")
 
     proposed = leader.pass_time(200.0)
 
     assert early == []
     assert proposed == [(AFTER_S, Even)]
-    leader.house.settle()
-    assert leader.house.counts() == [3, 3, 3]
+    leader.timed_cluster.settle()
+    assert leader.timed_cluster.counts() == [3, 3, 3]
 
 
 def test_a_node_whose_cordon_has_ended_waits_as_if_it_had_joined():
-    leader = Leader(house(resources=9))
-    leader.house.apply(Cordon("b", drains=True))
-    leader.house.settle()
+    leader = Leader(timed_cluster(resources=9))
+    leader.timed_cluster.apply(Cordon("b", drains=True))
+    leader.timed_cluster.settle()
     leader.pass_time(200.0)
 
-    leader.house.apply(Uncordon("b"))
+    leader.timed_cluster.apply(Uncordon("b"))
 
     assert leader.pass_time(200.0) == [(AFTER_S, Even)]
-    leader.house.settle()
-    assert leader.house.counts() == [3, 3, 3]
+    leader.timed_cluster.settle()
+    assert leader.timed_cluster.counts() == [3, 3, 3]
 
 
 def test_a_node_that_joins_again_and_again_does_not_put_it_off_for_ever():
-    leader = Leader(house(resources=9))
+    leader = Leader(timed_cluster(resources=9))
     proposed = []
 
     for _ in range(25):
-        leader.house.restart("a")
+        leader.timed_cluster.restart("a")
         proposed += leader.pass_time(30.0)
 
     assert [command for _, command in proposed] == [Even]
@@ -79,15 +79,15 @@ def test_a_node_that_joins_again_and_again_does_not_put_it_off_for_ever():
 
 def test_a_node_that_crashes_waits_longer_each_time():
     """Half of the time first; ten times as much at most."""
-    leader = Leader(house(resources=9))
+    leader = Leader(timed_cluster(resources=9))
     waits = []
 
     for _ in range(9):
-        leader.house.start("c")
-        leader.house.start("c")
-        leader.house.start("c")
+        leader.timed_cluster.start("c")
+        leader.timed_cluster.start("c")
+        leader.timed_cluster.start("c")
         proposed = leader.pass_time(700.0)
-        leader.house.wall_ms += 1000  # all of it within ten minutes
+        leader.timed_cluster.wall_ms += 1000  # all of it within ten minutes
         waits.append(next(after_s for after_s, command in proposed if command is Trust))
 
     assert waits[0] == AFTER_S / 2
@@ -96,17 +96,17 @@ def test_a_node_that_crashes_waits_longer_each_time():
 
 
 def test_with_no_time_to_wait_for_each_gets_its_share_at_once():
-    leader = Leader(house(resources=9), even_after_s=0.0)
+    leader = Leader(timed_cluster(resources=9), even_after_s=0.0)
 
-    leader.house.start("c")
-    leader.house.start("c")
-    leader.house.start("c")
+    leader.timed_cluster.start("c")
+    leader.timed_cluster.start("c")
+    leader.timed_cluster.start("c")
 
     assert leader.pass_time(1.0) == [(1.0, Trust), (1.0, Even)]
 
 
 def test_a_follower_proposes_nothing():
-    leader = Leader(house(resources=9))
-    leader.house.restart("a")
+    leader = Leader(timed_cluster(resources=9))
+    leader.timed_cluster.restart("a")
 
-    assert leader.watch.due(leader.now + 1000.0, None, leader.house.state) == []
+    assert leader.watch.due(leader.now + 1000.0, None, leader.timed_cluster.state) == []

@@ -478,13 +478,13 @@ def test_a_join_that_came_at_the_wrong_moment_is_made_anew(reason: Reason):
 class Replica:
     """One node's copy of the state, which lags behind the log, and its clock."""
 
-    def __init__(self, life: Life, applied: Callable[[Command, Outcome], None]) -> None:
-        self.rate = 1 + life.dice.choice((-0.005, 0.005, life.dice.uniform(-0.005, 0.005)))
-        self.start = life.dice.uniform(0, 1e6)
+    def __init__(self, random_run: Run, applied: Callable[[Command, Outcome], None]) -> None:
+        self.rate = 1 + random_run.dice.choice((-0.005, 0.005, random_run.dice.uniform(-0.005, 0.005)))
+        self.start = random_run.dice.uniform(0, 1e6)
         self.state = State()
         self.inbox: deque[Command] = deque()
         self.paused_until = 0.0
-        self._life = life
+        self._life = random_run
         self._applied = applied
 
     def clock(self, true_time: float) -> float:
@@ -499,7 +499,7 @@ class Replica:
             self._applied(command, apply(self.state, Request(command)))
 
 
-class Life:
+class Run:
     """
     One holder, two voters and a log, in true time. Each message takes a random time.
 
@@ -594,8 +594,8 @@ class Life:
             self._watches[number].note(change, self._voters[number].clock(self.now))
 
 
-def life(seed: int) -> Life:
-    lived = Life(seed)
+def random_run(seed: int) -> Run:
+    lived = Run(seed)
     lived.run(60.0)
     return lived
 
@@ -603,12 +603,12 @@ def life(seed: int) -> Life:
 @pytest.mark.parametrize("seed", range(200))
 def test_no_lease_outlives_its_accepted_end(seed: int):
     """Whatever is slow or stands still, and with clock rates that differ by up to 1 %."""
-    assert life(seed).overlaps == []
+    assert random_run(seed).overlaps == []
 
 
 def test_these_lives_have_everything_in_them():
     """A test of the test: leases are renewed, end and are restored, and some ends come too late."""
-    lives = [life(seed) for seed in range(20)]
+    lives = [random_run(seed) for seed in range(20)]
 
     assert min(lived.renewed for lived in lives) > 0
     assert sum(len(lived.ended) for lived in lives) > 50
@@ -620,7 +620,7 @@ def test_these_lives_would_find_a_margin_that_is_less_than_what_the_clocks_diffe
     """A test of the test: without a margin, a slow clock's lease outlives its end by milliseconds."""
     monkeypatch.setattr(lease_rule, "margin_s", lambda ttl_s: 0.0)
 
-    overlaps = [overlap for seed in range(60) for overlap in life(seed).overlaps]
+    overlaps = [overlap for seed in range(60) for overlap in random_run(seed).overlaps]
 
     assert 0 < max(overlaps, default=0) < 0.05
 
@@ -638,9 +638,9 @@ def test_these_lives_would_find_a_lease_that_is_counted_from_the_apply(monkeypat
     monkeypatch.setattr(LeaseKeeper, "applied_renew", counts_from_the_apply)
     overlaps = []
     for seed in range(20):
-        lived = Life(seed)
+        lived = Run(seed)
 
-        def clock(lived: Life = lived) -> float:
+        def clock(lived: Run = lived) -> float:
             return lived.holder.clock(lived.now)
 
         lived.run(60.0)

@@ -21,7 +21,7 @@ START = 1000.0
 ENDS = START + 1.7
 
 
-class Scene:
+class Scenario:
     """
     A node of incarnation 3 whose lease runs for 1.7 s more, with a margin of 0.3 s behind it.
 
@@ -70,27 +70,27 @@ def pair() -> Iterator[tuple[socket.socket, socket.socket]]:
 
 def test_connections_live_as_long_as_the_lease_and_are_cut_with_it(pair: tuple[socket.socket, socket.socket]):
     ours, theirs = pair
-    scene = Scene()
-    scene.fence.opened(7, 3, guarded=True)
-    scene.fence.register(7, 3, ours)
-    scene.until(ENDS - 0.001)
+    scenario = Scenario()
+    scenario.fence.opened(7, 3, guarded=True)
+    scenario.fence.register(7, 3, ours)
+    scenario.until(ENDS - 0.001)
     ours.send(b"still held")
     held = theirs.recv(100)
 
-    scene.until(ENDS + 0.001)
+    scenario.until(ENDS + 0.001)
 
     assert held == b"still held"
     assert theirs.recv(100) == b""
-    assert scene.woken == 1
-    assert scene.lease.cut_at == pytest.approx(ENDS, abs=0.002)
+    assert scenario.woken == 1
+    assert scenario.lease.cut_at == pytest.approx(ENDS, abs=0.002)
 
 
 def test_shared_connections_are_cut_with_the_lease_of_the_node(pair: tuple[socket.socket, socket.socket]):
     ours, theirs = pair
-    scene = Scene()
-    scene.fence.register(SHARED, 3, ours)
+    scenario = Scenario()
+    scenario.fence.register(SHARED, 3, ours)
 
-    scene.until(ENDS + 0.1)
+    scenario.until(ENDS + 0.1)
 
     assert theirs.recv(100) == b""
 
@@ -101,37 +101,37 @@ def test_handles_of_an_older_incarnation_are_cut_although_the_new_one_has_a_leas
     """The node has joined anew before anything was cut; its resources may have gone to others."""
     ours, theirs = pair
     other, others = socket.socketpair()
-    scene = Scene()
+    scenario = Scenario()
     with other, others:
-        scene.fence.opened(7, 2, guarded=True)
-        scene.fence.register(7, 2, ours)
-        scene.fence.opened(8, 3, guarded=True)
-        scene.fence.register(8, 3, other)
+        scenario.fence.opened(7, 2, guarded=True)
+        scenario.fence.register(7, 2, ours)
+        scenario.fence.opened(8, 3, guarded=True)
+        scenario.fence.register(8, 3, other)
 
-        scene.end.look()
+        scenario.end.look()
         other.send(b"still held")
 
         assert theirs.recv(100) == b""
         assert others.recv(100) == b"still held"
-    assert scene.lease.cut_at == float("-inf"), "the lease of today is untouched"
+    assert scenario.lease.cut_at == float("-inf"), "the lease of today is untouched"
 
 
 def test_a_socket_that_connects_after_the_end_is_cut_then():
     """It was guarded in time and connected too late: the app's thread stood still in between."""
-    scene = Scene()
+    scenario = Scenario()
     with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as ours:
-        scene.fence.opened(7, 3, guarded=True)
-        scene.fence.register(7, 3, ours)
-        scene.until(ENDS + 1.0)
+        scenario.fence.opened(7, 3, guarded=True)
+        scenario.fence.register(7, 3, ours)
+        scenario.until(ENDS + 1.0)
         ours.connect(server.getsockname())
 
-        scene.until(ENDS + 1.1)
+        scenario.until(ENDS + 1.1)
 
         theirs, _ = server.accept()
         with theirs:
             theirs.settimeout(10)
             assert theirs.recv(100) == b""
-    assert scene.exits == []
+    assert scenario.exits == []
 
 
 def test_a_handler_that_acts_through_guarded_sockets_alone_never_ends_the_process(
@@ -139,86 +139,86 @@ def test_a_handler_that_acts_through_guarded_sockets_alone_never_ends_the_proces
 ):
     """The app's loop may be blocked for as long as it likes, or stand in a debugger."""
     ours, _ = pair
-    scene = Scene()
-    scene.fence.opened(7, 3, guarded=True)
-    scene.fence.register(7, 3, ours)
-    scene.fence.opened(8, 3, guarded=True)
+    scenario = Scenario()
+    scenario.fence.opened(7, 3, guarded=True)
+    scenario.fence.register(7, 3, ours)
+    scenario.fence.opened(8, 3, guarded=True)
 
-    scene.until(ENDS + 600)
+    scenario.until(ENDS + 600)
 
-    assert scene.exits == []
+    assert scenario.exits == []
 
 
 def test_any_other_handler_has_half_the_margin_to_go():
     """Then the process ends, before another node may hold the resource."""
-    scene = Scene()
+    scenario = Scenario()
     for token in (7, 8, 9):
-        scene.fence.opened(token, 3, guarded=False)
-    scene.until(ENDS + 0.05)
-    scene.fence.closed(8)
-    scene.until(ENDS + 0.149)
-    before = list(scene.exits)
+        scenario.fence.opened(token, 3, guarded=False)
+    scenario.until(ENDS + 0.05)
+    scenario.fence.closed(8)
+    scenario.until(ENDS + 0.149)
+    before = list(scenario.exits)
 
-    scene.until(ENDS + 0.299)
+    scenario.until(ENDS + 0.299)
 
     assert before == []
-    ((code, why),) = scene.exits
+    ((code, why),) = scenario.exits
     assert code == EXIT_UNFENCED == 70
     assert "2 handlers" in why
     assert "tokens 7, 9" in why
 
 
 def test_a_handler_that_is_gone_in_time_costs_nothing():
-    scene = Scene()
-    scene.fence.opened(7, 3, guarded=False)
-    scene.until(ENDS + 0.14)
-    scene.fence.closed(7)
+    scenario = Scenario()
+    scenario.fence.opened(7, 3, guarded=False)
+    scenario.until(ENDS + 0.14)
+    scenario.fence.closed(7)
 
-    scene.until(ENDS + 5)
+    scenario.until(ENDS + 5)
 
-    assert scene.exits == []
+    assert scenario.exits == []
 
 
 def test_a_new_incarnation_gives_a_handler_of_an_old_one_no_more_time():
-    scene = Scene()
-    scene.fence.opened(7, 3, guarded=False)
-    scene.until(ENDS + 0.05)
-    scene.lease.deadline, scene.lease.incarnation = ENDS + 100, 4
-    scene.fence.opened(8, 4, guarded=False)
+    scenario = Scenario()
+    scenario.fence.opened(7, 3, guarded=False)
+    scenario.until(ENDS + 0.05)
+    scenario.lease.deadline, scenario.lease.incarnation = ENDS + 100, 4
+    scenario.fence.opened(8, 4, guarded=False)
 
-    scene.until(ENDS + 0.3)
+    scenario.until(ENDS + 0.3)
 
-    ((_, why),) = scene.exits
+    ((_, why),) = scenario.exits
     assert "tokens 7)" in why
 
 
 def test_a_lease_that_goes_on_forgives_a_handler_that_was_not_gone_yet():
     """The resource is this node's again, under the same token."""
-    scene = Scene()
-    scene.fence.opened(7, 3, guarded=False)
-    scene.until(ENDS + 0.05)
-    scene.lease.deadline = ENDS + 10
+    scenario = Scenario()
+    scenario.fence.opened(7, 3, guarded=False)
+    scenario.until(ENDS + 0.05)
+    scenario.lease.deadline = ENDS + 10
 
-    scene.until(ENDS + 9)
+    scenario.until(ENDS + 9)
 
-    assert scene.exits == []
+    assert scenario.exits == []
 
 
 def test_with_tokens_as_the_fence_the_process_goes_on():
-    scene = Scene(exits=False)
-    scene.fence.opened(7, 3, guarded=False)
+    scenario = Scenario(exits=False)
+    scenario.fence.opened(7, 3, guarded=False)
 
-    scene.until(ENDS + 60)
+    scenario.until(ENDS + 60)
 
-    assert scene.exits == []
+    assert scenario.exits == []
 
 
 def test_it_looks_often_because_a_sleep_does_not_count_the_time_of_a_suspended_machine():
-    scene = Scene()
+    scenario = Scenario()
 
-    assert 0 < scene.end.look() <= 0.3 / 4
-    scene.seconds = ENDS - 0.01
-    assert scene.end.look() == pytest.approx(0.01)
+    assert 0 < scenario.end.look() <= 0.3 / 4
+    scenario.seconds = ENDS - 0.01
+    assert scenario.end.look() == pytest.approx(0.01)
 
 
 # --- the threads -----------------------------------------------------------------------------------------------------

@@ -63,29 +63,29 @@ def test_a_limited_number_is_opened_at_once_first_come_first_served() -> None:
 
 @pytest.mark.parametrize("is_done", [True, False])
 def test_nothing_is_opened_between_the_steps_of_a_takeover_but_not_for_long(is_done: bool) -> None:
-    house = cluster("a", "b", resources=numbered(2 * STEP_ASSIGNMENTS_MAX + 2), checked=False)
-    house.settle()
-    house.expire("b")
+    machine = cluster("a", "b", resources=numbered(2 * STEP_ASSIGNMENTS_MAX + 2), checked=False)
+    machine.settle()
+    machine.expire("b")
     these = turns()
     these.queue_to_open(("r1", 0), 1)
-    these.update(house.state, "a", 100.0)
+    these.update(machine.state, "a", 100.0)
     between = opened(these, now=100.0)
 
     if is_done:
-        house.apply(Place())
+        machine.apply(Place())
     now = 100.1 if is_done else 100.0 + TAKEOVER_MOST_S
-    these.update(house.state, "a", now)
+    these.update(machine.state, "a", now)
 
     assert (between, opened(these, now)) == ([], ["r1"])
 
 
 def test_a_takeover_of_one_step_is_opened_at_once() -> None:
-    house = cluster("a", "b", resources=numbered(10))
-    house.expire("b")
+    machine = cluster("a", "b", resources=numbered(10))
+    machine.expire("b")
     these = turns()
     these.queue_to_open(("r1", 0), 1)
 
-    these.update(house.state, "a", 100.0)
+    these.update(machine.state, "a", 100.0)
 
     assert opened(these, now=100.0) == ["r1"]
 

@@ -9,11 +9,11 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.core.commands.handles import GiveUp
 from pydrm.core.state.records.assignments import Phase
 from pydrm.errors import Reconnect
-from tests.agent.stage import Company, play, until
+from tests.agent.agent_cluster import AgentCluster, run_scenario, until
 
 
 def test_another_connection_is_opened_at_once_under_the_same_token_if_the_last_one_was_open_for_long() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         runs: list[tuple[int, float]] = []
 
         async def script(hold: Hold) -> None:
@@ -22,22 +22,22 @@ def test_another_connection_is_opened_at_once_under_the_same_token_if_the_last_o
             await asyncio.sleep(STABLE_S)
             raise Reconnect("a new day")
 
-        company = Company()
-        node = company.add_node("a")
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
         node.actor.script = script
-        company.add("r")
+        cluster.add("r")
         await until(lambda: len(runs) == 50, timeout_s=50 * STABLE_S + 1)
 
-        assert {token for token, _ in runs} == {company.assignment("r").holder.token}
+        assert {token for token, _ in runs} == {cluster.assignment("r").holder.token}
         assert runs[-1][1] - runs[0][1] < 49 * STABLE_S + 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_handler_that_always_asks_gets_no_more_connections_than_one_that_is_always_refused() -> None:
     """And it is no failure: no other node has to try, and nothing is quarantined."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async def refused(hold: Hold) -> None:
             raise OSError("refused")
 
@@ -45,22 +45,22 @@ def test_a_handler_that_always_asks_gets_no_more_connections_than_one_that_is_al
             hold.ready()
             raise Reconnect("always")
 
-        company = Company()
-        node = company.add_node("a")
+        cluster = AgentCluster()
+        node = cluster.add_node("a")
         scripts = {"refused": refused, "asks": asks}
 
         async def script(hold: Hold) -> None:
             await scripts[hold.resource.id](hold)
 
         node.actor.script = script
-        company.add("refused", "asks")
-        await until(lambda: company.assignment("refused").phase is Phase.PARKED)
+        cluster.add("refused", "asks")
+        await until(lambda: cluster.assignment("refused").phase is Phase.PARKED)
         # Each further try of the refused one comes after the quarantine, a minute later.
         await asyncio.sleep(600)
 
         assert 2 <= node.actor.runs["asks"] <= node.actor.runs["refused"] + 10
-        assert company.assignment("asks").holder is not None
-        given_up = [command for command in company.commands if isinstance(command, GiveUp)]
+        assert cluster.assignment("asks").holder is not None
+        given_up = [command for command in cluster.commands if isinstance(command, GiveUp)]
         assert {failure.resource for command in given_up for failure in command.failures} == {"refused"}
 
-    play(scene)
+    run_scenario(scenario)

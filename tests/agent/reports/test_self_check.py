@@ -15,33 +15,33 @@ from pydrm.core.commands.nodes import Assess
 from pydrm.core.decide.placement.rebalance_delay import impaired
 from pydrm.core.state.records.assignments import Phase
 from pydrm.errors import Temporary
-from tests.agent.stage import Company, play, until
+from tests.agent.agent_cluster import AgentCluster, run_scenario, until
 
 Script = Callable[[Hold], Awaitable[None]]
 
 
-async def three_nodes(resources: int = 0, *, protocol: int = 3, **fields: object) -> Company:
-    company = Company()
+async def three_nodes(resources: int = 0, *, protocol: int = 3, **fields: object) -> AgentCluster:
+    cluster = AgentCluster()
     for name in "abc":
-        company.add_node(name)
-    assert company.state.settings is not None
-    company.state.set_settings(replace(company.state.settings, protocol=protocol))
-    company.lead(every_s=1.0)
-    company.add(*[f"r{number}" for number in range(resources)], **fields)
-    return company
+        cluster.add_node(name)
+    assert cluster.state.settings is not None
+    cluster.state.set_settings(replace(cluster.state.settings, protocol=protocol))
+    cluster.lead(every_s=1.0)
+    cluster.add(*[f"r{number}" for number in range(resources)], **fields)
+    return cluster
 
 
-def proposed(company: Company, kind: type) -> list:
-    return [command for command in company.commands if isinstance(command, kind)]
+def proposed(cluster: AgentCluster, kind: type) -> list:
+    return [command for command in cluster.commands if isinstance(command, kind)]
 
 
-def loads(company: Company) -> list[int]:
-    return [sum(map(len, node.actor.open.values())) for node in company.nodes.values()]
+def loads(cluster: AgentCluster) -> list[int]:
+    return [sum(map(len, node.actor.open.values())) for node in cluster.nodes.values()]
 
 
-def marked(company: Company) -> list[str]:
+def marked(cluster: AgentCluster) -> list[str]:
     """The nodes that were impaired at any time."""
-    return sorted({command.node for command in proposed(company, Assess) if command.reason})
+    return sorted({command.node for command in proposed(cluster, Assess) if command.reason})
 
 
 async def forbidden(hold: Hold) -> None:
@@ -69,14 +69,14 @@ async def is_rate_limited(hold: Hold) -> None:
 
 @pytest.mark.parametrize("script", [times_out, reconnects_by_itself])
 def test_a_resource_that_fails_slowly_works_elsewhere_within_a_minute(script: Script) -> None:
-    async def scene() -> None:
-        company = await three_nodes()
-        company.nodes["a"].actor.script = script
-        company.add("r")
+    async def scenario() -> None:
+        cluster = await three_nodes()
+        cluster.nodes["a"].actor.script = script
+        cluster.add("r")
 
-        await until(lambda: company.is_open("r", by="b"), timeout_s=60)
+        await until(lambda: cluster.is_open("r", by="b"), timeout_s=60)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
@@ -90,78 +90,78 @@ def test_a_resource_that_fails_slowly_works_elsewhere_within_a_minute(script: Sc
     ],
 )
 def test_a_failing_resource_stays_if_it_must_not_move(script: Script, fields: dict, protocol: int) -> None:
-    async def scene() -> None:
-        company = await three_nodes(protocol=protocol)
-        company.nodes["a"].actor.script = script
-        company.add("r", **fields)
+    async def scenario() -> None:
+        cluster = await three_nodes(protocol=protocol)
+        cluster.nodes["a"].actor.script = script
+        cluster.add("r", **fields)
 
         await asyncio.sleep(10 * FAILING_S)
 
-        assert proposed(company, GiveUp) == []
+        assert proposed(cluster, GiveUp) == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_trials_interrupt_one_resource_at_growing_intervals_until_the_node_has_recovered() -> None:
     """After HTTP 403 a probe shows nothing, so only a trial can tell."""
 
-    async def scene() -> None:
-        company = await three_nodes()
-        company.nodes["b"].actor.script = forbidden
-        company.add(*[f"r{number}" for number in range(12)])
-        await until(lambda: impaired(company.state) == ("b",), timeout_s=120)
+    async def scenario() -> None:
+        cluster = await three_nodes()
+        cluster.nodes["b"].actor.script = forbidden
+        cluster.add(*[f"r{number}" for number in range(12)])
+        await until(lambda: impaired(cluster.state) == ("b",), timeout_s=120)
 
         await asyncio.sleep(1100)
-        trials = [command.trial for command in proposed(company, Assess) if command.trial]
+        trials = [command.trial for command in proposed(cluster, Assess) if command.trial]
         assert len(trials) == 4
-        assert loads(company) == [6, 0, 6]
-        assert sum(company.nodes[name].actor.runs.total() for name in "ac") == 12 + len(trials)
+        assert loads(cluster) == [6, 0, 6]
+        assert sum(cluster.nodes[name].actor.runs.total() for name in "ac") == 12 + len(trials)
 
-        company.nodes["b"].actor.script = None
-        await until(lambda: loads(company) == [4, 4, 4], timeout_s=1000)
-        assert company.state.impairments == {}
+        cluster.nodes["b"].actor.script = None
+        await until(lambda: loads(cluster) == [4, 4, 4], timeout_s=1000)
+        assert cluster.state.impairments == {}
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_failed_trial_with_overlap_leaves_the_resource_with_its_holder() -> None:
     """The move must end: while it is under way, the holder could not hand the resource over."""
 
-    async def scene() -> None:
-        company = await three_nodes()
-        company.nodes["b"].actor.script = forbidden
-        company.add(*[f"r{number}" for number in range(12)], overlap=True)
+    async def scenario() -> None:
+        cluster = await three_nodes()
+        cluster.nodes["b"].actor.script = forbidden
+        cluster.add(*[f"r{number}" for number in range(12)], overlap=True)
 
-        await until(lambda: any(command.trial for command in proposed(company, Assess)), timeout_s=200)
+        await until(lambda: any(command.trial for command in proposed(cluster, Assess)), timeout_s=200)
         await asyncio.sleep(10)
 
-        assert {assignment.phase for assignment in company.state.assignments.values()} == {Phase.HELD}
-        assert sum(company.nodes[name].actor.runs.total() for name in "ac") == 12
+        assert {assignment.phase for assignment in cluster.state.assignments.values()} == {Phase.HELD}
+        assert sum(cluster.nodes[name].actor.runs.total() for name in "ac") == 12
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_an_impaired_node_that_restarts_gets_one_resource_before_its_share() -> None:
-    async def scene() -> None:
-        company = await three_nodes()
-        b = company.nodes["b"]
+    async def scenario() -> None:
+        cluster = await three_nodes()
+        b = cluster.nodes["b"]
         b.actor.script = forbidden
-        company.add(*[f"r{number}" for number in range(12)])
-        await until(lambda: impaired(company.state) == ("b",), timeout_s=120)
+        cluster.add(*[f"r{number}" for number in range(12)])
+        await until(lambda: impaired(cluster.state) == ("b",), timeout_s=120)
 
         b.task.cancel()
         b.expire()
-        settings = company.state.settings
+        settings = cluster.state.settings
         assert settings is not None
-        company.state.set_settings(replace(settings, protocol=1))  # nodes on this stage join as the first version
-        company.add_node("b")
-        company.state.set_settings(settings)
+        cluster.state.set_settings(replace(settings, protocol=1))  # nodes on this stage join as the first version
+        cluster.add_node("b")
+        cluster.state.set_settings(settings)
 
-        await until(lambda: loads(company)[1] > 0, timeout_s=120)
-        assert loads(company)[1] == 1
-        await until(lambda: loads(company) == [4, 4, 4])
+        await until(lambda: loads(cluster)[1] > 0, timeout_s=120)
+        assert loads(cluster)[1] == 1
+        await until(lambda: loads(cluster) == [4, 4, 4])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("outage_s", [10, 21, 25, 41, 70, 200])
@@ -169,63 +169,63 @@ def test_an_impaired_node_that_restarts_gets_one_resource_before_its_share() -> 
 def test_an_outage_of_the_third_party_impairs_no_node(outage_s: int, resources: int) -> None:
     """Also if it ends just after the resources have moved, so that each works on its next node."""
 
-    async def scene() -> None:
-        company = await three_nodes()
-        for node in company.nodes.values():
+    async def scenario() -> None:
+        cluster = await three_nodes()
+        for node in cluster.nodes.values():
             node.actor.script = forbidden
-        company.add(*[f"r{number}" for number in range(resources)])
+        cluster.add(*[f"r{number}" for number in range(resources)])
         await asyncio.sleep(outage_s)
 
-        for node in company.nodes.values():
+        for node in cluster.nodes.values():
             node.actor.script = None
         await asyncio.sleep(200)
 
-        assert sum(loads(company)) == resources
-        assert (marked(company), company.state.impairments) == ([], {})
+        assert sum(loads(cluster)) == resources
+        assert (marked(cluster), cluster.state.impairments) == ([], {})
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("fails_at", ["a", "abc"])
 def test_one_customer_impairs_no_node(fails_at: str) -> None:
     """Neither if its resource is broken, nor if its firewall blocks one node."""
 
-    async def scene() -> None:
-        company = await three_nodes(9)
-        await until(lambda: loads(company) == [3, 3, 3])
+    async def scenario() -> None:
+        cluster = await three_nodes(9)
+        await until(lambda: loads(cluster) == [3, 3, 3])
 
         async def script(hold: Hold) -> None:
             if hold.resource.id != "broken":
-                await company.nodes[hold.node].actor.keep(hold)
+                await cluster.nodes[hold.node].actor.keep(hold)
             hold.probe = lambda: asyncio.sleep(60)
             raise Temporary("no connection")
 
         for name in fails_at:
-            company.nodes[name].actor.script = script
-        company.add("broken", group="customer")
+            cluster.nodes[name].actor.script = script
+        cluster.add("broken", group="customer")
         await asyncio.sleep(400)
 
-        assert proposed(company, GiveUp)
-        assert (marked(company), company.state.impairments) == ([], {})
+        assert proposed(cluster, GiveUp)
+        assert (marked(cluster), cluster.state.impairments) == ([], {})
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_node_whose_only_resource_was_blocked_by_its_customer_recovers_with_another_one() -> None:
-    async def scene() -> None:
-        company = await three_nodes()
+    async def scenario() -> None:
+        cluster = await three_nodes()
 
         async def script(hold: Hold) -> None:
             if hold.resource.id != "blocked":
-                await company.nodes["a"].actor.keep(hold)
+                await cluster.nodes["a"].actor.keep(hold)
             hold.probe = lambda: asyncio.sleep(60)
             raise Temporary("no connection")
 
-        company.nodes["a"].actor.script = script
-        company.add("blocked", group="customer")
-        await until(lambda: impaired(company.state) == ("a",))
-        company.add(*[f"r{number}" for number in range(8)])
+        cluster.nodes["a"].actor.script = script
+        cluster.add("blocked", group="customer")
+        await until(lambda: impaired(cluster.state) == ("a",))
+        cluster.add(*[f"r{number}" for number in range(8)])
 
-        await until(lambda: loads(company) == [3, 3, 3], timeout_s=120)
+        await until(lambda: loads(cluster) == [3, 3, 3], timeout_s=120)
 
-    play(scene)
+    run_scenario(scenario)

@@ -10,7 +10,7 @@ import pytest
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.reports.slow_calls import LOST, SLOW, SLOW_CALL_S
 from pydrm.core.state.records.assignments import Condition
-from tests.agent.stage import Company, play, until
+from tests.agent.agent_cluster import AgentCluster, run_scenario, until
 
 
 class Line:
@@ -23,7 +23,7 @@ class Line:
 
 
 def test_a_callback_that_is_at_work_for_long_is_shown_until_it_returns(caplog: pytest.LogCaptureFixture) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         returns = asyncio.Event()
 
         async def script(hold: Hold) -> None:
@@ -37,20 +37,20 @@ def test_a_callback_that_is_at_work_for_long_is_shown_until_it_returns(caplog: p
             hold.call_ends()
             await asyncio.Event().wait()
 
-        company = Company()
-        company.add_node("a").actor.script = script
-        company.add("r")
+        cluster = AgentCluster()
+        cluster.add_node("a").actor.script = script
+        cluster.add("r")
         await asyncio.sleep(5 * SLOW_CALL_S)
-        assert company.assignment("r").holder.detail == "with a remark"
+        assert cluster.assignment("r").holder.detail == "with a remark"
         assert not caplog.records
 
-        await until(lambda: company.assignment("r").holder.detail == SLOW)
-        assert company.is_open("r")
+        await until(lambda: cluster.assignment("r").holder.detail == SLOW)
+        assert cluster.is_open("r")
         returns.set()
-        await until(lambda: company.assignment("r").holder.detail == "with a remark")
+        await until(lambda: cluster.assignment("r").holder.detail == "with a remark")
 
     caplog.set_level(logging.WARNING, logger="pydrm")
-    play(scene)
+    run_scenario(scenario)
     assert [(record.resource, record.getMessage()) for record in caplog.records] == [
         (
             "r",
@@ -62,7 +62,7 @@ def test_a_callback_that_is_at_work_for_long_is_shown_until_it_returns(caplog: p
 def test_a_resource_whose_connection_is_lost_is_not_shown_as_open_because_a_callback_hangs(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         line = Line()
 
         async def script(hold: Hold) -> None:
@@ -71,18 +71,18 @@ def test_a_resource_whose_connection_is_lost_is_not_shown_as_open_because_a_call
             hold.call_begins()
             await asyncio.Event().wait()
 
-        company = Company()
-        company.add_node("a").actor.script = script
-        company.add("r")
-        await until(lambda: company.is_open("r"))
+        cluster = AgentCluster()
+        cluster.add_node("a").actor.script = script
+        cluster.add("r")
+        await until(lambda: cluster.is_open("r"))
 
         line.is_open = False
-        await until(lambda: not company.is_open("r"))
+        await until(lambda: not cluster.is_open("r"))
 
-        holder = company.assignment("r").holder
+        holder = cluster.assignment("r").holder
         assert (holder.condition, holder.detail) == (Condition.RETRYING, LOST)
 
-    play(scene)
+    run_scenario(scenario)
     assert [record.getMessage() for record in caplog.records] == [
         f"{LOST}; further messages are delayed resource=r token=3 node=a"
     ]

@@ -51,7 +51,7 @@ def test_it_removes_what_a_node_added_only_if_it_was_listed_and_the_app_has_not_
 ) -> None:
     monkeypatch.setattr(apply_command, "_LISTED_BYTES_MAX", room)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with started(tmp_path, "kept", "dropped", "never listed", "added again") as drm:
             await drm.add(feed("of the app"))
             await prune(drm, tmp_path, "kept", "dropped", "added again", "of the app", fields=fields)
@@ -60,11 +60,11 @@ def test_it_removes_what_a_node_added_only_if_it_was_listed_and_the_app_has_not_
             assert await prune(drm, tmp_path, "kept") == {"kept", "never listed", "added again", "of the app"}
             assert await drm.applied.remove("never listed") == []
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_it_removes_a_resource_again_that_an_outdated_configuration_has_brought_back(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with started(tmp_path) as drm:
             await prune(drm, tmp_path, "btc", "xrp")
             assert await prune(drm, tmp_path, "btc") == {"btc"}
@@ -74,4 +74,4 @@ def test_it_removes_a_resource_again_that_an_outdated_configuration_has_brought_
 
             assert await prune(drm, tmp_path, "btc") == {"btc"}
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -70,7 +70,7 @@ def test_the_table_shows_the_source_if_any_resource_has_one(capsys: pytest.Captu
 
 def test_a_paused_resource_shows_its_reason_until_it_is_resumed(capsys: pytest.CaptureFixture[str]) -> None:
     with served(holding(R1, R2)) as url:
-        assert main(["pause", "r1", "--reason", "moving house", "--admin", url]) == Exit.OK
+        assert main(["pause", "r1", "--reason", "moving machine", "--admin", url]) == Exit.OK
         assert main(["resources", "--admin", url]) == Exit.OK
         assert main(["resume", "r1", "r2", "--admin", url]) == Exit.OK
         assert main(["pause", "r1", "nothing", "--admin", url]) == Exit.CONFLICT
@@ -79,7 +79,7 @@ def test_a_paused_resource_shows_its_reason_until_it_is_resumed(capsys: pytest.C
     assert shown.out.splitlines() == [
         "paused 1 resource",
         "ID  KIND       STATE   HOLDER  TOKEN  DETAIL",
-        "r1  websocket  paused  a       1      moving house",
+        "r1  websocket  paused  a       1      moving machine",
         "r2  websocket  open    a       2",
         "resumed 2 resources",
     ]

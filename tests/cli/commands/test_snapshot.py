@@ -28,16 +28,16 @@ def write(directory: Path, state: State, index: int, *, digest: str = "") -> Pat
 
 
 @pytest.fixture
-def house() -> Cluster:
+def machine() -> Cluster:
     return cluster("a", "b", resources=["r1", "r2"])
 
 
 @pytest.fixture
-def directory(tmp_path: Path, house: Cluster) -> Path:
+def directory(tmp_path: Path, machine: Cluster) -> Path:
     """A data directory with two snapshots, and one that is being written."""
-    write(tmp_path, house.state, 7)
-    house.apply(add("r3"))
-    write(tmp_path, house.state, 9)
+    write(tmp_path, machine.state, 7)
+    machine.apply(add("r3"))
+    write(tmp_path, machine.state, 9)
     (tmp_path / "snapshot-00000000000000000011-2.new").write_bytes(b"pyd")
     return tmp_path
 
@@ -50,7 +50,7 @@ def newer(directory: Path) -> Path:
     return directory / "snapshot-00000000000000000009-2"
 
 
-def test_snapshots_are_shown_one_a_line(directory: Path, house: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_snapshots_are_shown_one_a_line(directory: Path, machine: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     before = sorted(directory.iterdir())
 
     assert main(["snapshot", str(directory)]) == Exit.OK
@@ -59,13 +59,13 @@ def test_snapshots_are_shown_one_a_line(directory: Path, house: Cluster, capsys:
     head = "INDEX  TERM  BYTES  STATE  CLUSTER   VOTERS       PROTOCOL  NODES  RESOURCES  DIGEST"
     assert lines[0].split() == head.split()
     assert [line.split()[:2] for line in lines[1:3]] == [["7", "2"], ["9", "2"]]
-    size, digest = newer(directory).stat().st_size, f"{house.digest:032x}"[:8]
+    size, digest = newer(directory).stat().st_size, f"{machine.digest:032x}"[:8]
     assert lines[2].split()[2:] == [str(size), "good", "orders-1", *"abcdef", "1", "2", "3", digest]
     assert lines[3:] == ["", f"in {directory}: {older(directory).name}, {newer(directory).name}"]
     assert sorted(directory.iterdir()) == before
 
 
-def test_json_has_everything(directory: Path, house: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_has_everything(directory: Path, machine: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["snapshot", str(directory), "--json"]) == Exit.OK
 
     shown = json.loads(capsys.readouterr().out)
@@ -83,15 +83,15 @@ def test_json_has_everything(directory: Path, house: Cluster, capsys: pytest.Cap
         "recovering": False,
         "nodes": 2,
         "resources": 3,
-        "digest": f"{house.digest:032x}",
+        "digest": f"{machine.digest:032x}",
     }
 
 
 def test_records_come_from_the_newest_good_snapshot(
-    directory: Path, house: Cluster, capsys: pytest.CaptureFixture[str]
+    directory: Path, machine: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    house.apply(add("r4"))
-    damaged = write(directory, house.state, 10)
+    machine.apply(add("r4"))
+    damaged = write(directory, machine.state, 10)
     damaged.write_bytes(damaged.read_bytes()[:-1])
 
     assert main(["snapshot", str(directory), "--records", "--json"]) == Exit.INVALID
@@ -99,7 +99,7 @@ def test_records_come_from_the_newest_good_snapshot(
     assert main(["snapshot", str(directory), "--records"]) == Exit.INVALID
     lines = capsys.readouterr().out.splitlines()
 
-    r3 = {"id": "r3", "kind": "websocket", "holder": "a", "token": house.token("r3"), "phase": "held"}
+    r3 = {"id": "r3", "kind": "websocket", "holder": "a", "token": machine.token("r3"), "phase": "held"}
     assert [record["id"] for record in records] == ["r1", "r2", "r3"]
     assert records[2] == r3
     assert lines[0].split() == ["ID", "KIND", "HOLDER", "TOKEN", "PHASE"]
@@ -120,15 +120,15 @@ def test_a_damaged_snapshot_is_listed_and_named_with_its_offset(
 
 @pytest.mark.parametrize("what", ["records", "whole"])
 def test_a_snapshot_with_a_wrong_digest_is_not_good(
-    directory: Path, house: Cluster, capsys: pytest.CaptureFixture[str], what: str
+    directory: Path, machine: Cluster, capsys: pytest.CaptureFixture[str], what: str
 ) -> None:
     """The checksums of the file are right: the node wrote a wrong state."""
     if what == "records":
-        house.state.records.digest += 1
-        bad = write(directory, house.state, 10)
+        machine.state.records.digest += 1
+        bad = write(directory, machine.state, 10)
         problem = f"the digest of {Section.RECORDS.value} does not match its records"
     else:
-        bad = write(directory, house.state, 10, digest="0" * 32)
+        bad = write(directory, machine.state, 10, digest="0" * 32)
         problem = "state digest mismatch"
 
     assert main(["snapshot", str(directory)]) == Exit.INVALID

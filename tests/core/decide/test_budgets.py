@@ -17,8 +17,8 @@ from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.budgets import Budget
 from pydrm.core.state.state import State
 from tests.core.build import Cluster, add, calls, cluster, numbered, remove, through_bytes
-from tests.core.house import house
 from tests.core.random_log import STEP_MAX, RandomLog
+from tests.core.timed_cluster import timed_cluster
 
 
 def of_group(*names: str, resources: int = 4, overlap: bool = False, **limits: float) -> Cluster:
@@ -303,7 +303,7 @@ def test_a_drain_costs_the_same_however_many_third_parties_are_held_back() -> No
     """When a large provider is down, thousands of hosts are. Meanwhile the nodes must not miss renewals."""
 
     def cost(held_back: int) -> int:
-        built = house()
+        built = timed_cluster()
         built.checked = False
         built.apply(add(*numbered(300), group="feeds.example.com"))
         for number in range(held_back):
@@ -326,7 +326,7 @@ def test_a_drain_costs_the_same_however_many_third_parties_are_held_back() -> No
 )
 def test_a_resource_stays_open_while_its_third_party_is_held_back(held_back: str, group: str, waits: bool) -> None:
     """A third party has the name of its host and port, and a group may have that of the host alone."""
-    built = house()
+    built = timed_cluster()
     ends = [built.hold_back(held_back, duration_ms) for duration_ms in (60_000, 1_000)]
 
     assert may_wait_to_connect(built.state, group) is waits
@@ -376,17 +376,17 @@ def test_the_same_budget_again_changes_nothing() -> None:
 
 def test_a_limit_stays_if_another_is_set_only_if_absent() -> None:
     """As configurations do; a holdback alone is no limit, and goes on."""
-    house = cluster("a")
-    house.limit("g", connections=9)
-    house.hold_back("h", 1000)
+    timed_cluster = cluster("a")
+    timed_cluster.limit("g", connections=9)
+    timed_cluster.hold_back("h", 1000)
 
-    assert house.do(SetBudget("g", connections=2, if_absent=True)) == Done(unchanged=1)
-    assert house.do(SetBudget("h", connections=2, if_absent=True)) == Done(updated=1)
-    assert house.do(SetBudget("h", connections=3, if_absent=True)) == Done(unchanged=1)
+    assert timed_cluster.do(SetBudget("g", connections=2, if_absent=True)) == Done(unchanged=1)
+    assert timed_cluster.do(SetBudget("h", connections=2, if_absent=True)) == Done(updated=1)
+    assert timed_cluster.do(SetBudget("h", connections=3, if_absent=True)) == Done(unchanged=1)
 
-    assert house.state.budgets["g"].connections == 9
-    assert house.state.budgets["h"].connections == 2
-    assert len(house.state.budgets["h"].holdbacks) == 1
+    assert timed_cluster.state.budgets["g"].connections == 9
+    assert timed_cluster.state.budgets["h"].connections == 2
+    assert len(timed_cluster.state.budgets["h"].holdbacks) == 1
 
 
 @pytest.mark.parametrize(

@@ -12,12 +12,12 @@ from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.history import Happened
 from pydrm.core.state.records import events
 from tests.core.build import Cluster, calls, numbered, through_bytes
-from tests.core.decide.test_ledger import claim, publish, subscribe
-from tests.core.house import house
+from tests.core.decide.test_event_store import claim, publish, subscribe
+from tests.core.timed_cluster import timed_cluster
 
 
 def started() -> Cluster:
-    return house(3, protocol=3)
+    return timed_cluster(3, protocol=3)
 
 
 def backlog(built: Cluster, name: str) -> list[str]:

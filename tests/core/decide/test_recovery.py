@@ -32,10 +32,10 @@ def begin(state: State, *, node: str = "a", replica_id: str = "replica-a") -> Do
 
 def recovered(*names: str, resources: int = 4) -> Cluster:
     """A cluster that goes on with node a alone, whose state shows that *names* held resources."""
-    house = cluster(*names, resources=numbered(resources))
-    assert begin(house.state) == Done()
-    assert check(house.state) == []
-    return house
+    machine = cluster(*names, resources=numbered(resources))
+    assert begin(machine.state) == Done()
+    assert check(machine.state) == []
+    return machine
 
 
 # --- beginning -------------------------------------------------------------------------------------------------------
@@ -53,38 +53,38 @@ def test_a_recovered_cluster_is_another_one_of_one_voter():
 
 def test_its_numbers_begin_where_the_lost_log_cannot_have_come():
     """So no token and no incarnation is given out twice, however much was lost."""
-    house = cluster("a", "b", resources=numbered(4))
-    number, incarnation = house.state.next_number, house.state.next_incarnation
+    machine = cluster("a", "b", resources=numbered(4))
+    number, incarnation = machine.state.next_number, machine.state.next_incarnation
 
-    begin(house.state)
+    begin(machine.state)
 
-    assert house.state.next_number == number + SKIPPED_NUMBERS
-    assert house.state.next_incarnation == incarnation + SKIPPED_NUMBERS
+    assert machine.state.next_number == number + SKIPPED_NUMBERS
+    assert machine.state.next_incarnation == incarnation + SKIPPED_NUMBERS
 
 
 def test_it_can_be_begun_again_and_again():
     """A crash in the middle of a recovery leaves a state from which it begins once more."""
-    house = recovered("a")
-    number = house.state.next_number
+    machine = recovered("a")
+    number = machine.state.next_number
 
-    assert begin(house.state) == Done()
+    assert begin(machine.state) == Done()
 
-    assert house.state.settings is not None
-    assert house.state.settings.voters_revision == 3
-    assert house.state.next_number == number + SKIPPED_NUMBERS
+    assert machine.state.settings is not None
+    assert machine.state.settings.voters_revision == 3
+    assert machine.state.next_number == number + SKIPPED_NUMBERS
 
 
 @pytest.mark.parametrize(("node", "replica_id"), [("w1", "replica-w1"), ("a", "another")])
 def test_a_node_without_a_vote_cannot_begin_it(node: str, replica_id: str):
     """A worker does not count for a majority, and a node that lost its directory may have lost acknowledged entries."""
-    house = cluster("a")
-    digest = house.digest
+    machine = cluster("a")
+    digest = machine.digest
 
-    answer = begin(house.state, node=node, replica_id=replica_id)
+    answer = begin(machine.state, node=node, replica_id=replica_id)
 
     assert isinstance(answer, Refused)
     assert answer.reason is Reason.NOT_FOUND
-    assert house.digest == digest
+    assert machine.digest == digest
 
 
 def test_no_cluster_is_made_of_an_empty_log():
@@ -100,67 +100,67 @@ def test_no_cluster_is_made_of_an_empty_log():
 
 def test_no_resource_gets_a_holder_while_the_cluster_recovers():
     """Neither a new resource nor one whose holder is gone."""
-    house = recovered("a", "b")
-    held = house.held()
+    machine = recovered("a", "b")
+    held = machine.held()
 
-    house.restart("a")
-    house.expire("b")
-    house.apply(add("new"))
-    house.apply(Place())
+    machine.restart("a")
+    machine.expire("b")
+    machine.apply(add("new"))
+    machine.apply(Place())
 
-    assert not unfinished(house.state)
-    assert house.phase("new") is Phase.WAITING
-    assert house.held() == held
-    assert [stage(house.state, STEP_ASSIGNMENTS_MAX) for stage in STAGES] == [[]] * len(STAGES)
+    assert not unfinished(machine.state)
+    assert machine.phase("new") is Phase.WAITING
+    assert machine.held() == held
+    assert [stage(machine.state, STEP_ASSIGNMENTS_MAX) for stage in STAGES] == [[]] * len(STAGES)
 
 
 def test_nothing_is_moved_while_it_recovers():
     """Not even from a node that drains, or to one that has nothing yet."""
-    house = recovered("a")
+    machine = recovered("a")
 
-    house.join("b")
-    house.drain("a")
+    machine.join("b")
+    machine.drain("a")
 
-    assert set(house.held().values()) == {"a"}
-    assert {house.phase(id) for id in numbered(4)} == {Phase.HELD}
+    assert set(machine.held().values()) == {"a"}
+    assert {machine.phase(id) for id in numbered(4)} == {Phase.HELD}
 
 
 def test_other_nodes_keep_their_resources_until_their_leases_are_over():
     """The end of the recovery ends no lease."""
-    house = recovered("a", "b")
-    theirs = [id for id, node in house.held().items() if node == "b"]
-    tokens = {id: house.token(id) for id in theirs}
-    house.restart("a")
+    machine = recovered("a", "b")
+    theirs = [id for id, node in machine.held().items() if node == "b"]
+    tokens = {id: machine.token(id) for id in theirs}
+    machine.restart("a")
 
-    house.apply(EndRecovery(AGAIN))
+    machine.apply(EndRecovery(AGAIN))
 
-    assert {id: house.token(id) for id in theirs} == tokens
-    house.expire("b")
-    assert {house.holder(id) for id in theirs} == {"a"}
-    assert min(house.token(id) for id in theirs) > SKIPPED_NUMBERS
+    assert {id: machine.token(id) for id in theirs} == tokens
+    machine.expire("b")
+    assert {machine.holder(id) for id in theirs} == {"a"}
+    assert min(machine.token(id) for id in theirs) > SKIPPED_NUMBERS
 
 
 def test_a_removal_goes_as_far_as_it_can_without_a_new_holder():
     """A resource without a holder is gone at once; others are when their holder has closed them."""
-    house = recovered("a", "b")
-    house.apply(add("new"))
+    machine = recovered("a", "b")
+    machine.apply(add("new"))
 
-    house.apply(remove("new", "r0001"))
-    house.restart("a")
-    house.expire("b")
-    house.apply(EndRecovery(AGAIN))
+    machine.apply(remove("new", "r0001"))
+    machine.restart("a")
+    machine.expire("b")
+    machine.apply(EndRecovery(AGAIN))
 
-    assert sorted(house.state.records) == ["r0000", "r0002", "r0003"]
+    assert sorted(machine.state.records) == ["r0000", "r0002", "r0003"]
 
 
 def test_a_picture_shows_that_the_cluster_recovers():
     """A restart in the middle of it does not shorten the wait."""
-    house = recovered("a", "b")
+    machine = recovered("a", "b")
 
-    restored = through_bytes(house.state)
+    restored = through_bytes(machine.state)
 
-    assert restored.settings == house.state.settings
-    assert restored.digest == house.digest
+    assert restored.settings == machine.state.settings
+    assert restored.digest == machine.digest
 
 
 # --- ending ----------------------------------------------------------------------------------------------------------
@@ -168,47 +168,47 @@ def test_a_picture_shows_that_the_cluster_recovers():
 
 def test_all_resources_are_placed_in_the_step_in_which_recovery_ends():
     """No other command is needed."""
-    house = recovered("a", "b")
-    house.restart("a")
-    house.expire("b")
+    machine = recovered("a", "b")
+    machine.restart("a")
+    machine.expire("b")
 
-    outcome = house.apply(EndRecovery(AGAIN))
+    outcome = machine.apply(EndRecovery(AGAIN))
 
     assert outcome.answer == Done()
     placed = [c for c in outcome.changes if isinstance(c, AssignmentChanged) and c.cause is Cause.PLACED]
     assert len(placed) == 4
-    assert set(house.held().values()) == {"a"}
-    assert house.state.settings is not None
-    assert not house.state.settings.recovering
+    assert set(machine.held().values()) == {"a"}
+    assert machine.state.settings is not None
+    assert not machine.state.settings.recovering
 
 
 def test_the_next_steps_place_the_resources_that_one_step_did_not():
     """The end of a large recovery takes no longer than any other step."""
-    house = recovered("a", resources=STEP_ASSIGNMENTS_MAX + 10)
-    house.restart("a")
+    machine = recovered("a", resources=STEP_ASSIGNMENTS_MAX + 10)
+    machine.restart("a")
 
-    house.apply(EndRecovery(AGAIN))
-    assert unfinished(house.state)
-    house.settle()
+    machine.apply(EndRecovery(AGAIN))
+    assert unfinished(machine.state)
+    machine.settle()
 
-    assert len(house.held()) == STEP_ASSIGNMENTS_MAX + 10
+    assert len(machine.held()) == STEP_ASSIGNMENTS_MAX + 10
 
 
 def test_it_ends_once():
     """A repeated proposal finds nothing to end."""
-    house = recovered("a")
-    house.apply(EndRecovery(AGAIN))
+    machine = recovered("a")
+    machine.apply(EndRecovery(AGAIN))
 
-    assert refused(house.apply(EndRecovery(AGAIN))) is Reason.STALE
+    assert refused(machine.apply(EndRecovery(AGAIN))) is Reason.STALE
 
 
 def test_an_end_of_recovery_that_names_another_cluster_is_refused():
     """Compare and set, by the id."""
-    house = recovered("a")
+    machine = recovered("a")
 
-    assert refused(house.apply(EndRecovery("orders"))) is Reason.STALE
-    assert house.state.settings is not None
-    assert house.state.settings.recovering
+    assert refused(machine.apply(EndRecovery("orders"))) is Reason.STALE
+    assert machine.state.settings is not None
+    assert machine.state.settings.recovering
 
 
 def test_without_a_cluster_there_is_nothing_to_end():
@@ -224,8 +224,8 @@ def test_whatever_happens_meanwhile_nothing_is_assigned(seed: int):
     assert state.settings is not None
     voter = state.settings.voters[0]
     assert begin(state, node=voter.name, replica_id=voter.replica_id) == Done()
-    house = Cluster()
-    house.state = state
+    machine = Cluster()
+    machine.state = state
 
     for _, outcome in log.go_on(400):
         assert check(state) == []
@@ -233,11 +233,11 @@ def test_whatever_happens_meanwhile_nothing_is_assigned(seed: int):
         assert not causes & {Cause.PLACED, Cause.BALANCED, Cause.STOPPED, Cause.EXPIRED}
 
     for node in list(state.nodes.values()):
-        house.apply(Expire(node.name, node.incarnation, node.count))
-    house.apply(replace(join("z"), protocol=state.settings.protocol, role=Role.WORKER))
-    house.apply(EndRecovery(AGAIN))
-    able = Describe("z", house.incarnation("z"), ("poll", "websocket", "source.http"), ("books", "trades"))
-    house.apply(replace(able, labels={"region": "eu"}))
-    house.settle()
+        machine.apply(Expire(node.name, node.incarnation, node.count))
+    machine.apply(replace(join("z"), protocol=state.settings.protocol, role=Role.WORKER))
+    machine.apply(EndRecovery(AGAIN))
+    able = Describe("z", machine.incarnation("z"), ("poll", "websocket", "source.http"), ("books", "trades"))
+    machine.apply(replace(able, labels={"region": "eu"}))
+    machine.settle()
     held = {record.definition.id for record in state.records.values() if record.parked is None}
     assert {name for (name, _), assignment in state.assignments.items() if assignment.phase is Phase.HELD} == held

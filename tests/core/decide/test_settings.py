@@ -20,9 +20,9 @@ ADD = AddVoter("g", "replica-g", "g.example:7000", revision=1)
 REMOVE = RemoveVoter("f", "replica-f", revision=1)
 
 
-def settings(house: Cluster) -> Settings:
-    assert house.state.settings is not None
-    return house.state.settings
+def settings(machine: Cluster) -> Settings:
+    assert machine.state.settings is not None
+    return machine.state.settings
 
 
 # --- AddVoter and RemoveVoter ----------------------------------------------------------------------------------------
@@ -30,48 +30,50 @@ def settings(house: Cluster) -> Settings:
 
 def test_a_voter_is_added_and_the_revision_grows():
     """With the address at which the others find it."""
-    house = cluster("a")
-    expected = replace(settings(house), voters=(*VOTERS, Voter("g", "replica-g", "g.example:7000")), voters_revision=2)
+    machine = cluster("a")
+    expected = replace(
+        settings(machine), voters=(*VOTERS, Voter("g", "replica-g", "g.example:7000")), voters_revision=2
+    )
 
-    outcome = house.apply(ADD)
+    outcome = machine.apply(ADD)
 
     assert outcome == Outcome(Done(number=2), (VotersChanged(expected),))
-    assert settings(house) == expected
-    assert isinstance(house.do(join("g")), Done)
+    assert settings(machine) == expected
+    assert isinstance(machine.do(join("g")), Done)
 
 
 @pytest.mark.parametrize("event", ["drain", "resign", "expire", "restart"])
 def test_a_spare_that_has_begun_to_stop_gets_no_vote(event: str):
-    house = cluster("a", "g")
-    promotion = replace(ADD, incarnation=house.incarnation("g"))
+    machine = cluster("a", "g")
+    promotion = replace(ADD, incarnation=machine.incarnation("g"))
 
-    getattr(house, event)("g")
+    getattr(machine, event)("g")
 
-    assert house.do(promotion) == Refused(Reason.STALE, "g is stopping or has lost its lease")
+    assert machine.do(promotion) == Refused(Reason.STALE, "g is stopping or has lost its lease")
 
 
 def test_a_voter_is_removed_and_the_revision_grows():
     """It keeps its lease and its resources, and loses only its vote."""
-    house = cluster("a", "f", resources=["r1", "r2"])
+    machine = cluster("a", "f", resources=["r1", "r2"])
 
-    outcome = house.apply(REMOVE)
+    outcome = machine.apply(REMOVE)
 
     assert outcome.answer == Done(number=2)
-    assert settings(house).voters == VOTERS[:-1]
-    assert house.held() == {"r1": "a", "r2": "f"}
-    assert isinstance(house.renew("f").answer, Done)
-    house.expire("f")
+    assert settings(machine).voters == VOTERS[:-1]
+    assert machine.held() == {"r1": "a", "r2": "f"}
+    assert isinstance(machine.renew("f").answer, Done)
+    machine.expire("f")
 
 
 def test_a_voter_that_lost_its_directory_is_removed_and_added_again():
     """Under the same name and another replica id: the one that may have forgotten a vote is not in the group."""
-    house = cluster("a")
+    machine = cluster("a")
 
-    house.apply(REMOVE)
-    house.apply(AddVoter("f", "replica-f2", "f.example:7000", revision=2))
+    machine.apply(REMOVE)
+    machine.apply(AddVoter("f", "replica-f2", "f.example:7000", revision=2))
 
-    assert settings(house).voter("f") == Voter("f", "replica-f2", "f.example:7000")
-    assert settings(house).voters_revision == 3
+    assert settings(machine).voter("f") == Voter("f", "replica-f2", "f.example:7000")
+    assert settings(machine).voters_revision == 3
 
 
 def test_voters_are_kept_by_name():
@@ -90,33 +92,33 @@ def test_voters_are_kept_by_name():
 @pytest.mark.parametrize("command", [ADD, REMOVE])
 def test_a_change_of_voters_that_arrives_twice_takes_effect_once(command: Command):
     """By the revision, if it comes without a request id."""
-    house = cluster("a")
-    house.apply(command)
-    before = house.digest
+    machine = cluster("a")
+    machine.apply(command)
+    before = machine.digest
 
-    again = house.apply(command)
+    again = machine.apply(command)
 
     assert refused(again) is Reason.STALE
     assert again.answer.detail.startswith("the voters are a, b, c, d, e")
     assert again.answer.detail.endswith(", at revision 2")
-    assert house.digest == before
+    assert machine.digest == before
 
 
 def test_a_change_of_voters_with_a_request_id_is_answered_alike_twice():
     """So the caller learns that it took effect."""
-    house = cluster("a")
+    machine = cluster("a")
     id = RequestId("a", 1, sequence=1, floor=1)
 
-    assert house.do(ADD, id) == house.do(ADD, id) == Done(number=2)
+    assert machine.do(ADD, id) == machine.do(ADD, id) == Done(number=2)
 
 
 @pytest.mark.parametrize("revision", [0, 2])
 def test_of_two_that_change_the_voters_at_once_one_is_stale(revision: int):
     """Each names the revision that it has seen."""
-    house = cluster("a")
+    machine = cluster("a")
 
-    assert refused(house.apply(replace(ADD, revision=revision))) is Reason.STALE
-    assert refused(house.apply(replace(REMOVE, revision=revision))) is Reason.STALE
+    assert refused(machine.apply(replace(ADD, revision=revision))) is Reason.STALE
+    assert refused(machine.apply(replace(REMOVE, revision=revision))) is Reason.STALE
 
 
 @pytest.mark.parametrize(
@@ -139,23 +141,23 @@ def test_of_two_that_change_the_voters_at_once_one_is_stale(revision: int):
 )
 def test_a_change_of_voters_that_makes_no_sense_is_refused(command: Command, reason: Reason, words: str):
     """The answer names the present voters."""
-    house = cluster("a")
-    before = house.digest
+    machine = cluster("a")
+    before = machine.digest
 
-    outcome = house.apply(command)
+    outcome = machine.apply(command)
 
     assert refused(outcome) is reason
     assert words in outcome.answer.detail
-    assert house.digest == before
+    assert machine.digest == before
 
 
 def test_the_last_voter_cannot_be_removed():
     """Without a voter the cluster could decide nothing any more."""
-    house = cluster("a")
+    machine = cluster("a")
     for revision, voter in enumerate(VOTERS[1:], start=1):
-        house.apply(RemoveVoter(voter.name, voter.replica_id, revision))
+        machine.apply(RemoveVoter(voter.name, voter.replica_id, revision))
 
-    outcome = house.apply(RemoveVoter("a", "replica-a", revision=6))
+    outcome = machine.apply(RemoveVoter("a", "replica-a", revision=6))
 
     assert refused(outcome) is Reason.INVALID
     assert outcome.answer.detail == "a is the last voter"
@@ -172,40 +174,40 @@ def test_an_unformed_cluster_has_no_settings_to_change(command: Command):
 
 def test_a_voter_confirms_how_far_its_log_goes():
     """The list of voters is the same, so its revision stays."""
-    house = all_joined(PROTOCOL)
-    house.do(RaiseProtocol(PROTOCOL))
+    machine = all_joined(PROTOCOL)
+    machine.do(RaiseProtocol(PROTOCOL))
     confirmation = ConfirmLog("a", "replica-a", "process", 7)
 
-    answer = house.do(confirmation)
-    again = house.apply(confirmation)
+    answer = machine.do(confirmation)
+    again = machine.apply(confirmation)
 
     assert answer == Done()
-    assert settings(house).voter("a") == replace(VOTERS[0], confirmed=7, process="process")
-    assert settings(house).voters_revision == 1
+    assert settings(machine).voter("a") == replace(VOTERS[0], confirmed=7, process="process")
+    assert settings(machine).voters_revision == 1
     assert refused(again) is Reason.STALE
 
 
 def test_what_a_voter_has_confirmed_is_forgotten_with_its_vote():
     """The next replica of that name begins with an empty log."""
-    house = all_joined(PROTOCOL)
-    house.do(RaiseProtocol(PROTOCOL))
-    house.do(ConfirmLog("f", "replica-f", "process", 7))
+    machine = all_joined(PROTOCOL)
+    machine.do(RaiseProtocol(PROTOCOL))
+    machine.do(ConfirmLog("f", "replica-f", "process", 7))
 
-    house.apply(REMOVE)
-    house.apply(AddVoter("f", "replica-f2", "f.example:7000", revision=2))
+    machine.apply(REMOVE)
+    machine.apply(AddVoter("f", "replica-f2", "f.example:7000", revision=2))
 
-    assert settings(house).voter("f") == Voter("f", "replica-f2", "f.example:7000")
-    assert refused(house.apply(ConfirmLog("f", "replica-f", "process", 8))) is Reason.NOT_FOUND
+    assert settings(machine).voter("f") == Voter("f", "replica-f2", "f.example:7000")
+    assert refused(machine.apply(ConfirmLog("f", "replica-f", "process", 8))) is Reason.NOT_FOUND
 
 
 # --- RaiseProtocol ---------------------------------------------------------------------------------------------------
 
 
 def joined(**protocols: int) -> Cluster:
-    house = cluster()
+    machine = cluster()
     for name, protocol in protocols.items():
-        house.apply(replace(join(name, nonce=name), protocol=protocol))
-    return house
+        machine.apply(replace(join(name, nonce=name), protocol=protocol))
+    return machine
 
 
 def all_joined(protocol: int, **others: int) -> Cluster:
@@ -215,13 +217,13 @@ def all_joined(protocol: int, **others: int) -> Cluster:
 
 def test_the_protocol_is_raised_once_all_can_apply_it():
     """From then on it may be used, and for ever."""
-    house = all_joined(2, b=3)
-    expected = replace(settings(house), protocol=2)
+    machine = all_joined(2, b=3)
+    expected = replace(settings(machine), protocol=2)
 
-    outcome = house.apply(RaiseProtocol(2))
+    outcome = machine.apply(RaiseProtocol(2))
 
     assert outcome == Outcome(Done(), (SettingsChanged(expected),))
-    assert settings(house) == expected
+    assert settings(machine) == expected
 
 
 def test_the_protocol_is_raised_by_more_than_one_at_once_if_all_nodes_can():
@@ -232,10 +234,10 @@ def test_the_protocol_is_raised_by_more_than_one_at_once_if_all_nodes_can():
 @pytest.mark.parametrize("to", [0, 1, 2])
 def test_the_protocol_is_never_lowered_and_a_repeated_raise_is_stale(to: int):
     """The log keeps newer commands."""
-    house = all_joined(2)
-    house.apply(RaiseProtocol(2))
+    machine = all_joined(2)
+    machine.apply(RaiseProtocol(2))
 
-    outcome = house.apply(RaiseProtocol(to))
+    outcome = machine.apply(RaiseProtocol(to))
 
     assert refused(outcome) is Reason.STALE
     assert outcome.answer.detail == "protocol 2 is in force already"
@@ -243,13 +245,13 @@ def test_the_protocol_is_never_lowered_and_a_repeated_raise_is_stale(to: int):
 
 def test_the_protocol_is_not_raised_while_a_node_could_not_apply_it_and_those_nodes_are_named():
     """A living node of either role, and a voter that is down: it votes when it comes back."""
-    house = all_joined(2, b=1, c=1)
-    house.expire("c")
-    house.apply(replace(join("w1"), role=Role.WORKER))
-    house.apply(replace(join("w2"), role=Role.WORKER))
-    house.expire("w2")
+    machine = all_joined(2, b=1, c=1)
+    machine.expire("c")
+    machine.apply(replace(join("w1"), role=Role.WORKER))
+    machine.apply(replace(join("w2"), role=Role.WORKER))
+    machine.expire("w2")
 
-    outcome = house.apply(RaiseProtocol(2))
+    outcome = machine.apply(RaiseProtocol(2))
 
     assert refused(outcome) is Reason.UNSUPPORTED
     assert outcome.answer.detail == (
@@ -259,9 +261,9 @@ def test_the_protocol_is_not_raised_while_a_node_could_not_apply_it_and_those_no
 
 def test_the_protocol_is_not_raised_while_a_voter_never_joined_and_the_ways_out_are_named():
     """That voter follows the log already, and its version is unknown."""
-    house = joined(**dict.fromkeys("abcd", 2))
+    machine = joined(**dict.fromkeys("abcd", 2))
 
-    outcome = house.apply(RaiseProtocol(2))
+    outcome = machine.apply(RaiseProtocol(2))
 
     assert refused(outcome) is Reason.UNSUPPORTED
     assert outcome.answer.detail == (
@@ -269,15 +271,15 @@ def test_the_protocol_is_not_raised_while_a_voter_never_joined_and_the_ways_out_
         "f has a vote and never joined: start it, or pydrm nodes remove f"
     )
     for name in "ef":
-        house.apply(replace(join(name), protocol=2))
-    assert house.do(RaiseProtocol(2)) == Done()
+        machine.apply(replace(join(name), protocol=2))
+    assert machine.do(RaiseProtocol(2)) == Done()
 
 
 def test_voters_that_are_behind_and_voters_that_never_joined_are_named_apart():
     """One is to be upgraded, the other to be started or removed."""
-    house = joined(**dict.fromkeys("abcd", 2), e=1)
+    machine = joined(**dict.fromkeys("abcd", 2), e=1)
 
-    assert house.do(RaiseProtocol(2)) == Refused(
+    assert machine.do(RaiseProtocol(2)) == Refused(
         Reason.UNSUPPORTED,
         "e speaks protocol 1: install a newer pydrm there and start it first; "
         "f has a vote and never joined: start it, or pydrm nodes remove f",
@@ -287,29 +289,29 @@ def test_voters_that_are_behind_and_voters_that_never_joined_are_named_apart():
 @pytest.mark.parametrize("f", [{}, {"f": 1}])
 def test_a_voter_that_was_removed_need_not_be_waited_for(f: dict[str, int]):
     """Removing it is the way out for a voter that never comes back, or never came."""
-    house = joined(**dict.fromkeys("abcde", 2), **f)
+    machine = joined(**dict.fromkeys("abcde", 2), **f)
     if f:
-        house.expire("f")
-    house.apply(REMOVE)
+        machine.expire("f")
+    machine.apply(REMOVE)
 
-    assert isinstance(house.do(RaiseProtocol(2)), Done)
+    assert isinstance(machine.do(RaiseProtocol(2)), Done)
 
 
 def test_a_voter_that_is_down_counts_with_the_version_that_it_joined_with():
     """It need not run for a raise. It comes back with the same version or a newer one."""
-    house = all_joined(2)
-    house.expire("f")
+    machine = all_joined(2)
+    machine.expire("f")
 
-    assert isinstance(house.do(RaiseProtocol(2)), Done)
+    assert isinstance(machine.do(RaiseProtocol(2)), Done)
 
 
 def test_a_node_that_is_behind_cannot_join_any_more_and_the_refusal_names_the_way_out():
     """It would meet an entry that it cannot read."""
-    house = all_joined(2)
-    house.expire("b")
-    house.apply(RaiseProtocol(2))
+    machine = all_joined(2)
+    machine.expire("b")
+    machine.apply(RaiseProtocol(2))
 
-    outcome = house.apply(join("b"))
+    outcome = machine.apply(join("b"))
 
     assert refused(outcome) is Reason.TOO_OLD
     assert outcome.answer.detail == "b speaks protocol 1 and the cluster 2; install a newer pydrm on b"
@@ -327,11 +329,11 @@ def _two(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("_two")
 def test_the_protocol_can_be_raised_when_every_voter_and_every_living_node_can_apply_more():
     """Up to the one that this version knows, even if other nodes are newer."""
-    house = all_joined(2, c=3)
+    machine = all_joined(2, c=3)
 
-    assert raisable(house.state) == 2
-    house.apply(RaiseProtocol(2))
-    assert raisable(house.state) is None
+    assert raisable(machine.state) == 2
+    machine.apply(RaiseProtocol(2))
+    assert raisable(machine.state) is None
 
 
 @pytest.mark.usefixtures("_two")
@@ -348,12 +350,12 @@ def test_the_protocol_cannot_be_raised_while_a_voter_is_behind_or_never_joined()
 @pytest.mark.usefixtures("_two")
 def test_a_worker_that_is_behind_counts_for_as_long_as_it_lives():
     """A worker that is down has no vote and no resources. It must join anew, and is refused then."""
-    house = all_joined(2)
-    house.apply(replace(join("w1"), role=Role.WORKER))
+    machine = all_joined(2)
+    machine.apply(replace(join("w1"), role=Role.WORKER))
 
-    assert raisable(house.state) is None
-    house.expire("w1")
-    assert raisable(house.state) == 2
+    assert raisable(machine.state) is None
+    machine.expire("w1")
+    assert raisable(machine.state) == 2
 
 
 def test_this_version_raises_nothing_that_it_cannot_apply_itself():
@@ -363,13 +365,13 @@ def test_this_version_raises_nothing_that_it_cannot_apply_itself():
 
 def test_settings_are_in_a_picture():
     """With voters, addresses and all."""
-    house = all_joined(2)
-    house.apply(RaiseProtocol(2))
-    house.apply(ADD)
+    machine = all_joined(2)
+    machine.apply(RaiseProtocol(2))
+    machine.apply(ADD)
 
-    restored = through_bytes(house.state)
+    restored = through_bytes(machine.state)
 
-    assert restored.settings == settings(house)
+    assert restored.settings == settings(machine)
     assert restored.nodes["a"].protocol == 2
 
 
@@ -378,13 +380,13 @@ def test_settings_are_in_a_picture():
 
 def test_a_worker_joins_without_being_a_voter_and_holds_like_one():
     """It has a lease, and no vote."""
-    house = cluster("a")
+    machine = cluster("a")
 
-    house.apply(replace(join("w1"), role=Role.WORKER))
-    house.apply(add(*numbered(4)))
+    machine.apply(replace(join("w1"), role=Role.WORKER))
+    machine.apply(add(*numbered(4)))
 
-    assert house.state.nodes["w1"].role is Role.WORKER
-    assert house.counts() == [2, 2]
+    assert machine.state.nodes["w1"].role is Role.WORKER
+    assert machine.counts() == [2, 2]
 
 
 def test_a_voter_cannot_join_as_a_worker():
@@ -406,11 +408,11 @@ def test_a_worker_has_a_name_that_a_node_can_have():
 @pytest.mark.usefixtures("_two")
 def test_lease_ttl_is_changed_within_the_limits_of_the_configuration():
     """And running leases keep their own until they are renewed."""
-    house = all_joined(2)
-    house.apply(RaiseProtocol(2))
+    machine = all_joined(2)
+    machine.apply(RaiseProtocol(2))
 
-    answers = [house.do(ChangeSettings(lease_ttl_ms=ttl_ms)) for ttl_ms in (5000, 499, 600_001, 0)]
+    answers = [machine.do(ChangeSettings(lease_ttl_ms=ttl_ms)) for ttl_ms in (5000, 499, 600_001, 0)]
 
     assert [isinstance(answer, Done) for answer in answers] == [True, False, False, True]
-    assert settings(house).lease_ttl_ms == 5000
-    assert house.state.lease_ttls_s() == (LEASE_TTL_MS / 1000, 5.0)
+    assert settings(machine).lease_ttl_ms == 5000
+    assert machine.state.lease_ttls_s() == (LEASE_TTL_MS / 1000, 5.0)

@@ -10,26 +10,26 @@ from msgspec.structs import replace
 from pydrm.core.commands.nodes import Renew
 from pydrm.core.decide.timeline import Ages
 from tests.core.build import LEASE_TTL_MS, through_bytes
-from tests.core.house import House, house
+from tests.core.timed_cluster import TimedCluster, timed_cluster
 
 YEAR_MS = 365 * 86_400_000
 STEP_MS = LEASE_TTL_MS // 5
 
 
-def started(protocol: int = 3) -> House:
-    built = house(3, protocol=protocol)
+def started(protocol: int = 3) -> TimedCluster:
+    built = timed_cluster(3, protocol=protocol)
     built.state.set_settings(replace(built.state.settings, voters=built.state.settings.voters[:3]))
     built.wall_ms = 50 * YEAR_MS
     built.tell_time()
     return built
 
 
-def number(built: House) -> int:
+def number(built: TimedCluster) -> int:
     """Have a number given out."""
     return built.hold_back("g", 1000).number
 
 
-def pass_time(built: House, steps: int, off_ms: Mapping[str, int] = {}) -> None:
+def pass_time(built: TimedCluster, steps: int, off_ms: Mapping[str, int] = {}) -> None:
     for _ in range(steps):
         built.wall_ms += STEP_MS
         for name, node in built.state.nodes.items():
@@ -38,7 +38,7 @@ def pass_time(built: House, steps: int, off_ms: Mapping[str, int] = {}) -> None:
                 built.apply(Renew(name, node.incarnation, node.count + 1, LEASE_TTL_MS, wall_ms))
 
 
-def age_steps(built: House, number: int) -> float:
+def age_steps(built: TimedCluster, number: int) -> float:
     return Ages(built.state).age_s(number) * 1000 / STEP_MS
 
 

@@ -22,19 +22,19 @@ from pydrm.core.state.indexes.assignments import AntiAffinity, Lot
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.resource import Resource
 from tests.core.build import Cluster, begun, calls, numbered, refused, through_bytes
-from tests.core.house import House, house
+from tests.core.timed_cluster import TimedCluster, timed_cluster
 
 KINDS = ("mqtt", "websocket")
 
 
-def describe(built: House, *names: str, **traits: object) -> None:
+def describe(built: TimedCluster, *names: str, **traits: object) -> None:
     """Have nodes say what they have; by default both kinds, the callback "trades" and no labels."""
     for name in names:
         given = {"kinds": KINDS, "callbacks": ("trades",)} | traits
         assert isinstance(built.do(Describe(name, built.incarnation(name), **given)), Done)
 
 
-def add(built: House, *ids: str, kind: str = "websocket", weight: int = 1, **fields: object) -> None:
+def add(built: TimedCluster, *ids: str, kind: str = "websocket", weight: int = 1, **fields: object) -> None:
     resources = (Resource(id, kind=kind, weight=weight, **fields) for id in ids)
     assert isinstance(built.do(AddResources(tuple(map(definition_of, resources)))), Done)
 
@@ -43,7 +43,7 @@ def add(built: House, *ids: str, kind: str = "websocket", weight: int = 1, **fie
 
 
 def test_a_node_without_the_callback_gets_nothing_that_needs_it():
-    built = house(3)
+    built = timed_cluster(3)
     describe(built, "a", "b")
     describe(built, "c", callbacks=())
 
@@ -55,7 +55,7 @@ def test_a_node_without_the_callback_gets_nothing_that_needs_it():
 
 def test_it_gets_its_share_of_everything_else():
     """The load is even among the nodes that can hold a resource."""
-    built = house(3)
+    built = timed_cluster(3)
     describe(built, "a", "b")
     describe(built, "c", callbacks=())
 
@@ -67,7 +67,7 @@ def test_it_gets_its_share_of_everything_else():
 
 
 def test_a_node_that_says_it_lacks_the_kind_hands_over_what_it_has():
-    built = house(3)
+    built = timed_cluster(3)
     describe(built, "a", "b", "c")
     add(built, *numbered(9), kind="mqtt")
 
@@ -79,7 +79,7 @@ def test_a_node_that_says_it_lacks_the_kind_hands_over_what_it_has():
 
 
 def test_a_node_that_registers_the_callback_gets_its_share():
-    built = house(2)
+    built = timed_cluster(2)
     describe(built, "a")
     describe(built, "b", callbacks=())
     add(built, *numbered(10), on_message="trades")
@@ -92,7 +92,7 @@ def test_a_node_that_registers_the_callback_gets_its_share():
 
 def test_who_has_said_nothing_counts_as_able():
     """So nothing is taken from anybody when the protocol comes into force."""
-    built = house(3, resources=9)
+    built = timed_cluster(3, resources=9)
     held = built.held()
 
     describe(built, "a")
@@ -105,7 +105,7 @@ def test_who_has_said_nothing_counts_as_able():
 
 def test_the_word_of_the_last_process_counts_until_the_next_one_has_spoken():
     """Otherwise each restart of such a node would have resources opened where they cannot be."""
-    built = house(2)
+    built = timed_cluster(2)
     describe(built, "a")
     describe(built, "b", callbacks=())
     add(built, *numbered(4), on_message="trades")
@@ -121,7 +121,7 @@ def test_the_word_of_the_last_process_counts_until_the_next_one_has_spoken():
 
 @pytest.mark.parametrize(("protocol", "phase"), [(2, Phase.HELD), (3, Phase.WAITING)])
 def test_a_restarted_node_gets_nothing_by_its_former_labels(protocol: int, phase: Phase):
-    built = house(2, protocol=protocol)
+    built = timed_cluster(2, protocol=protocol)
     describe(built, "a")
     describe(built, "b", labels={"region": "eu"})
     add(built, "r", requires={"region": "eu"})
@@ -133,7 +133,7 @@ def test_a_restarted_node_gets_nothing_by_its_former_labels(protocol: int, phase
 
 @pytest.mark.parametrize(("region", "phase"), [("eu", Phase.HELD), ("us", Phase.WAITING)])
 def test_a_process_that_replaces_a_living_one_is_judged_by_its_own_labels(region: str, phase: Phase):
-    built = house(2)
+    built = timed_cluster(2)
     describe(built, "a")
     describe(built, "b", labels={"region": "eu"})
     add(built, "r", requires={"region": "eu"})
@@ -150,7 +150,7 @@ def test_a_process_that_replaces_a_living_one_is_judged_by_its_own_labels(region
 
 
 def test_what_no_node_can_hold_waits_until_one_can():
-    built = house(2)
+    built = timed_cluster(2)
     describe(built, "a", "b", labels={"region": "us"})
     add(built, "r", requires={"region": "eu"})
     assert built.phase("r") is Phase.WAITING
@@ -163,7 +163,7 @@ def test_what_no_node_can_hold_waits_until_one_can():
 
 
 def test_the_reasons_name_what_each_node_has():
-    built = house(3)
+    built = timed_cluster(3)
     describe(built, "a", labels={"region": "us"})
     describe(built, "b")
     add(built, "r", requires={"region": "eu"})
@@ -176,7 +176,7 @@ def test_the_reasons_name_what_each_node_has():
 
 
 def test_what_waits_for_a_node_keeps_nobody_else_waiting():
-    built = house(2)
+    built = timed_cluster(2)
     describe(built, "a", "b")
     add(built, *numbered(700), requires={"region": "eu"})
 
@@ -186,7 +186,7 @@ def test_what_waits_for_a_node_keeps_nobody_else_waiting():
 
 
 def test_a_new_definition_moves_what_now_requires_another_label():
-    built = house(2)
+    built = timed_cluster(2)
     describe(built, "a", labels={"region": "us"})
     describe(built, "b", labels={"region": "eu"})
     add(built, "r", requires={"region": "us"})
@@ -202,7 +202,7 @@ def test_a_new_definition_moves_what_now_requires_another_label():
 
 def test_a_node_that_can_hold_nothing_is_not_looked_at_again_and_again(monkeypatch: pytest.MonkeyPatch):
     """The load can never be even with it. Each command would look for what could be moved."""
-    built = house(3)
+    built = timed_cluster(3)
     describe(built, "a", "b")
     describe(built, "c", callbacks=())
     add(built, *numbered(100), on_message="trades")
@@ -214,7 +214,7 @@ def test_a_node_that_can_hold_nothing_is_not_looked_at_again_and_again(monkeypat
 
 
 def test_a_node_of_twice_the_capacity_has_twice_the_load():
-    built = house(3)
+    built = timed_cluster(3)
     describe(built, "a", "b")
     describe(built, "c", capacity=2000)
 
@@ -225,7 +225,7 @@ def test_a_node_of_twice_the_capacity_has_twice_the_load():
 
 
 def test_the_least_loaded_node_may_be_too_small_for_what_another_one_can_take():
-    built = house(3)
+    built = timed_cluster(3)
     add(built, *numbered(3))
 
     describe(built, "a", "b", capacity=500)
@@ -236,7 +236,7 @@ def test_the_least_loaded_node_may_be_too_small_for_what_another_one_can_take():
 
 
 def test_a_changed_capacity_moves_no_more_than_it_needs():
-    built = house(3)
+    built = timed_cluster(3)
     describe(built, "a", "b", "c")
     add(built, *numbered(60))
 
@@ -252,19 +252,19 @@ def test_a_changed_capacity_moves_no_more_than_it_needs():
     [{"labels": {"region": ""}}, {"labels": {"x" * 65: "eu"}}, {"capacity": 0}, {"capacity": 1_000_001}],
 )
 def test_what_makes_no_sense_is_refused(wrong: dict[str, object]):
-    built = house(1)
+    built = timed_cluster(1)
 
     assert refused(built.apply(Describe("a", built.incarnation("a"), KINDS, **wrong))) is Reason.INVALID
 
 
 def test_a_dead_process_says_nothing():
-    built = house(1)
+    built = timed_cluster(1)
 
     assert refused(built.apply(Describe("a", 999, KINDS))) is Reason.SUPERSEDED
 
 
 def test_to_say_the_same_again_changes_nothing():
-    built = house(2)
+    built = timed_cluster(2)
     describe(built, "a", labels={"region": "eu"})
     digest = built.digest
 
@@ -274,7 +274,7 @@ def test_to_say_the_same_again_changes_nothing():
 
 
 def test_it_is_in_a_snapshot():
-    built = house(2)
+    built = timed_cluster(2)
     describe(built, "a", labels={"region": "eu"}, capacity=500)
 
     restored = through_bytes(built.state)
@@ -284,7 +284,7 @@ def test_it_is_in_a_snapshot():
 
 
 def test_an_older_node_reads_none_of_it():
-    built = house(2, protocol=1)
+    built = timed_cluster(2, protocol=1)
 
     assert refused(built.apply(Describe("a", built.incarnation("a"), KINDS))) is Reason.UNSUPPORTED
     assert Section.TRAITS not in take(built.state).head.counts
@@ -293,9 +293,9 @@ def test_an_older_node_reads_none_of_it():
 # --- a cluster that was upgraded -------------------------------------------------------------------------------------
 
 
-def upgraded(*names: str) -> House:
+def upgraded(*names: str) -> TimedCluster:
     """Nodes of the first version have run, and an app had a field `requires` for a purpose of its own."""
-    built = house(len(names), protocol=1)
+    built = timed_cluster(len(names), protocol=1)
     add(built, "r", requires={"plan": "gold"})
     built.restart("a")
     assert built.do(RaiseProtocol(PROTOCOL)) == Done()
@@ -330,7 +330,7 @@ def test_once_a_node_has_a_label_it_means_what_it_says():
 
 
 def test_resources_that_are_to_be_apart_are_on_different_nodes():
-    built = house(3)
+    built = timed_cluster(3)
     add(built, "x", "y", weight=5)
 
     add(built, "r1", "r2", "r3", apart="r")
@@ -339,7 +339,7 @@ def test_resources_that_are_to_be_apart_are_on_different_nodes():
 
 
 def test_they_are_together_rather_than_held_by_nobody_and_part_again():
-    built = house(2)
+    built = timed_cluster(2)
     add(built, "r1", "r2", apart="r")
 
     built.restart("b")
@@ -350,7 +350,7 @@ def test_they_are_together_rather_than_held_by_nobody_and_part_again():
 
 
 def test_evening_out_brings_none_together():
-    built = house(2)
+    built = timed_cluster(2)
     describe(built, "a", "b")
     add(built, *numbered(4), kind="mqtt")
     add(built, "r1", "r2", apart="r")
@@ -362,7 +362,7 @@ def test_evening_out_brings_none_together():
 
 
 def test_with_zones_they_are_in_different_zones():
-    built = house(3)
+    built = timed_cluster(3)
     describe(built, "a", "b", labels={"zone": "1"})
     describe(built, "c", labels={"zone": "2"})
     add(built, *numbered(4, "x"))
@@ -376,7 +376,7 @@ def test_with_zones_they_are_in_different_zones():
 
 
 def test_more_than_there_are_nodes_are_spread_evenly_and_then_rest():
-    built = house(3)
+    built = timed_cluster(3)
     add(built, *numbered(7), apart="r")
 
     assert built.settle() == []
@@ -386,7 +386,7 @@ def test_more_than_there_are_nodes_are_spread_evenly_and_then_rest():
 
 def test_pairs_that_only_one_node_can_hold_are_looked_through_once_for_each_command(monkeypatch: pytest.MonkeyPatch):
     """And not once for each pair. Nor is each pair counted again."""
-    built = house(3)
+    built = timed_cluster(3)
     describe(built, "a", labels={"region": "eu"})
     describe(built, "b", "c", labels={"region": "us"})
     for number in range(20):
@@ -408,7 +408,7 @@ def test_moving_pairs_costs_in_proportion_to_what_moves():
 
     def costs(pairs: int) -> tuple[float, int]:
         """Of a step that moves a third of the resources, for each pair; and of a command after it."""
-        built = house(3)
+        built = timed_cluster(3)
         built.checked = False
         made = [Resource(f"r{number}", kind="websocket", apart=f"pair-{number // 2}") for number in range(2 * pairs)]
         for begin in range(0, len(made), 200):
@@ -429,7 +429,7 @@ def test_moving_pairs_costs_in_proportion_to_what_moves():
 
 def test_what_cannot_leave_a_drained_node_is_looked_through_once_for_each_command():
     """And not once for each weight, or for each of the others that cannot."""
-    built = house(3)
+    built = timed_cluster(3)
     describe(built, "a", labels={"region": "eu"})
     describe(built, "b", "c", labels={"region": "us"})
     for number in range(1, 21):
@@ -475,7 +475,7 @@ def test_companions_are_counted_once_however_many_nodes_there_are(monkeypatch: p
     counted = count_companions(monkeypatch)
     times = []
     for nodes in (2, 6):
-        built = house(nodes)
+        built = timed_cluster(nodes)
         built.checked = False  # the invariants count, too
         counted.clear()
         add(built, "r1", "r2", apart="r")
@@ -486,7 +486,7 @@ def test_companions_are_counted_once_however_many_nodes_there_are(monkeypatch: p
 
 @pytest.mark.parametrize("kind", ["http_poll", "webhook"])
 def test_a_node_without_the_request_hook_loses_its_resources_once_protocol_3_is_active(kind: str):
-    built = house(3, protocol=2)
+    built = timed_cluster(3, protocol=2)
     describe(built, "a", "b", kinds=(kind,), hooks=("on_request:customer",))
     describe(built, "c", kinds=(kind,), hooks=("customer",))
     add(built, *numbered(6), kind=kind, on_request="customer")

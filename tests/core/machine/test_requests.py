@@ -20,16 +20,16 @@ def id_of(sequence: int, *, floor: int = 1, node: str = "a", incarnation: int = 
 
 def test_an_answer_is_remembered_with_the_request_in_the_same_step():
     """It is replicated with the changes of the command, so the next leader knows it."""
-    house = cluster("a")
+    machine = cluster("a")
 
-    outcome = house.apply(add("r1"), id_of(1))
+    outcome = machine.apply(add("r1"), id_of(1))
 
     assert outcome.changes[-2:] == (Answered("a", 1, 1, Done(created=1)), FloorRaised("a", 1, 1))
-    assert house.state.sessions.answer(("a", 1), 1) == Done(created=1)
+    assert machine.state.sessions.answer(("a", 1), 1) == Done(created=1)
 
 
-def commands(house: Cluster) -> dict[str, Command]:
-    claim = house.claim("r1")
+def commands(machine: Cluster) -> dict[str, Command]:
+    claim = machine.claim("r1")
     return {
         "add": add("r3", "r4"),
         "update": add("r1", url="ws://other"),
@@ -44,139 +44,139 @@ def commands(house: Cluster) -> dict[str, Command]:
 @pytest.mark.parametrize("name", ["add", "update", "remove", "drain", "release", "force", "refused"])
 def test_a_repeated_request_gets_the_same_answer_and_changes_nothing(name: str):
     """Both Done and Refused stay as they were."""
-    house = cluster("a", "b", resources=["r1", "r2"])
-    command = commands(house)[name]
-    first = house.apply(command, id_of(1))
-    before = house.digest
+    machine = cluster("a", "b", resources=["r1", "r2"])
+    command = commands(machine)[name]
+    first = machine.apply(command, id_of(1))
+    before = machine.digest
 
     for _ in range(3):
-        assert house.apply(command, id_of(1)) == Outcome(first.answer, ())
-    assert house.digest == before
+        assert machine.apply(command, id_of(1)) == Outcome(first.answer, ())
+    assert machine.digest == before
 
 
 def test_a_repeated_request_is_answered_as_it_was_and_not_as_it_would_be_now():
     """The add created it then; that it was removed since does not bring it back."""
-    house = cluster("a")
-    house.apply(add("r1"), id_of(1))
-    house.apply(remove("r1"), id_of(2))
-    house.release("r1")
+    machine = cluster("a")
+    machine.apply(add("r1"), id_of(1))
+    machine.apply(remove("r1"), id_of(2))
+    machine.release("r1")
 
-    assert house.apply(add("r1"), id_of(1)) == Outcome(Done(created=1), ())
-    assert "r1" not in house.state.records
+    assert machine.apply(add("r1"), id_of(1)) == Outcome(Done(created=1), ())
+    assert "r1" not in machine.state.records
 
 
 def test_requests_take_effect_in_any_order():
     """A client has many at once, and the network may turn them around."""
-    house = cluster("a")
+    machine = cluster("a")
 
     for sequence in (3, 1, 2):
-        assert house.do(add(f"r{sequence}"), id_of(sequence)) == Done(created=1)
+        assert machine.do(add(f"r{sequence}"), id_of(sequence)) == Done(created=1)
 
-    assert set(house.state.records) == {"r1", "r2", "r3"}
+    assert set(machine.state.records) == {"r1", "r2", "r3"}
 
 
 def test_a_request_below_its_clients_floor_is_refused():
     """The client had stopped waiting for it."""
-    house = cluster("a")
-    house.apply(add("r5"), id_of(5, floor=5))
-    before = house.digest
+    machine = cluster("a")
+    machine.apply(add("r5"), id_of(5, floor=5))
+    before = machine.digest
 
-    assert refused(house.apply(add("r4"), id_of(4, floor=1))) is Reason.FORGOTTEN
-    assert house.digest == before
+    assert refused(machine.apply(add("r4"), id_of(4, floor=1))) is Reason.FORGOTTEN
+    assert machine.digest == before
 
 
 def test_answers_below_the_floor_are_forgotten():
     """The table has only answers that clients still wait for."""
-    house = cluster("a")
+    machine = cluster("a")
     for sequence in range(1, 101):
-        house.apply(add(f"r{sequence}"), id_of(sequence))
-    assert len(house.state.sessions.answers) == 100
+        machine.apply(add(f"r{sequence}"), id_of(sequence))
+    assert len(machine.state.sessions.answers) == 100
 
-    house.apply(add("more"), id_of(101, floor=100))
+    machine.apply(add("more"), id_of(101, floor=100))
 
-    assert len(house.state.sessions.answers) == 2
-    assert house.state.sessions.floor(("a", 1)) == 100
-    assert house.state.sessions.answer(("a", 1), 100) == Done(created=1)
+    assert len(machine.state.sessions.answers) == 2
+    assert machine.state.sessions.floor(("a", 1)) == 100
+    assert machine.state.sessions.answer(("a", 1), 100) == Done(created=1)
 
 
 def test_a_floor_that_makes_a_huge_step_forgets_all_below():
     """However far apart the numbers are."""
-    house = cluster("a")
-    house.apply(add("r1"), id_of(1))
-    house.apply(add("r2"), id_of(2))
+    machine = cluster("a")
+    machine.apply(add("r1"), id_of(1))
+    machine.apply(add("r2"), id_of(2))
 
-    house.apply(add("r3"), id_of(10**15, floor=10**15))
+    machine.apply(add("r3"), id_of(10**15, floor=10**15))
 
-    assert len(house.state.sessions.answers) == 1
+    assert len(machine.state.sessions.answers) == 1
 
 
 def test_a_floor_never_goes_back():
     """A request that was sent earlier names a lower floor. The highest one counts."""
-    house = cluster("a")
-    house.apply(add("r5"), id_of(5, floor=4))
+    machine = cluster("a")
+    machine.apply(add("r5"), id_of(5, floor=4))
 
-    house.apply(add("r6"), id_of(6, floor=2))
+    machine.apply(add("r6"), id_of(6, floor=2))
 
-    assert house.state.sessions.floor(("a", 1)) == 4
-    assert refused(house.apply(add("r3"), id_of(3, floor=2))) is Reason.FORGOTTEN
+    assert machine.state.sessions.floor(("a", 1)) == 4
+    assert refused(machine.apply(add("r3"), id_of(3, floor=2))) is Reason.FORGOTTEN
 
 
 def test_a_forgotten_request_that_comes_again_is_refused_and_not_done_twice():
     """Its answer is gone, but below the floor nothing takes effect."""
-    house = cluster("a")
-    house.apply(add("r1"), id_of(1))
-    house.apply(remove("r1"), id_of(2, floor=2))
-    house.release("r1")
-    before = house.digest
+    machine = cluster("a")
+    machine.apply(add("r1"), id_of(1))
+    machine.apply(remove("r1"), id_of(2, floor=2))
+    machine.release("r1")
+    before = machine.digest
 
-    assert refused(house.apply(add("r1"), id_of(1))) is Reason.FORGOTTEN
-    assert house.digest == before
+    assert refused(machine.apply(add("r1"), id_of(1))) is Reason.FORGOTTEN
+    assert machine.digest == before
 
 
 def test_clients_do_not_share_their_numbers():
     """Each incarnation of each node counts for itself."""
-    house = cluster("a", "b")
+    machine = cluster("a", "b")
 
-    house.apply(add("r1"), id_of(1, node="a", incarnation=1))
-    house.apply(add("r2"), id_of(1, node="b", incarnation=2))
+    machine.apply(add("r1"), id_of(1, node="a", incarnation=1))
+    machine.apply(add("r2"), id_of(1, node="b", incarnation=2))
 
-    assert set(house.state.records) == {"r1", "r2"}
+    assert set(machine.state.records) == {"r1", "r2"}
 
 
 @pytest.mark.parametrize("incarnation", [0, 1, 4])
 def test_only_the_living_incarnation_of_a_node_has_requests(incarnation: int):
     """A request of a process that is gone, or of one that never was, does nothing."""
-    house = cluster("a", "b")
-    house.restart("a")
-    before = house.digest
+    machine = cluster("a", "b")
+    machine.restart("a")
+    before = machine.digest
 
-    assert refused(house.apply(add("r1"), id_of(1, incarnation=incarnation))) is Reason.EXPIRED
-    assert house.digest == before
+    assert refused(machine.apply(add("r1"), id_of(1, incarnation=incarnation))) is Reason.EXPIRED
+    assert machine.digest == before
 
 
 @pytest.mark.parametrize("end", ["expire", "resign", "restart"])
 def test_a_session_ends_with_its_incarnation_and_late_duplicates_do_nothing(end: str):
     """However the incarnation ended, its answers are gone and its requests refused for ever."""
-    house = cluster("a", "b")
-    house.apply(add("r1"), id_of(1))
-    house.apply(remove("r1"), id_of(2))
-    house.release("r1")
-    getattr(house, end)("a")
-    before = house.digest
+    machine = cluster("a", "b")
+    machine.apply(add("r1"), id_of(1))
+    machine.apply(remove("r1"), id_of(2))
+    machine.release("r1")
+    getattr(machine, end)("a")
+    before = machine.digest
 
-    assert house.state.sessions.clients() == []
-    assert refused(house.apply(add("r1"), id_of(1))) is Reason.EXPIRED
-    assert house.digest == before
+    assert machine.state.sessions.clients() == []
+    assert refused(machine.apply(add("r1"), id_of(1))) is Reason.EXPIRED
+    assert machine.digest == before
 
 
 def test_commands_without_a_request_id_leave_nothing_behind():
     """Renewals are most of an idle cluster's log; they may not fill a table."""
-    house = cluster("a", "b", resources=["r1"])
+    machine = cluster("a", "b", resources=["r1"])
 
-    house.renew("a")
-    house.expire("b")
+    machine.renew("a")
+    machine.expire("b")
 
-    assert len(house.state.sessions.answers) == 0
+    assert len(machine.state.sessions.answers) == 0
 
 
 def test_the_answers_of_a_session_are_part_of_the_digest():
@@ -193,10 +193,10 @@ def test_the_answers_of_a_session_are_part_of_the_digest():
 
 def test_a_refusal_is_remembered_too():
     """A repeated request must not succeed after the first one was refused."""
-    house = cluster("a")
+    machine = cluster("a")
     forced = ForceRelease("r1", 0, 4, "why")
-    answer = house.do(forced, id_of(1))
-    house.apply(add("r1"))
+    answer = machine.do(forced, id_of(1))
+    machine.apply(add("r1"))
 
     assert isinstance(answer, Refused)
-    assert house.apply(forced, id_of(1)) == Outcome(answer, ())
+    assert machine.apply(forced, id_of(1)) == Outcome(answer, ())

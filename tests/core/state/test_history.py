@@ -20,123 +20,123 @@ def kept_from_the_beginning(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state, "HISTORY_SINCE", 1)
 
 
-def told(house: Cluster, resource: str, since: int = 0) -> list[tuple[Happened, Cause, str, str]]:
+def told(machine: Cluster, resource: str, since: int = 0) -> list[tuple[Happened, Cause, str, str]]:
     """Return the rows of *resource* from number *since* on, in short."""
-    rows = [row for row in house.state.history.of(resource) if row.number >= since]
+    rows = [row for row in machine.state.history.of(resource) if row.number >= since]
     return [(row.happened, row.cause, row.by, row.node) for row in rows]
 
 
-def report(house: Cluster, condition: Condition, detail: str = "") -> None:
+def report(machine: Cluster, condition: Condition, detail: str = "") -> None:
     """The holder of r reports its handle's condition."""
-    claim = house.claim("r")
-    house.apply(Report(claim.node, claim.incarnation, (HandleReport("r", 0, claim.token, condition, detail),)))
+    claim = machine.claim("r")
+    machine.apply(Report(claim.node, claim.incarnation, (HandleReport("r", 0, claim.token, condition, detail),)))
 
 
 def test_a_row_for_each_step_of_a_life():
-    house = cluster("a")
-    asked_at_a = RequestId("a", house.incarnation("a"), 1, 1)
+    machine = cluster("a")
+    asked_at_a = RequestId("a", machine.incarnation("a"), 1, 1)
 
-    house.apply(add("r"), asked_at_a)
-    report(house, Condition.OPEN)
-    report(house, Condition.RETRYING, "refused")
-    report(house, Condition.RETRYING, "refused again")
-    house.apply(PauseResources(("r",), "maintenance"))
-    house.release("r")
-    house.apply(remove("r"))
+    machine.apply(add("r"), asked_at_a)
+    report(machine, Condition.OPEN)
+    report(machine, Condition.RETRYING, "refused")
+    report(machine, Condition.RETRYING, "refused again")
+    machine.apply(PauseResources(("r",), "maintenance"))
+    machine.release("r")
+    machine.apply(remove("r"))
 
-    assert told(house, "r") == [
+    assert told(machine, "r") == [
         (Happened.ADDED, Cause.ADDED, "a", "a"),
         (Happened.OPEN, Cause.REPORTED, "", "a"),
         (Happened.FAILS, Cause.REPORTED, "", "a"),
         (Happened.PARKED, Cause.PARKED, "", "a"),
         (Happened.REMOVED, Cause.REMOVED, "", ""),
     ]
-    assert [row.detail for row in house.state.history.of("r")] == ["", "", "refused", "maintenance", ""]
+    assert [row.detail for row in machine.state.history.of("r")] == ["", "", "refused", "maintenance", ""]
 
 
 def test_a_row_names_the_node_for_which_a_resource_moves():
-    house = cluster("a", resources=numbered(2))
+    machine = cluster("a", resources=numbered(2))
 
-    since = house.state.history.next_number
-    house.join("b")
-    house.settle()
+    since = machine.state.history.next_number
+    machine.join("b")
+    machine.settle()
 
-    [moved] = [name for name in numbered(2) if house.claim(name).node == "b"]
-    assert told(house, moved, since)[:2] == [
+    [moved] = [name for name in numbered(2) if machine.claim(name).node == "b"]
+    assert told(machine, moved, since)[:2] == [
         (Happened.MOVES, Cause.BALANCED, "b", "a"),
         (Happened.ASSIGNED, Cause.RELEASED, "", "b"),
     ]
 
 
 def test_what_a_dead_node_had_is_taken_over_in_one_row():
-    house = cluster("a", "b", resources=numbered(2))
-    [lost] = [name for name in numbered(2) if house.claim(name).node == "b"]
+    machine = cluster("a", "b", resources=numbered(2))
+    [lost] = [name for name in numbered(2) if machine.claim(name).node == "b"]
 
-    since = house.state.history.next_number
-    house.expire("b")
+    since = machine.state.history.next_number
+    machine.expire("b")
 
-    assert told(house, lost, since) == [(Happened.ASSIGNED, Cause.EXPIRED, "b", "a")]
+    assert told(machine, lost, since) == [(Happened.ASSIGNED, Cause.EXPIRED, "b", "a")]
 
 
 def test_the_errors_for_which_a_node_gives_a_resource_up_are_in_the_row_that_says_so():
-    house = cluster("a", "b", resources=["r"])
-    since = house.state.history.next_number
+    machine = cluster("a", "b", resources=["r"])
+    since = machine.state.history.next_number
 
-    house.give_up("r", "HTTP 503\n3 failures: refused, HTTP 503")
-    house.release("r")
-    house.give_up("r", "no route\n1 failure: no route")
+    machine.give_up("r", "HTTP 503\n3 failures: refused, HTTP 503")
+    machine.release("r")
+    machine.give_up("r", "no route\n1 failure: no route")
 
-    rows = [row for row in house.state.history.of("r") if row.number >= since]
+    rows = [row for row in machine.state.history.of("r") if row.number >= since]
     assert [(row.happened, row.detail) for row in rows] == [
         (Happened.MOVES, "3 failures: refused, HTTP 503"),
         (Happened.ASSIGNED, ""),
         (Happened.PARKED, "1 failure: no route"),
     ]
-    assert house.state.parked_for("r") == "no route"
+    assert machine.state.parked_for("r") == "no route"
 
 
 def test_a_quarantine_is_told_also_if_a_node_that_gave_the_resource_up_is_gone():
-    house = cluster("a", "b", resources=["r"])
-    house.give_up("r")
-    former = house.holder("r")
-    house.release("r")
-    house.expire(former)
+    machine = cluster("a", "b", resources=["r"])
+    machine.give_up("r")
+    former = machine.holder("r")
+    machine.release("r")
+    machine.expire(former)
 
-    house.give_up("r")
+    machine.give_up("r")
 
-    assert house.state.history.of("r")[-1].happened is Happened.PARKED
+    assert machine.state.history.of("r")[-1].happened is Happened.PARKED
 
 
 def test_rows_have_the_time_of_most_nodes():
-    house = cluster("a", "b", "c")
+    machine = cluster("a", "b", "c")
     for name, wall_ms in [("a", 5_000), ("b", 5_200), ("c", 99_000_000)]:
-        node = house.state.nodes[name]
-        house.apply(Renew(name, node.incarnation, node.count + 1, LEASE_TTL_MS, wall_ms))
+        node = machine.state.nodes[name]
+        machine.apply(Renew(name, node.incarnation, node.count + 1, LEASE_TTL_MS, wall_ms))
 
-    house.apply(add("r"))
+    machine.apply(add("r"))
 
-    assert house.state.history.of("r")[0].at_ms == 5_200
+    assert machine.state.history.of("r")[0].at_ms == 5_200
 
 
 def test_the_history_survives_in_snapshots():
-    house = cluster("a", resources=["r"])
-    house.join("b")
+    machine = cluster("a", resources=["r"])
+    machine.join("b")
 
-    again = through_bytes(house.state)
+    again = through_bytes(machine.state)
 
-    assert again.history.since(0) == house.state.history.since(0) != []
-    assert again.digest == house.state.digest
+    assert again.history.since(0) == machine.state.history.since(0) != []
+    assert again.digest == machine.state.digest
 
 
 def test_nothing_is_kept_or_written_before_every_node_knows_it(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(state, "HISTORY_SINCE", 2)
-    house = cluster("a", "b", resources=["r"])
-    house.expire("a")
-    house.give_up("r", "refused\nagain")
+    machine = cluster("a", "b", resources=["r"])
+    machine.expire("a")
+    machine.give_up("r", "refused\nagain")
 
-    assert house.state.history.since(0) == []
-    assert house.state.parked_for("r") == "refused\nagain"
-    assert house.state.digest == through_bytes(house.state).digest
+    assert machine.state.history.since(0) == []
+    assert machine.state.parked_for("r") == "refused\nagain"
+    assert machine.state.digest == through_bytes(machine.state).digest
 
 
 def test_only_the_newest_rows_are_kept(monkeypatch):

@@ -57,19 +57,19 @@ def test_a_tables_digest_depends_on_what_is_in_it_and_not_on_what_was(kind: type
 
 def test_every_field_of_a_record_is_in_its_fingerprint():
     """A field that is not in the digest may differ between replicas without notice."""
-    house = cluster("a", resources=["r1"], overlap=True)
-    house.join("b")
-    house.force("r1")
-    house.apply(remove("r1"))
-    house.apply(add("r1"))
+    machine = cluster("a", resources=["r1"], overlap=True)
+    machine.join("b")
+    machine.force("r1")
+    machine.apply(remove("r1"))
+    machine.apply(add("r1"))
     records: list[Struct] = [
         Settings("orders", (Voter("a", "1", "a.example:7000"),), 2000),
-        house.record("r1"),
-        house.record("r1").definition,
-        house.assignment("r1"),
-        house.claim("r1"),
-        house.state.nodes["a"],
-        house.state.audit[1],
+        machine.record("r1"),
+        machine.record("r1").definition,
+        machine.assignment("r1"),
+        machine.claim("r1"),
+        machine.state.nodes["a"],
+        machine.state.audit[1],
         Budget("g", 1.0, 2, 3.0, 4, (5,), 6, (Holdback(7, 8, "429"),)),
         Holdback(7, 8, "429"),
         Floor(("a", 1), 7),
@@ -114,10 +114,10 @@ def _another(value: object) -> object:
 def test_states_that_came_by_the_same_log_have_equal_digests_and_others_have_not():
     """Each command that changes something changes the digest."""
     digests = []
-    house = cluster("a", "b")
+    machine = cluster("a", "b")
     for command in (add("r1"), add("r2"), remove("r1"), add("r1", url="ws://x")):
-        house.apply(command)
-        digests.append(house.digest)
+        machine.apply(command)
+        digests.append(machine.digest)
 
     assert len(set(digests)) == 4
     assert cluster("a", "b", resources=["r1"]).digest == digests[0]
@@ -131,24 +131,24 @@ def test_an_empty_state_has_a_digest_too():
 
 def test_held_by_names_all_that_an_incarnation_may_have_a_handle_for_oldest_token_first():
     """Holder, target or taken from by force: wherever a handle may be."""
-    house = cluster("a", resources=["r1", "r2", "r3"], overlap=True)
-    house.join("b")
-    assert house.target("r3").node == "b"
-    house.force("r1")
+    machine = cluster("a", resources=["r1", "r2", "r3"], overlap=True)
+    machine.join("b")
+    assert machine.target("r3").node == "b"
+    machine.force("r1")
 
-    assert house.state.held_by("a", 1) == [("r1", 0), ("r2", 0), ("r3", 0)]
-    assert house.state.held_by("b", 2) == [("r3", 0), ("r1", 0)]
-    assert house.state.held_by("b", 1) == []
-    assert [house.state.held_count(*who) for who in (("a", 1), ("b", 2), ("b", 1))] == [3, 2, 0]
+    assert machine.state.held_by("a", 1) == [("r1", 0), ("r2", 0), ("r3", 0)]
+    assert machine.state.held_by("b", 2) == [("r3", 0), ("r1", 0)]
+    assert machine.state.held_by("b", 1) == []
+    assert [machine.state.held_count(*who) for who in (("a", 1), ("b", 2), ("b", 1))] == [3, 2, 0]
 
 
 def test_only_the_newest_incarnation_whose_lease_has_not_ended_is_current():
     """Commands of all others are refused."""
-    house = cluster("a", "b")
-    house.restart("a")
-    house.expire("b")
+    machine = cluster("a", "b")
+    machine.restart("a")
+    machine.expire("b")
 
-    assert house.state.is_current(("a", 3))
-    assert not house.state.is_current(("a", 1))
-    assert not house.state.is_current(("b", 2))
-    assert not house.state.is_current(("c", 0))
+    assert machine.state.is_current(("a", 3))
+    assert not machine.state.is_current(("a", 1))
+    assert not machine.state.is_current(("b", 2))
+    assert not machine.state.is_current(("c", 0))

@@ -14,8 +14,8 @@ from pydrm.core.state.records.traits import TraitsTable
 from pydrm.core.tables.cached_filter import CachedFilter
 from tests.core.build import Cluster, numbered
 from tests.core.decide.test_traits import add, describe
-from tests.core.house import house
 from tests.core.random_log import RandomLog
+from tests.core.timed_cluster import timed_cluster
 
 
 def test_a_key_is_tested_when_it_is_noted_and_when_the_basis_changes():
@@ -74,7 +74,7 @@ def test_a_command_costs_the_same_however_many_different_needs_there_are(
     """Be it names of `apart`, or callbacks that no node has."""
     asked = []
     for count in (10, 100):
-        built = house(3)
+        built = timed_cluster(3)
         describe(built, "a", "b", "c")
         for id in numbered(count):
             add(built, id, **{name: text.format(id) for name, text in fields.items()})
@@ -99,7 +99,7 @@ def test_replicas_that_look_at_everything_each_time_decide_alike():
     for seed in range(5):
         log = RandomLog(seed)
         # From here on, because few random logs reach protocol 2.
-        log.state, twin = house().state, house().state
+        log.state, twin = timed_cluster().state, timed_cluster().state
         index = twin.index
         index.placeable, index.misplaced, index.companions._crowded = LooksAtAll(), LooksAtAll(), LooksAtAll()
         for request, outcome in log.go_on(1000):

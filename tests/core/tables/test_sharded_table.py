@@ -136,7 +136,7 @@ def test_all_can_be_read_while_another_thread_writes():
 
 def test_more_resources_are_no_more_work_for_the_collector():
     """The collector would look at each object that it tracks, and the node would stand still meanwhile."""
-    house = cluster("a", "b", "c", resources=numbered(100), checked=False)
+    machine = cluster("a", "b", "c", resources=numbered(100), checked=False)
 
     def seen() -> int:
         gc.collect()
@@ -144,6 +144,6 @@ def test_more_resources_are_no_more_work_for_the_collector():
 
     few = seen()
     for start in range(0, 5000, 500):
-        house.apply(add(*(f"more-{number}" for number in range(start, start + 500))))
+        machine.apply(add(*(f"more-{number}" for number in range(start, start + 500))))
 
     assert seen() - few < 100

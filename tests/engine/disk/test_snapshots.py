@@ -70,23 +70,23 @@ def test_a_state_comes_back_as_it_was(count: int):
 
 def test_changes_while_a_snapshot_is_written_are_not_in_it():
     """It shows the moment at which the picture was taken."""
-    house = cluster("a", "b", "c", resources=numbered(2500))
-    digest = house.state.digest
-    picture = take(house.state)
+    machine = cluster("a", "b", "c", resources=numbered(2500))
+    digest = machine.state.digest
+    picture = take(machine.state)
     pieces = encoded(Heading("orders-1", 7, 2, "", picture.head), picture)
     snapshots = Snapshots(DATA, MemoryDisk())
     file = snapshots.create(7, 2)
 
     for number, piece in enumerate(pieces):
         file.write(piece)
-        house.renew("a")
+        machine.renew("a")
         if number == 2:
-            house.expire("b")
-            house.settle()
+            machine.expire("b")
+            machine.settle()
     file.commit()
     snapshots.add(7, 2)
 
-    assert house.state.digest != digest
+    assert machine.state.digest != digest
     assert read(snapshots)[1].digest == digest
 
 

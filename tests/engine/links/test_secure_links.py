@@ -25,7 +25,7 @@ from pydrm.testing.ports import Ports
 from tests.certificates import CLUSTER, DAY, Certificates
 from tests.engine.loops import on_a_loop
 from tests.engine.peers import Peer, running, warnings
-from tests.engine.strangers import Addresses, Stranger, hello
+from tests.engine.raw_peers import Addresses, RawPeer, hello
 from tests.waiting import until
 
 
@@ -213,7 +213,7 @@ async def test_a_node_needs_the_name_that_its_certificate_has(
 async def test_a_node_of_another_cluster_of_the_same_ca_is_refused(
     addresses: Addresses, certificates: Certificates, caplog: pytest.LogCaptureFixture
 ):
-    """A company may have one CA for all."""
+    """A agents may have one CA for all."""
     other = Authority("invoices", certificates.authority.certificate, certificates.authority.key)
     a = secured("a", addresses, certificates, "ab")
     b = Peer("b", addresses, "ab", cluster="invoices", security=certificates.security("b", by=other))
@@ -435,7 +435,7 @@ async def test_a_name_that_stands_for_loopback_is_loopback(addresses: Addresses,
     resolve_to(monkeypatch, ["127.0.0.1", "127.0.1.1"])
     addresses["a"] = f"this-host:{port}"
     a = Peer("a", addresses, "")
-    async with running(a), Stranger.dial(f"127.0.0.1:{port}") as stranger:
+    async with running(a), RawPeer.dial(f"127.0.0.1:{port}") as stranger:
         assert await stranger.receive() == a.hello
 
 
@@ -498,5 +498,5 @@ async def test_files_that_cannot_be_used_keep_a_node_from_starting(addresses: Ad
 
     assert refusal.value.field == "tls_key"
     with pytest.raises(ConnectionError):
-        async with Stranger.dial(addresses["a"]):
+        async with RawPeer.dial(addresses["a"]):
             pass

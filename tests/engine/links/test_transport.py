@@ -27,7 +27,7 @@ from pydrm.errors import ConfigurationError
 from pydrm.testing.ports import Ports
 from tests.engine.loops import on_a_loop
 from tests.engine.peers import Peer, running, warnings
-from tests.engine.strangers import Addresses, Stranger, hello
+from tests.engine.raw_peers import Addresses, RawPeer, hello
 from tests.waiting import PATIENCE_S, until
 
 
@@ -76,14 +76,14 @@ async def test_nodes_that_dial_each_other_at_the_same_time_keep_the_same_connect
 async def test_of_two_connections_both_keep_the_one_that_the_smaller_name_dialled(addresses: Addresses):
     """Each sees by itself which one that is, so they come to the same without a word."""
     a, b = Peer("a", addresses, ""), Peer("b", addresses, "")
-    async with running(a, b), Stranger.dial(addresses["a"]) as one, Stranger.dial(addresses["a"]) as other:
+    async with running(a, b), RawPeer.dial(addresses["a"]) as one, RawPeer.dial(addresses["a"]) as other:
         one.send(hello("b"))
         await until(lambda: a.links == ["b"])
         other.send(hello("b"))
 
         assert (await other.rest())[1:] == [Refusal("")]
         assert a.events == ["+b"]
-        async with Stranger.dial(addresses["b"]) as one, Stranger.dial(addresses["b"]) as other:
+        async with RawPeer.dial(addresses["b"]) as one, RawPeer.dial(addresses["b"]) as other:
             one.send(hello("a"))
             await until(lambda: b.links == ["a"])
             other.send(hello("a"))
@@ -146,7 +146,7 @@ async def test_a_frame_for_a_peer_that_is_not_linked_is_dropped(addresses: Addre
 async def test_a_process_that_was_restarted_takes_the_place_of_the_old_one(addresses: Addresses):
     """Its host may have gone dark, so that the old connection still looks as if it lived."""
     a = Peer("a", addresses, "")
-    async with running(a), Stranger.dial(addresses["a"]) as old, Stranger.dial(addresses["a"]) as new:
+    async with running(a), RawPeer.dial(addresses["a"]) as old, RawPeer.dial(addresses["a"]) as new:
         old.send(hello("b"))
         await until(lambda: a.links == ["b"])
         new.send(hello("b", boot=4, nonce="another"))
@@ -161,7 +161,7 @@ async def test_a_process_that_was_restarted_takes_the_place_of_the_old_one(addre
 async def test_a_process_that_was_replaced_is_refused(addresses: Addresses):
     """It gets the reason, and the link with its successor stays."""
     a = Peer("a", addresses, "")
-    async with running(a), Stranger.dial(addresses["a"]) as new, Stranger.dial(addresses["a"]) as old:
+    async with running(a), RawPeer.dial(addresses["a"]) as new, RawPeer.dial(addresses["a"]) as old:
         new.send(hello("b", boot=4, nonce="another"))
         await until(lambda: a.links == ["b"])
         old.send(hello("b"))
@@ -195,7 +195,7 @@ async def test_an_announcement_reaches_peers_whose_hello_has_not_arrived_yet(add
     left out of it for good.
     """
     a = Peer("a", addresses, "")
-    async with running(a), Stranger.dial(addresses["a"]) as b:
+    async with running(a), RawPeer.dial(addresses["a"]) as b:
         before = await b.receive()
         a.hello = msgspec.structs.replace(a.hello, cluster_id="orders-1", members=(("b", "replica-b"),))
         a.transport.announce()
@@ -208,7 +208,7 @@ async def test_an_announcement_reaches_peers_whose_hello_has_not_arrived_yet(add
 async def test_a_node_keeps_the_name_that_it_came_with(addresses: Addresses):
     """A second Hello may differ, but not in the node's name."""
     a = Peer("a", addresses, "")
-    async with running(a), Stranger.dial(addresses["a"]) as b:
+    async with running(a), RawPeer.dial(addresses["a"]) as b:
         b.send(hello("b"))
         await until(lambda: a.links == ["b"])
         b.send(hello("c"))
@@ -232,7 +232,7 @@ async def test_an_address_that_is_none_does_not_stop_dialling(addresses: Address
     monkeypatch.setattr(a.transport._dialler, "_dial", noted)
     async with running(a):
         for nonsense in ("nonsense", "127.0.0.1:99999999", "127.0.0.1:-1", "\x00:1", "x" * 300 + ":1"):
-            async with Stranger.dial(addresses["a"]) as liar:
+            async with RawPeer.dial(addresses["a"]) as liar:
                 liar.send(hello("b", address=nonsense))
                 await until(lambda: a.links == ["b"])
             await until(lambda address=nonsense: address in tried)
@@ -246,7 +246,7 @@ async def test_a_node_is_found_at_the_address_in_its_hello(addresses: Addresses)
     a = Peer("a", addresses, "ab")
     elsewhere = Addresses(addresses._ports)
     async with running(a):
-        async with Stranger.dial(addresses["a"]) as b:
+        async with RawPeer.dial(addresses["a"]) as b:
             b.send(hello("b", address=elsewhere["b"]))
             await until(lambda: a.links == ["b"])
         async with running(Peer("b", elsewhere, "")):
@@ -362,7 +362,7 @@ async def test_a_replica_that_restarts_at_the_same_address_keeps_its_links(
 async def test_a_stranger_that_is_refused_is_no_problem_of_this_node(addresses: Addresses):
     """Any client can connect under any name."""
     a = Peer("a", addresses, "")
-    async with running(a), Stranger.dial(addresses["a"]) as stranger:
+    async with running(a), RawPeer.dial(addresses["a"]) as stranger:
         stranger.send(hello("z"))
 
         assert (await stranger.rest())[1:] == [Refusal("'z' is not among the peers of this node, a, b, c")]
@@ -376,7 +376,7 @@ async def test_names_without_end_do_not_fill_the_memory(addresses: Addresses, mo
     a = Peer("a", addresses, "")
     async with running(a):
         for number in range(12):
-            async with Stranger.dial(addresses["a"]) as stranger:
+            async with RawPeer.dial(addresses["a"]) as stranger:
                 stranger.send(hello(f"z{number}"))
                 await stranger.rest()
 
@@ -403,7 +403,7 @@ async def test_names_without_end_do_not_fill_the_memory(addresses: Addresses, mo
 async def test_garbage_closes_the_connection(addresses: Addresses, data: bytes):
     """A frame whose length is too large is not waited for. The sender gets no answer."""
     a = Peer("a", addresses, "")
-    async with running(a), Stranger.dial(addresses["a"]) as stranger:
+    async with running(a), RawPeer.dial(addresses["a"]) as stranger:
         stranger.send_bytes(data)
 
         assert await stranger.rest() == [a.hello]
@@ -414,7 +414,7 @@ async def test_garbage_closes_the_connection(addresses: Addresses, data: bytes):
 async def test_a_frame_before_the_hello_closes_the_connection(addresses: Addresses):
     """No frame is accepted from a node that is not known yet."""
     a = Peer("a", addresses, "")
-    async with running(a), Stranger.dial(addresses["a"]) as stranger:
+    async with running(a), RawPeer.dial(addresses["a"]) as stranger:
         stranger.send(Vote(1), hello("b"))
 
         assert await stranger.rest() == [a.hello]
@@ -426,7 +426,7 @@ async def test_a_stranger_that_stays_silent_is_closed(addresses: Addresses, monk
     """A ping is no Hello."""
     monkeypatch.setattr(lobby, "_HANDSHAKE_TIMEOUT_S", 0.1)
     a = Peer("a", addresses, "")
-    async with running(a), Stranger.dial(addresses["a"]) as stranger:
+    async with running(a), RawPeer.dial(addresses["a"]) as stranger:
         stranger.send(Ping())
 
         assert await stranger.rest() == [a.hello]
@@ -439,9 +439,9 @@ async def test_only_so_many_strangers_are_let_in_and_a_newcomer_takes_the_place_
     """So idle connections keep no node out, least of all the peers that this node dials."""
     monkeypatch.setattr(lobby, "_PENDING_MAX", 2)
     a = Peer("a", addresses, "ab")
-    async with running(a), Stranger.dial(addresses["a"]) as one, Stranger.dial(addresses["a"]) as two:
+    async with running(a), RawPeer.dial(addresses["a"]) as one, RawPeer.dial(addresses["a"]) as two:
         heard = [await one.receive(), await two.receive()]
-        async with Stranger.dial(addresses["a"]) as three:
+        async with RawPeer.dial(addresses["a"]) as three:
             heard.append(await three.receive())
 
             assert await one.rest() == []
@@ -458,7 +458,7 @@ async def test_an_accepted_peer_may_send_large_frames(addresses: Addresses):
     """Larger than any stranger's."""
     a = Peer("a", addresses, "")
     large = Forward(bytes(2_000_000))
-    async with running(a), Stranger.dial(addresses["a"]) as b:
+    async with running(a), RawPeer.dial(addresses["a"]) as b:
         b.send(hello("b"), large)
 
         await until(lambda: a.frames == [("b", large)])
@@ -468,7 +468,7 @@ async def test_an_accepted_peer_may_send_large_frames(addresses: Addresses):
 async def test_an_accepted_peer_may_not_send_frames_of_any_size(addresses: Addresses):
     """This node's memory must stay bounded."""
     a = Peer("a", addresses, "")
-    async with running(a), Stranger.dial(addresses["a"]) as b:
+    async with running(a), RawPeer.dial(addresses["a"]) as b:
         b.send(hello("b"))
         await until(lambda: a.links == ["b"])
         b.send_bytes((8 * 1024 * 1024 + 1).to_bytes(4, "little"))
@@ -482,7 +482,7 @@ async def test_an_accepted_peer_may_not_send_frames_of_any_size(addresses: Addre
 async def test_a_frame_that_the_node_cannot_use_closes_the_link(addresses: Addresses, caplog: pytest.LogCaptureFixture):
     """The rest of what came with it is not taken either; the log names the peer's address."""
     a = Peer("a", addresses, "")
-    async with running(a), Stranger.dial(addresses["a"]) as b:
+    async with running(a), RawPeer.dial(addresses["a"]) as b:
         b.send(hello("b"), Vote(1), Vote(666), Vote(2))
         await b.rest()
         await until(lambda: a.links == [])
@@ -498,7 +498,7 @@ async def test_a_peer_that_does_not_read_is_closed(addresses: Addresses, monkeyp
     """Its queue is bounded, and nothing is dropped from it: the link is closed, and it sees that."""
     monkeypatch.setattr(link, "_QUEUE_BYTES_MAX", 1_000_000)
     a = Peer("a", addresses, "")
-    async with running(a), Stranger.dial(addresses["a"]) as b:
+    async with running(a), RawPeer.dial(addresses["a"]) as b:
         b.send(hello("b"))
         await until(lambda: a.links == ["b"])
         for _ in range(200):
@@ -516,7 +516,7 @@ async def test_an_idle_link_is_pinged(addresses: Addresses, monkeypatch: pytest.
     """So that the other end receives something."""
     monkeypatch.setattr(transport, "_PING_S", 0.02)
     a = Peer("a", addresses, "")
-    async with running(a), Stranger.dial(addresses["a"]) as b:
+    async with running(a), RawPeer.dial(addresses["a"]) as b:
         b.send(hello("b"))
 
         assert [await b.receive(), await b.receive(), await b.receive()] == [a.hello, Ping(), Ping()]
@@ -528,7 +528,7 @@ async def test_a_link_without_any_frame_is_closed(addresses: Addresses, monkeypa
     monkeypatch.setattr(transport, "_PING_S", 0.02)
     monkeypatch.setattr(transport, "_IDLE_TIMEOUT_S", 0.1)
     a = Peer("a", addresses, "")
-    async with running(a), Stranger.dial(addresses["a"]) as b:
+    async with running(a), RawPeer.dial(addresses["a"]) as b:
         b.send(hello("b"))
         await b.rest()
         await until(lambda: a.links == [])
@@ -579,7 +579,7 @@ async def test_after_stop_no_connection_is_accepted(addresses: Addresses):
         pass
 
     with pytest.raises(ConnectionError):
-        async with Stranger.dial(addresses["a"]):
+        async with RawPeer.dial(addresses["a"]):
             pass
 
 

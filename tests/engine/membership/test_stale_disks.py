@@ -14,12 +14,12 @@ from tests.core.build import VOTERS, cluster, join
 
 
 def a_confirmed(index: int) -> State:
-    house = cluster()
+    machine = cluster()
     for voter in VOTERS:
-        house.apply(replace(join(voter.name, nonce=voter.name), protocol=PROTOCOL))
-    house.do(RaiseProtocol(PROTOCOL))
-    house.do(ConfirmLog("a", "replica-a", "former process", index))
-    return house.state
+        machine.apply(replace(join(voter.name, nonce=voter.name), protocol=PROTOCOL))
+    machine.do(RaiseProtocol(PROTOCOL))
+    machine.do(ConfirmLog("a", "replica-a", "former process", index))
+    return machine.state
 
 
 def hello(state: State, node: str, **more: int | str) -> Hello:

@@ -13,8 +13,8 @@ from aiohttp import web
 from redis.asyncio import Redis
 
 from pydrm import Message, Resource, ResourceManager
-from tests.counterparts import redis_server
 from tests.handlers.http_server import site
+from tests.servers import redis_server
 from tests.waiting import until
 
 
@@ -33,7 +33,7 @@ def test_a_callback_that_hangs_holds_up_its_own_resource_alone(transport: Any, t
             await asyncio.sleep(0.01)
         return connection
 
-    async def scene(port: int) -> None:
+    async def scenario(port: int) -> None:
         drm = ResourceManager(cluster="orders", node="a", websocket_transport=transport)
 
         @drm.on_message("told")
@@ -72,4 +72,4 @@ def test_a_callback_that_hangs_holds_up_its_own_resource_alone(transport: Any, t
             assert {told[f"hung-{kind}"] for kind in kinds} == {1}
 
     with redis_server(tmp_path) as server:
-        asyncio.run(scene(server.port))
+        asyncio.run(scenario(server.port))

@@ -18,8 +18,8 @@ from redis.asyncio import Redis
 from pydrm import ConfigurationError, Hold, Message, Permanent, Resource, ResourceManager, Temporary
 from pydrm.agent.handles import handle
 from pydrm.agent.reports.reporter import Reporter
-from tests.counterparts import redis_server
 from tests.handlers.http_server import site
+from tests.servers import redis_server
 from tests.waiting import until
 
 KINDS = ["websocket", "queued websocket", "http_poll", "http_stream", "redis_stream", "redis_pubsub"]

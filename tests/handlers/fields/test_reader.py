@@ -101,11 +101,11 @@ def test_a_field_that_its_kind_ignores_is_named_when_it_is_added(
 
 
 def test_a_field_that_its_kind_ignores_is_shown_while_the_resource_is_open() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at, ResourceManager(cluster="orders", node="a") as drm:
             await drm.add(Resource("r", kind="http_poll", url=at.url, interval=3, on_message="p"))
             await until(lambda: drm.resources()[0]["state"] == "open")
 
             assert "'on_message' is a field of websocket and not of http_poll" in drm.resources()[0]["detail"]
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

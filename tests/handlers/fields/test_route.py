@@ -36,8 +36,8 @@ from tests.waiting import until
 SECRET = "whsec_" + "a" * 32
 
 
-def play(scene: Callable[[], Awaitable[None]]) -> None:
-    asyncio.run(scene())
+def run_scenario(scenario: Callable[[], Awaitable[None]]) -> None:
+    asyncio.run(scenario())
 
 
 class Site:
@@ -107,7 +107,7 @@ KINDS = ("http_poll", "webhook", "source.http")
 def test_requests_go_through_the_proxy_that_the_resource_names(kind: str) -> None:
     """A proxy by HTTP gets the whole url of a plain request, because many refuse to connect to port 80."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at, Proxy(names={"feed.example": "127.0.0.1"}) as proxy:
             url = f"{at.url}a%2Cb?c=%2F"
             allow = {"allow": ["0.0.0.0/0", "::/0"]} if kind == "webhook" else {}
@@ -120,11 +120,11 @@ def test_requests_go_through_the_proxy_that_the_resource_names(kind: str) -> Non
             assert proxy.headers["proxy-authorization"] == "Basic bWU6cGE6c3M="
             assert at.seen[0] == f"{method} /a%2Cb?c=%2F feed.example:{at.port}"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_kept_connection_leads_through_the_proxy_and_is_cut_with_the_lease(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         signed = SelfSigned(tmp_path / "feed")
         async with site(signed.context()) as at, Proxy() as proxy:
             kind = HttpPollKind(Callbacks(), clock=SystemClock(), random=random.Random(7))
@@ -144,11 +144,11 @@ def test_a_kept_connection_leads_through_the_proxy_and_is_cut_with_the_lease(tmp
             await asyncio.gather(one.release(), other.release())
             assert kind._clients == {}
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_proxy_that_is_down_stops_nothing_that_goes_directly() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             kind = HttpPollKind(Callbacks(), clock=SystemClock(), random=random.Random(7))
             fields = {"kind": "http_poll", "url": at.here, "interval": 0.02}
@@ -163,12 +163,12 @@ def test_a_proxy_that_is_down_stops_nothing_that_goes_directly() -> None:
             assert "cannot connect to the proxy" in by_proxy.handle.detail
             await asyncio.gather(by_proxy.release(), directly.release())
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_private_ca_is_trusted_by_the_resource_that_names_it(kind: str, tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         signed = SelfSigned(tmp_path / "feed")
         async with site(signed.context()) as at:
             async with held(resource(kind, at.here, tls_ca=str(signed.certificate))):
@@ -179,7 +179,7 @@ def test_a_private_ca_is_trusted_by_the_resource_that_names_it(kind: str, tmp_pa
                 await until(lambda: "CERTIFICATE_VERIFY_FAILED" in detail(drm))
             assert at.seen == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
@@ -196,7 +196,7 @@ def test_a_websocket_goes_through_each_kind_of_proxy(scheme: str, asked: str, mo
     """The name of the proxy is looked up as all others are, and so is the third party's where the proxy does not."""
     names = looked_up(monkeypatch, "proxy.example", "feed.example")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with ThirdParty() as third_party, Proxy(names={"feed.example": "127.0.0.1"}) as proxy:
             url = third_party.url.replace("127.0.0.1", "feed.example")
             definition = Resource("r1", kind="websocket", url=url, proxy=f"{scheme}://proxy.example:{proxy.port}")
@@ -207,7 +207,7 @@ def test_a_websocket_goes_through_each_kind_of_proxy(scheme: str, asked: str, mo
             assert proxy.asked == [f"{asked}:{third_party.port}"]
             assert names[0] == "proxy.example"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_websocket_that_is_lost_on_the_way_through_a_proxy_fails_like_any_other(
@@ -215,7 +215,7 @@ def test_a_websocket_that_is_lost_on_the_way_through_a_proxy_fails_like_any_othe
 ) -> None:
     """asyncio reports the loss to a protocol that was never connected."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async def reset(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await reader.read(1)
             writer.transport.abort()
@@ -227,7 +227,7 @@ def test_a_websocket_that_is_lost_on_the_way_through_a_proxy_fails_like_any_othe
             assert held.handle.detail == "cannot connect: the connection was lost during the TLS handshake"
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
     assert "connection_lost" not in caplog.text
 
 
@@ -237,13 +237,13 @@ def test_an_address_that_does_not_answer_keeps_no_kind_from_the_next_one(
 ) -> None:
     looked_up(monkeypatch, "feed.example", addresses=("127.0.0.2", "127.0.0.1"))
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             with silence("127.0.0.2", at.port):
                 async with held(resource(kind, at.url)):
                     await until(lambda: len(at.seen) >= 1)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("kind", ["websockets", "picows", "redis_pubsub", "redis_stream"])
@@ -263,7 +263,7 @@ def test_such_an_address_keeps_neither_websockets_nor_redis(kind: Any, monkeypat
 
     monkeypatch.setattr(dialling, "_connect", connect)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with socket.create_server(("127.0.0.1", 0)) as server, silence("127.0.0.2", server.getsockname()[1]):
             port, redis = server.getsockname()[1], kind.startswith("redis")
             transport = "websockets" if redis else kind
@@ -276,20 +276,20 @@ def test_such_an_address_keeps_neither_websockets_nor_redis(kind: Any, monkeypat
 
         assert begun[:3] == ["127.0.0.2", "127.0.0.1", "127.0.0.1 ends"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_long_poll_does_not_wait_as_long_for_its_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_client, "CONNECT_TIMEOUT_S", 0.2)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with socket.create_server(("127.0.0.1", 0)) as free:
             port = free.getsockname()[1]
         with silence("127.0.0.2", port):
             async with held(resource("http_poll", f"http://127.0.0.2:{port}/", timeout=3600)) as drm:
                 await until(lambda: detail(drm) == f"cannot connect to 127.0.0.2:{port}: no response within 0.2 s")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def looked_up(monkeypatch: pytest.MonkeyPatch, *known: str, addresses: Iterable[str] = ("127.0.0.1",)) -> list[str]:
@@ -311,7 +311,7 @@ def looked_up(monkeypatch: pytest.MonkeyPatch, *known: str, addresses: Iterable[
 def test_polls_go_through_socks_with_a_password(password: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PROXY_KEY", password)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at, Proxy(names={"feed.example": "127.0.0.1"}) as proxy:
             proxy.user = ("me", "right")
             url = f"socks5h://me:{{env:PROXY_KEY}}@127.0.0.1:{proxy.port}"
@@ -323,7 +323,7 @@ def test_polls_go_through_socks_with_a_password(password: str, monkeypatch: pyte
                     await until(lambda: "the proxy rejected the username or password" in detail(drm))
                     assert at.seen == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_proxy_can_be_reached_by_tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -331,7 +331,7 @@ def test_a_proxy_can_be_reached_by_tls(tmp_path: Path, monkeypatch: pytest.Monke
     monkeypatch.setenv("SSL_CERT_FILE", str(signed.certificate))
     monkeypatch.setattr(connecting, "_to_proxies", TlsContexts())
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with (
             site(private.context()) as at,
             site() as plain,
@@ -345,11 +345,11 @@ def test_a_proxy_can_be_reached_by_tls(tmp_path: Path, monkeypatch: pytest.Monke
             assert proxy.asked[0] == f"CONNECT 127.0.0.1:{at.port}"
             assert proxy.asked[-1] == f"GET {plain.url}"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_the_environment_counts_only_where_the_resource_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at, Proxy() as proxy:
             monkeypatch.setenv("http_proxy", proxy.url)
             async with held(resource("http_poll", at.here)):
@@ -366,12 +366,12 @@ def test_the_environment_counts_only_where_the_resource_says_so(monkeypatch: pyt
                 await until(lambda: len(at.seen) >= 1)
             assert proxy.asked == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_proxy_that_says_not_now_is_heeded(kind: str) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with Proxy() as proxy:
             proxy.refusal = b"HTTP/1.0 429 Slow down\r\nRetry-After: 60\r\n\r\n"
             definition = resource(kind, "https://127.0.0.1:9/", proxy=proxy.url)
@@ -381,14 +381,14 @@ def test_a_proxy_that_says_not_now_is_heeded(kind: str) -> None:
                 await until(lambda: [budget["group"] for budget in drm.budgets.list()] == [group])
                 assert len(proxy.asked) == 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_an_event_goes_to_no_private_address_through_a_proxy_either(monkeypatch: pytest.MonkeyPatch) -> None:
     """The proxy may stand in the network that must not be reached. Its own address needs no permission."""
     looked_up(monkeypatch, "inside.example")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with Proxy(names={"inside.example": "127.0.0.1"}) as proxy:
             definition = Resource(
                 "r1",
@@ -402,7 +402,7 @@ def test_an_event_goes_to_no_private_address_through_a_proxy_either(monkeypatch:
                 await until(lambda: "127.0.0.1 is not a public address" in detail(drm))
                 assert proxy.asked == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- definitions -----------------------------------------------------------------------------------------------------
@@ -428,23 +428,23 @@ def test_what_was_a_value_for_templates_stays_one(fields: dict[str, Any]) -> Non
 
 
 def test_a_proxy_that_cannot_be_one_is_named_while_the_resource_is_open() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at, held(resource("http_poll", at.here, proxy="127.0.0.1:3128")) as drm:
             await until(lambda: detail(drm).startswith("ignoring proxy='127.0.0.1:3128': expected"))
             assert len(at.seen) >= 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_source_refuses_a_proxy_that_cannot_be_one() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with ResourceManager(cluster="orders", node="a") as drm:
             for fields in ({"proxy": "eu-west"}, {"tls_ca": "ca.pem"}):
                 with pytest.raises(InvalidResource) as refused:
                     await drm.add(resource("source.http", "https://a.example/", **fields))
                 assert refused.value.field == next(iter(fields))
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_proxy_is_not_shown() -> None:

@@ -30,8 +30,8 @@ from pydrm.handlers.redis.stream import RedisStreamKind
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
-from tests.counterparts import Server, redis_server
 from tests.handlers.http_server import says, site
+from tests.servers import Server, redis_server
 from tests.waiting import until
 
 OPEN_DESCRIPTORS = Path("/proc/self/fd")
@@ -96,7 +96,7 @@ def nothing_shown(held: Held, caplog: pytest.LogCaptureFixture) -> bool:
 
 @pytest.mark.usefixtures("each_transport")
 def test_the_third_party_gets_them_and_nothing_else_does(secret_file: Path, caplog: pytest.LogCaptureFixture) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server() as (url, asked):
             held = Held(WebsocketKind(Callbacks()), feed(url, secret_file, headers={"X-Key": "{env:ASCII_KEY}"}))
             await held.until_open()
@@ -111,7 +111,7 @@ def test_the_third_party_gets_them_and_nothing_else_does(secret_file: Path, capl
 
     with caplog.at_level(logging.DEBUG), pytest.MonkeyPatch.context() as patch:
         patch.setenv("ASCII_KEY", "s3cr3t-ascii")
-        asyncio.run(scene())
+        asyncio.run(scenario())
     assert SECRET not in repr(Secrets({"env:FEED_KEY": SECRET}))
 
 
@@ -132,7 +132,7 @@ def redirect(connection: ServerConnection, request: Any) -> Any:
 def test_a_third_party_that_repeats_them_makes_nobody_show_them(
     process: Process, secret_file: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server(process) as (url, _):
             held = Held(WebsocketKind(Callbacks()), feed(url, secret_file))
             await until(lambda: held.handle.condition is Condition.RETRYING)
@@ -140,12 +140,12 @@ def test_a_third_party_that_repeats_them_makes_nobody_show_them(
             await held.release()
 
     with caplog.at_level(logging.DEBUG):
-        asyncio.run(scene())
+        asyncio.run(scenario())
 
 
 @pytest.mark.usefixtures("each_transport")
 def test_a_close_reason_that_repeats_them_is_shown_without(secret_file: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async def turn_away(connection: ServerConnection) -> None:
             await connection.close(4001, f"wrong key {SECRET}")
 
@@ -159,7 +159,7 @@ def test_a_close_reason_that_repeats_them_is_shown_without(secret_file: Path) ->
             assert "wrong key {env:FEED_KEY}" in str(held.told) or "wrong key {file:" in str(held.told)
             assert "s3cr3t" not in str(held.told)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.usefixtures("each_transport")
@@ -177,21 +177,21 @@ def test_errors_of_opening_do_not_show_secrets(
 ) -> None:
     """No server listens at the url, and the header cannot be sent with this secret."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         held = Held(WebsocketKind(Callbacks()), Resource("r1", kind="websocket", **fields))
         await until(lambda: held.handle.condition is Condition.RETRYING)
         assert nothing_shown(held, caplog)
         await held.release()
 
     with caplog.at_level(logging.DEBUG):
-        asyncio.run(scene())
+        asyncio.run(scenario())
 
 
 @pytest.mark.usefixtures("each_transport")
 def test_an_error_does_not_carry_them_in_its_context(secret_file: Path) -> None:
     """Whatever prints a traceback prints the errors that led to an error too."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server(redirect) as (url, _):
             held = Held(WebsocketKind(Callbacks()), feed(url, secret_file))
             held.task.cancel()
@@ -202,12 +202,12 @@ def test_an_error_does_not_carry_them_in_its_context(secret_file: Path) -> None:
             assert "s3cr3t" not in "".join(traceback.format_exception(raised.value))
             assert (raised.value.__cause__, raised.value.__context__) == (None, None)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.usefixtures("each_transport")
 def test_one_that_is_not_there_is_named_and_looked_for_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server() as (url, _):
             subject = Resource("r1", kind="websocket", url=url + "/{env:LATE_KEY}")
             held = Held(WebsocketKind(Callbacks()), subject)
@@ -219,11 +219,11 @@ def test_one_that_is_not_there_is_named_and_looked_for_again(monkeypatch: pytest
             await held.release()
 
     monkeypatch.delenv("LATE_KEY", raising=False)
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_status_and_resources_of_a_node_do_not_show_them(secret_file: Path, caplog: pytest.LogCaptureFixture) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server(echo) as (url, _), ResourceManager(cluster="orders", node="a") as drm:
             await drm.add(feed(url, secret_file))
             await until(lambda: [row["state"] for row in drm.resources()] == ["retrying"])
@@ -232,7 +232,7 @@ def test_status_and_resources_of_a_node_do_not_show_them(secret_file: Path, capl
             assert "s3cr3t" not in shown
 
     with caplog.at_level(logging.DEBUG):
-        asyncio.run(scene())
+        asyncio.run(scenario())
     assert not any("s3cr3t" in record.getMessage() for record in own(caplog))
 
 
@@ -281,7 +281,7 @@ def test_a_file_that_cannot_be_a_secret_is_named(tmp_path: Path) -> None:
 def test_a_poll_may_refer_to_them(secret_file: Path, caplog: pytest.LogCaptureFixture) -> None:
     """In its url, where they are encoded, in its headers and in its body; and one that fails does not show them."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             subject = Resource(
                 "r1",
@@ -308,13 +308,13 @@ def test_a_poll_may_refer_to_them(secret_file: Path, caplog: pytest.LogCaptureFi
 
     with caplog.at_level(logging.DEBUG), pytest.MonkeyPatch.context() as patch:
         patch.setenv("ASCII_KEY", "s3cr3t-ascii")
-        asyncio.run(scene())
+        asyncio.run(scenario())
 
 
 def test_the_whole_url_may_be_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Many hosts of apps give the url of a service in one variable, with the credentials in it."""
 
-    async def scene(redis: Server) -> None:
+    async def scenario(redis: Server) -> None:
         async with server() as (feed_url, connected), site() as at:
             urls = {
                 "FEED_URL": f"{feed_url}/a%2Cb?sig=x%2Cy",
@@ -335,7 +335,7 @@ def test_the_whole_url_may_be_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
             assert at.asked[0].query == "id=poll"
 
     with redis_server(tmp_path) as redis:
-        asyncio.run(scene(redis))
+        asyncio.run(scenario(redis))
 
 
 def test_a_url_that_a_secret_does_not_begin_needs_its_scheme() -> None:
@@ -351,7 +351,7 @@ def test_the_error_for_a_malformed_response_does_not_show_the_url(caplog: pytest
         writer.write(b"\xff\xfe\r\n\r\n")
         writer.close()
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with await asyncio.start_server(garbage, "127.0.0.1", 0) as there:
             url = f"http://127.0.0.1:{there.sockets[0].getsockname()[1]}/"
             subject = Resource("r1", kind="http_poll", url=url + "?key=s3cr3t", interval=0.05)
@@ -362,14 +362,14 @@ def test_the_error_for_a_malformed_response_does_not_show_the_url(caplog: pytest
             assert held.handle.detail.startswith("the response is malformed: ")
             assert nothing_shown(held, caplog)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.usefixtures("secret_file")
 def test_redis_may_refer_to_them(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """One that is wrong is named, and not shown."""
 
-    async def scene(server: Server) -> None:
+    async def scenario(server: Server) -> None:
         url = f"redis://:{{env:FEED_KEY}}@127.0.0.1:{server.port}"
         subject = Resource("r1", kind="redis_pubsub", url=url, channels="news")
         async with Redis(port=server.port) as there:
@@ -388,7 +388,7 @@ def test_redis_may_refer_to_them(tmp_path: Path, caplog: pytest.LogCaptureFixtur
         assert nothing_shown(held, caplog)
 
     with redis_server(tmp_path) as server, caplog.at_level(logging.DEBUG):
-        asyncio.run(scene(server))
+        asyncio.run(scenario(server))
 
 
 @pytest.mark.skipif(not OPEN_DESCRIPTORS.exists(), reason="there is nothing that lists what a process has open")
@@ -414,7 +414,7 @@ def test_a_pipe_is_no_file_and_keeps_nobody_waiting(tmp_path: Path) -> None:
 def test_a_file_that_hangs_keeps_only_those_waiting_who_need_one(monkeypatch: pytest.MonkeyPatch) -> None:
     """Names are looked up in threads too, and many may wait for a file system that is not there."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         over = threading.Event()
         reads = [asyncio.create_task(reading(over.wait)) for _ in range(40)]
         try:
@@ -425,7 +425,7 @@ def test_a_file_that_hangs_keeps_only_those_waiting_who_need_one(monkeypatch: py
         assert {type(result) for result in results} == {SecretMissing}
 
     monkeypatch.setattr("pydrm.handlers.fields.secrets.READ_TIMEOUT_S", 0.1)
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("encoded", ["a%2fb%2bc+d", "a%2Fb%2Bc+d", "a%2Fb%2Bc%20d", "a/b%2Bc%20d", "a/b+c d"])

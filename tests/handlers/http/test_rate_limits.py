@@ -16,7 +16,7 @@ from websockets.utils import accept_key
 
 from pydrm import Resource, ResourceManager
 from pydrm.agent.budgets import holdbacks, widening
-from tests.counterparts import haproxy
+from tests.servers import haproxy
 from tests.waiting import until
 
 TOLD = ["websockets", "picows", "http_poll", "source.http", "webhook"]
@@ -145,7 +145,7 @@ def test_haproxy_is_heeded(status: int, told: str, tmp_path: Path) -> None:
     page.write_bytes(b"HTTP/1.0 503 Service Unavailable\r\nRetry-After: 600\r\nConnection: close\r\n\r\n<p>no\n")
     rule = "http-request deny deny_status 429 hdr Retry-After 600" if status == 429 else f"errorfile 503 {page}"
 
-    async def scene(url: str) -> None:
+    async def scenario(url: str) -> None:
         async with ResourceManager(cluster="orders", node="a", websocket_transport=transport) as drm:
             await drm.add(resource(kind, url, "r"))
             await drm.publish("x", b"")
@@ -159,4 +159,4 @@ def test_haproxy_is_heeded(status: int, told: str, tmp_path: Path) -> None:
             )
 
     with haproxy(tmp_path, rule) as server:
-        asyncio.run(scene(f"127.0.0.1:{server.port}"))
+        asyncio.run(scenario(f"127.0.0.1:{server.port}"))

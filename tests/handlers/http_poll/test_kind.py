@@ -32,8 +32,8 @@ from tests.handlers.http_server import Site, says, says_late, site
 from tests.waiting import until
 
 
-def play(scene: Callable[[], Awaitable[None]]) -> None:
-    asyncio.run(scene())
+def run_scenario(scenario: Callable[[], Awaitable[None]]) -> None:
+    asyncio.run(scenario())
 
 
 class Inbox:
@@ -96,7 +96,7 @@ def noted(held: Held) -> dict[str, Any]:
 
 
 def test_it_is_open_once_a_response_was_usable_and_polls_again_after_each_interval() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
             began_s = time.monotonic()
@@ -109,11 +109,11 @@ def test_it_is_open_once_a_response_was_usable_and_polls_again_after_each_interv
             # Each poll may be a tenth of the interval early, to return to its phase.
             assert at.asked[4].at_s - began_s > 4 * 0.18
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_response_has_its_resource_token_status_headers_and_what_it_says() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
             subject = resource(at, "{id}?t={token}", headers={"X-Token": "{token}"})
@@ -127,7 +127,7 @@ def test_a_response_has_its_resource_token_status_headers_and_what_it_says() -> 
             assert (first.status, first.headers["x-mood"], first.changed) == (203, "good", True)
             assert (at.asked[0].path, at.asked[0].query, at.asked[0].headers["X-Token"]) == ("/r1", "t=17", "17")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
@@ -142,7 +142,7 @@ def test_a_response_has_its_resource_token_status_headers_and_what_it_says() -> 
     ],
 )
 def test_a_body_is_given_as_bytes_text_or_json(decode: str, body: bytes, content_type: str, data: Any) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
             at.answer = says(body, Content_Type=content_type)
@@ -152,11 +152,11 @@ def test_a_body_is_given_as_bytes_text_or_json(decode: str, body: bytes, content
 
             assert inbox.changes[0].data == data
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_post_sends_its_body_as_json_with_templates_filled_in() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             held = Held(Inbox().kind, resource(at, method="POST", body={"name": "{id}", "n": 1}), token=17)
             await held.until_open()
@@ -165,11 +165,11 @@ def test_post_sends_its_body_as_json_with_templates_filled_in() -> None:
             assert at.asked[0].body == b'{"name":"r1","n":1}'
             assert at.asked[0].headers["Content-Type"] == "application/json"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_all_holds_share_connections_and_the_last_one_closes_them() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
             peers = set()
@@ -191,14 +191,14 @@ def test_all_holds_share_connections_and_the_last_one_closes_them() -> None:
             assert len(peers) <= 20
             assert inbox.kind._clients == {}
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- changes ---------------------------------------------------------------------------------------------------------
 
 
 def test_on_change_is_called_when_the_body_differs_and_on_response_each_time() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
             at.answer = says(b"one")
@@ -212,11 +212,11 @@ def test_on_change_is_called_when_the_body_differs_and_on_response_each_time() -
             assert [change.data for change in inbox.changes] == [b"one", b"two"]
             assert [response.changed for response in inbox.responses[:3]] == [True, False, False]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_validators_are_sent_back_verbatim_and_304_is_no_change() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
             etag, modified = 'W/"a, \\"b"', "Sat, 29 Oct 1994 19:43:31 GMT"
@@ -241,13 +241,13 @@ def test_validators_are_sent_back_verbatim_and_304_is_no_change() -> None:
             assert at.asked[1].headers["If-Modified-Since"] == modified
             assert len(inbox.changes) == 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_new_body_under_the_same_etag_is_a_change() -> None:
     """Some servers never change the ETag. One that answers 200 to it says that it does not match."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
             at.answer = says(b"made at 10:00", ETag='"1"')
@@ -259,11 +259,11 @@ def test_a_new_body_under_the_same_etag_is_a_change() -> None:
 
             assert [change.data for change in inbox.changes] == [b"made at 10:00", b"made at 10:01"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_as_json_a_204_says_that_nothing_is_new() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
             at.answer = says(b"", 204)
@@ -279,11 +279,11 @@ def test_as_json_a_204_says_that_nothing_is_new() -> None:
             assert [change.data for change in inbox.changes] == [1, 2]
             assert inbox.responses[0].data is None
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_head_request_has_no_json_and_still_tells_of_changes() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
             at.answer = says(b"", ETag='"1"')
@@ -295,11 +295,11 @@ def test_a_head_request_has_no_json_and_still_tells_of_changes() -> None:
 
             assert [(change.data, change.headers["ETag"]) for change in inbox.changes] == [(None, '"1"'), (None, '"2"')]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_change_whose_callback_failed_is_told_again_at_the_next_poll() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
             told: list[Any] = []
@@ -320,14 +320,14 @@ def test_a_change_whose_callback_failed_is_told_again_at_the_next_poll() -> None
             assert inbox.kind.counts.callback_failures == 2
             assert held.conditions == [Condition.OPEN]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- what a checkpoint is for ----------------------------------------------------------------------------------------
 
 
 def test_the_next_holder_polls_when_the_former_one_would_have_and_is_open_until_then() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
             subject = resource(at, interval=60)
@@ -340,11 +340,11 @@ def test_the_next_holder_polls_when_the_former_one_would_have_and_is_open_until_
 
             assert at.asked[0].at_s - began_s > 1.4
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_the_next_holder_tells_of_nothing_that_the_former_one_saw() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"one")
             former, inbox = Inbox(), Inbox()
@@ -357,11 +357,11 @@ def test_the_next_holder_tells_of_nothing_that_the_former_one_saw() -> None:
 
             assert inbox.changes == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_validators_survive_a_move() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
             subject = resource(at)
@@ -372,11 +372,11 @@ def test_validators_survive_a_move() -> None:
             assert at.asked[0].headers["If-None-Match"] == '"1"'
             assert at.asked[0].headers["If-Modified-Since"] == "yesterday"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_changed_definition_begins_anew() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
             before = position(resource(at, "old", interval=60), due_in_s=3600, etag='"1"')
@@ -386,13 +386,13 @@ def test_a_changed_definition_begins_anew() -> None:
 
             assert "If-None-Match" not in at.asked[0].headers
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_the_next_due_time_is_saved_before_a_request_is_sent() -> None:
     """So the next holder does not send the request again."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             subject = resource(at, interval=60)
             at.answer = says_late(30)
@@ -403,13 +403,13 @@ def test_the_next_due_time_is_saved_before_a_request_is_sent() -> None:
             assert 50 < noted(held)["due_s"] - time.time() < 70
             assert noted(held)["seen"] == "0" * 32
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_poller_that_ends_before_that_is_saved_takes_it_back() -> None:
     """Nothing was sent, so the next holder polls now."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             subject = resource(at, interval=60)
             held = Held(Inbox().kind, subject, checkpoint=position(subject), saves=False)
@@ -419,7 +419,7 @@ def test_a_poller_that_ends_before_that_is_saved_takes_it_back() -> None:
             assert noted(held)["due_s"] < time.time()
             assert at.asked == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_from_its_second_poll_on_it_goes_by_the_nodes_watermark_and_saves_nothing(
@@ -428,7 +428,7 @@ def test_from_its_second_poll_on_it_goes_by_the_nodes_watermark_and_saves_nothin
     """One record of the log is enough for all that is due on a node."""
     claims_from(0.3, monkeypatch)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             held = Held(Inbox().kind, resource(at, interval=0.5))
             await until(lambda: len(at.asked) == 1 and "seen" in noted(held))
@@ -446,14 +446,14 @@ def test_from_its_second_poll_on_it_goes_by_the_nodes_watermark_and_saves_nothin
             assert not parting.get("interval_s")
             assert parting["due_s"] == next_due_s("r1", 0.5, due[-1])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_poller_that_ends_before_the_watermark_is_raised_takes_its_poll_back(monkeypatch: pytest.MonkeyPatch) -> None:
     """The watermark may be raised past this poll later, but the handler's last checkpoint takes precedence."""
     claims_from(0.3, monkeypatch)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             held = Held(Inbox().kind, resource(at, interval=0.5))
             await until(lambda: len(at.asked) == 1 and "seen" in noted(held))
@@ -465,14 +465,14 @@ def test_a_poller_that_ends_before_the_watermark_is_raised_takes_its_poll_back(m
             assert noted(held)["due_s"] == held.raised[0]
             assert not noted(held).get("interval_s")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("shared", [True, False])
 def test_the_next_holder_leaves_out_what_a_dead_node_may_have_polled(shared: bool) -> None:
     """Unless that had saved its next due time by itself, because its polls did not go by the watermark."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             subject = resource(at, interval=60)
             checkpoint = position(subject, due_in_s=-90.0, interval_s=60.0 if shared else 0.0)
@@ -483,13 +483,13 @@ def test_the_next_holder_leaves_out_what_a_dead_node_may_have_polled(shared: boo
 
             assert len(at.asked) == (0 if shared else 1)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_the_next_holder_knows_the_interval_that_a_dead_node_polled_at() -> None:
     """The definition may have another interval by now. The first poll is still at the old due time, not at once."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             subject = resource(at, interval=300)
             checkpoint = position(subject, due_in_s=-0.5, interval_s=1.0)
@@ -500,13 +500,13 @@ def test_the_next_holder_knows_the_interval_that_a_dead_node_polled_at() -> None
             await until(lambda: len(at.asked) == 1)
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_the_next_holder_polls_at_once_what_a_dead_node_had_not_come_to() -> None:
     """The poll was due after the dead node's watermark, so it was not sent, and is late."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             subject = resource(at, interval=60)
             checkpoint = position(subject, due_in_s=-1.0, interval_s=60.0)
@@ -516,7 +516,7 @@ def test_the_next_holder_polls_at_once_what_a_dead_node_had_not_come_to() -> Non
 
             assert 50 < noted(held)["due_s"] - time.time() < 70
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("fields", [{"jitter": 0.01}, {"max_age": 1}])
@@ -526,7 +526,7 @@ def test_polls_whose_times_do_not_follow_are_saved_one_by_one(
     """The next holder could not compute which of them were sent."""
     claims_from(0.3, monkeypatch)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             if "max_age" in fields:
                 at.answer = says(b"fresh", Cache_Control="max-age=1")
@@ -537,11 +537,11 @@ def test_polls_whose_times_do_not_follow_are_saved_one_by_one(
             assert held.raised == []
             assert not noted(held).get("interval_s")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_response_that_stays_fresh_for_long_shows_why_there_are_few_polls() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"fresh", Cache_Control="max-age=2591034")
             held = Held(Inbox().kind, resource(at, interval=0.5))
@@ -549,14 +549,14 @@ def test_a_response_that_stays_fresh_for_long_shows_why_there_are_few_polls() ->
             assert held.handle.condition is Condition.OPEN
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_poll_that_is_late_is_saved_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     """The response before it took longer than the interval, so what follows is at other times."""
     claims_from(0.1, monkeypatch)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             held = Held(Inbox().kind, resource(at, interval=0.2))
             await until(lambda: len(held.raised) >= 1)
@@ -570,11 +570,11 @@ def test_a_poll_that_is_late_is_saved_by_itself(monkeypatch: pytest.MonkeyPatch)
             assert noted(held)["due_s"] > due_s
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_with_a_short_interval_only_what_is_new_is_saved_and_the_phase_says_when_to_go_on() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
             subject = resource(at, interval=0.8)
@@ -593,22 +593,22 @@ def test_with_a_short_interval_only_what_is_new_is_saved_and_the_phase_says_when
             assert 0 <= clock.wakes_s[0] - phase_after_s("r1", 0.8, clock.wakes_s[0] - 0.4) < 0.4
             assert len(inbox.changes) == 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("checkpoint", [b"bytes", {"definition": 7}, [], {"definition": "x", "due_s": "soon"}])
 def test_a_checkpoint_that_cannot_be_understood_is_as_good_as_none(checkpoint: Any) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             held = Held(Inbox().kind, resource(at), checkpoint=encode_checkpoint(checkpoint))
             await held.until_open()
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_holder_whose_clock_is_behind_waits_no_longer_than_was_saved() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             subject = resource(at, interval=60)
             digest = PollPlan.of(FieldReader.of(subject)).digest
@@ -617,14 +617,14 @@ def test_a_holder_whose_clock_is_behind_waits_no_longer_than_was_saved() -> None
             await until(lambda: len(at.asked) == 1)
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- how long to wait ------------------------------------------------------------------------------------------------
 
 
 def test_it_is_not_polled_while_it_is_fresh() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"one", Cache_Control="public, max-age=3", Age="2")
             held = Held(Inbox().kind, resource(at))
@@ -633,11 +633,11 @@ def test_it_is_not_polled_while_it_is_fresh() -> None:
 
             assert at.gaps_s[0] > 0.95
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_each_line_of_cache_control_counts() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
 
             async def answer(request: web.Request) -> web.StreamResponse:
@@ -651,35 +651,35 @@ def test_each_line_of_cache_control_counts() -> None:
             await until(lambda: len(at.asked) == 3)
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_what_answers_a_post_is_never_fresh() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"one", Cache_Control="max-age=60")
             held = Held(Inbox().kind, resource(at, method="POST"))
             await until(lambda: len(at.asked) == 3)
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("fields", [{"max_wait": 0.1}, {"max_fresh": 0}, {"max_fresh": "100ms"}])
 def test_what_max_age_asks_for_can_be_bounded(fields: dict[str, Any]) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"one", Cache_Control="max-age=31536000")
             held = Held(Inbox().kind, resource(at, **fields))
             await until(lambda: len(at.asked) == 3)
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("status", [429, 503])
 def test_retry_after_is_heeded_and_shown_and_it_is_open_again_afterwards(status: int) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
             at.answer = says(b"no", status, Retry_After="1")
@@ -693,13 +693,13 @@ def test_retry_after_is_heeded_and_shown_and_it_is_open_again_afterwards(status:
             assert at.gaps_s[0] > 0.95
             assert [change.data for change in inbox.changes] == [b"yes"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_long_retry_after_is_heeded_although_a_response_counts_as_fresh_for_an_hour_at_most() -> None:
     """A third party that has banned an address for a day may do so anew for each request."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"no", 418, Retry_After="80000")
             held = Held(Inbox().kind, resource(at))
@@ -713,11 +713,11 @@ def test_a_long_retry_after_is_heeded_although_a_response_counts_as_fresh_for_an
             await held.release()
             assert 3600 <= noted(held)["wait_s"] < 3700
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_the_next_holder_heeds_a_retry_after_that_the_former_one_was_told() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"no", 429, Retry_After="1")
             held = Held(Inbox().kind, resource(at), token=17)
@@ -730,11 +730,11 @@ def test_the_next_holder_heeds_a_retry_after_that_the_former_one_was_told() -> N
 
             assert at.gaps_s[0] > 0.95
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_429_that_does_not_say_for_how_long_counts_twice_as_much_each_time() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"no", 429)
             subject = resource(at, interval=60)
@@ -744,7 +744,7 @@ def test_a_429_that_does_not_say_for_how_long_counts_twice_as_much_each_time() -
 
             assert noted(held)["wait_s"] == 240
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
@@ -755,7 +755,7 @@ def test_a_429_that_does_not_say_for_how_long_counts_twice_as_much_each_time() -
 def test_a_refusal_is_no_reason_to_poll_sooner_than_when_all_is_well(
     status: int, headers: dict[str, str], interval: float
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             regular_s: list[float] = []
 
@@ -771,12 +771,12 @@ def test_a_refusal_is_no_reason_to_poll_sooner_than_when_all_is_well(
             assert noted(held)["wait_s"] >= interval
             assert noted(held)["due_s"] >= regular_s[0]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("status", [408, 425, 500])
 def test_a_failure_that_may_soon_pass_does_not_cost_an_interval(status: int) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"no", status)
             held = Held(Inbox().kind, resource(at, interval=86400))
@@ -785,7 +785,7 @@ def test_a_failure_that_may_soon_pass_does_not_cost_an_interval(status: int) -> 
             await held.until_open()
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
@@ -800,7 +800,7 @@ def test_a_failure_that_may_soon_pass_does_not_cost_an_interval(status: int) -> 
     ],
 )
 def test_a_body_is_unpacked_if_it_is_packed(body: bytes, coding: str) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
             at.answer = says(body, Content_Encoding=coding)
@@ -808,7 +808,7 @@ def test_a_body_is_unpacked_if_it_is_packed(body: bytes, coding: str) -> None:
             await until(lambda: [response.data for response in inbox.responses] == [b"hello"])
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- failures --------------------------------------------------------------------------------------------------------
@@ -836,7 +836,7 @@ def test_a_body_is_unpacked_if_it_is_packed(body: bytes, coding: str) -> None:
     ],
 )
 def test_what_cannot_be_used_shows_as_retrying_with_its_reason(answer: Any, fields: Any, detail: str) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
             at.answer = answer
@@ -849,11 +849,11 @@ def test_what_cannot_be_used_shows_as_retrying_with_its_reason(answer: Any, fiel
             await held.until_open()
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_server_that_is_down_is_asked_less_and_less_and_found_when_it_is_back() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         accepted = []
 
         async def slam(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -870,13 +870,13 @@ def test_a_server_that_is_down_is_asked_less_and_less_and_found_when_it_is_back(
         # Five until the circuit opens, then a probe a second later; aiohttp repeats each of them once.
         assert 5 <= len(accepted) <= 16
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_urls_that_fail_do_not_stop_the_polls_of_a_healthy_one_at_the_same_host() -> None:
     """Behind a gateway they are different services."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             polls: Counter[bool] = Counter()
 
@@ -902,11 +902,11 @@ def test_urls_that_fail_do_not_stop_the_polls_of_a_healthy_one_at_the_same_host(
             for held in [*bad, good]:
                 await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_body_without_end_is_cut_off() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
 
             async def answer(request: web.Request) -> web.StreamResponse:
@@ -924,7 +924,7 @@ def test_a_body_without_end_is_cut_off() -> None:
 
             assert held.handle.detail == "the body has more than 50000 bytes"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- the end of the hold ---------------------------------------------------------------------------------------------
@@ -933,7 +933,7 @@ def test_a_body_without_end_is_cut_off() -> None:
 def test_what_comes_when_the_lease_is_over_is_not_delivered() -> None:
     """The handler was not notified; it sees the deadline itself."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
             asked = asyncio.Event()
@@ -953,11 +953,11 @@ def test_what_comes_when_the_lease_is_over_is_not_delivered() -> None:
             assert inbox.responses == []
             assert held.checkpoint is None
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_nothing_is_sent_when_the_lease_is_over() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             subject = resource(at, interval=60)
             held = Held(Inbox().kind, subject, checkpoint=position(subject, due_in_s=0.2))
@@ -968,11 +968,11 @@ def test_nothing_is_sent_when_the_lease_is_over() -> None:
 
             assert at.asked == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_request_under_way_is_given_up_when_the_hold_ends() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
             at.answer = says_late(30)
@@ -984,14 +984,14 @@ def test_a_request_under_way_is_given_up_when_the_hold_ends() -> None:
             assert time.monotonic() - began_s < 20
             assert inbox.kind._clients == {}
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- definitions -----------------------------------------------------------------------------------------------------
 
 
 def test_a_callback_that_this_node_lacks_is_shown_when_the_resource_came_from_elsewhere() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             held = Held(Inbox().kind, resource(at, on_change="trades"))
             await until(lambda: held.handle.condition is Condition.RETRYING)
@@ -999,4 +999,4 @@ def test_a_callback_that_this_node_lacks_is_shown_when_the_resource_came_from_el
             assert held.handle.detail == "no callback 'trades' is registered on node 'a'"
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)

@@ -9,8 +9,8 @@ from pathlib import Path
 
 from pydrm.core.state.records.resource import Resource
 from pydrm.testing.held import Held
-from tests.counterparts import nginx
-from tests.handlers.http_poll.test_kind import Inbox, play
+from tests.handlers.http_poll.test_kind import Inbox, run_scenario
+from tests.servers import nginx
 from tests.waiting import until
 
 
@@ -24,7 +24,7 @@ def write(path: Path, text: str, modified_s: float) -> None:
 
 
 def test_a_file_is_fetched_once_for_each_change_of_it(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         with nginx(tmp_path) as server:
             file = tmp_path / "www" / "prices.json"
             write(file, '{"btc": 1}', 1_700_000_000)
@@ -58,13 +58,13 @@ def test_a_file_is_fetched_once_for_each_change_of_it(tmp_path: Path) -> None:
         assert first.endswith('"-" "-"')
         assert second.endswith('"Tue, 14 Nov 2023 22:13:20 GMT"') and '"-"' not in second
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_file_that_changes_twice_in_a_second_is_told_of_twice(tmp_path: Path) -> None:
     """nginx gives both versions the same ETag and the same Last-Modified."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with nginx(tmp_path) as server:
             file, now_s = tmp_path / "www" / "price", time.time()
             write(file, "1", now_s)
@@ -83,11 +83,11 @@ def test_a_file_that_changes_twice_in_a_second_is_told_of_twice(tmp_path: Path) 
 
             assert [change.data for change in inbox.changes] == [b"1", b"2"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_file_that_is_missing_is_retried_until_it_is_there(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         with nginx(tmp_path) as server:
             inbox = Inbox()
             url = f"http://127.0.0.1:{server.port}/later.txt"
@@ -99,11 +99,11 @@ def test_a_file_that_is_missing_is_retried_until_it_is_there(tmp_path: Path) -> 
 
             assert [change.data for change in inbox.changes] == [b"here"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_server_that_is_killed_and_started_again_is_polled_on(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         with nginx(tmp_path) as server:
             write(tmp_path / "www" / "a.txt", "a", 1_700_000_000)
             inbox = Inbox()
@@ -118,4 +118,4 @@ def test_a_server_that_is_killed_and_started_again_is_polled_on(tmp_path: Path) 
 
             assert len(inbox.changes) == 1
 
-    play(scene)
+    run_scenario(scenario)

@@ -13,7 +13,7 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.http_poll.position import following, url_of
 from pydrm.handlers.http_poll.response import Response
 from pydrm.testing.held import Held
-from tests.handlers.http_poll.test_kind import Inbox, claims_from, noted, play
+from tests.handlers.http_poll.test_kind import Inbox, claims_from, noted, run_scenario
 from tests.handlers.http_server import Site, site
 from tests.waiting import until
 
@@ -69,7 +69,7 @@ def test_parameters_leave_the_rest_of_the_query_as_it_is() -> None:
 
 
 def test_pages_are_fetched_one_after_the_other_and_once_as_long_as_the_first_does_not_change() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             Book(at, 3)
             reader = Reader()
@@ -81,22 +81,22 @@ def test_pages_are_fetched_one_after_the_other_and_once_as_long_as_the_first_doe
             assert [asked.query for asked in at.asked[:3]] == ["key=k", "key=k&page=2", "key=k&page=3"]
             assert {asked.query for asked in at.asked[3:]} == {"key=k"}
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_pages_do_not_wait_for_the_interval() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             Book(at, 3)
             held = Held(Reader().kind, resource(at, interval=3600))
             await until(lambda: len(at.asked) == 3)
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_the_next_holder_goes_on_with_the_page_at_which_the_former_one_stopped() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             Book(at, 3)
             former, reader = Reader(), Reader()
@@ -117,11 +117,11 @@ def test_the_next_holder_goes_on_with_the_page_at_which_the_former_one_stopped()
 
             assert reader.items[:2] == [2, 3]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_cursor_for_later_is_used_at_the_next_poll_and_kept_while_nothing_is_new() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             reader = Reader()
 
@@ -142,11 +142,11 @@ def test_a_cursor_for_later_is_used_at_the_next_poll_and_kept_while_nothing_is_n
             assert reader.items == [0, 7]
             assert at.asked[3].at_s - began_s > 3 * 0.09
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_pages_without_end_are_cut_into_polls() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             Book(at, 1_000_000)
             reader = Reader()
@@ -158,11 +158,11 @@ def test_pages_without_end_are_cut_into_polls() -> None:
             assert reader.items[:6] == [1, 2, 3, 4, 5, 6]
             assert at.asked[3].at_s - began_s > 0.27
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_callback_that_leads_elsewhere_is_a_failed_one() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             reader = Reader()
 
@@ -176,7 +176,7 @@ def test_a_callback_that_leads_elsewhere_is_a_failed_one() -> None:
             assert held.handle.condition is Condition.OPEN
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
@@ -222,7 +222,7 @@ def test_after_pages_the_next_poll_is_saved_by_itself(monkeypatch: pytest.Monkey
     """The last saved position may be between two pages, so the next holder could not compute the due times from it."""
     claims_from(0.3, monkeypatch)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             book = Book(at, 1)
             reader = Reader()
@@ -240,4 +240,4 @@ def test_after_pages_the_next_poll_is_saved_by_itself(monkeypatch: pytest.Monkey
             await until(lambda: len(held.raised) == len(raised) + 1)
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)

@@ -18,7 +18,7 @@ from pydrm.handlers.built_in import shadowed
 from pydrm.testing.ports import Ports
 from tests.core.build import numbered, through_bytes
 from tests.core.decide.test_traits import add, describe, upgraded
-from tests.core.house import house
+from tests.core.timed_cluster import timed_cluster
 from tests.waiting import PATIENCE_S, until
 
 OWN = ("http_stream",)
@@ -131,7 +131,7 @@ def test_after_protocol_1_the_built_in_kind_waits_until_all_nodes_have_reported_
 def test_only_the_built_in_kind_requires_the_callback_and_only_since_protocol_3(
     kinds: tuple[str, ...], loads: dict[str, int]
 ) -> None:
-    built = house(3, protocol=2)
+    built = timed_cluster(3, protocol=2)
     describe(built, "a", "b", kinds=kinds)
     describe(built, "c", kinds=kinds, callbacks=())
     add(built, *numbered(6), kind="http_stream", on_message="trades")

@@ -13,7 +13,7 @@ def test_a_tls_connection_that_was_closed_twice_can_be_aborted(tmp_path):
     """Python 3.11.2 raises an AttributeError there."""
     signed = SelfSigned(tmp_path / "server")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         ended = asyncio.Event()
 
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -31,4 +31,4 @@ def test_a_tls_connection_that_was_closed_twice_can_be_aborted(tmp_path):
             abort(writer.transport)
             await ended.wait()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

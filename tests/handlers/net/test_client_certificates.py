@@ -58,7 +58,7 @@ async def mutual_tls(directory: Path, kind: dict[str, Any]) -> AsyncIterator[tup
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind["kind"])
 def test_each_kind_presents_its_certificate(kind: dict[str, Any], tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with mutual_tls(tmp_path, kind) as (resource, clients), manager() as drm:
             await drm.add(resource)
             await drm.publish("t", {})
@@ -66,11 +66,11 @@ def test_each_kind_presents_its_certificate(kind: dict[str, Any], tmp_path: Path
 
         assert set(clients) == {"first"}
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_the_next_connection_uses_a_renewed_certificate(tmp_path: Path, each_transport: str) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with (
             mutual_tls(tmp_path, KINDS[0]) as (resource, clients),
             manager(websocket_transport=each_transport, readable_directories=[tmp_path]) as drm,
@@ -81,12 +81,12 @@ def test_the_next_connection_uses_a_renewed_certificate(tmp_path: Path, each_tra
 
             await until(lambda: "renewed" in clients)
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind["kind"])
 def test_a_key_outside_the_readable_directories_is_not_used(kind: dict[str, Any], tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with mutual_tls(tmp_path, kind) as (resource, clients), manager(readable_directories=[]) as drm:
             await drm.add(resource)
             await drm.publish("t", {})
@@ -94,7 +94,7 @@ def test_a_key_outside_the_readable_directories_is_not_used(kind: dict[str, Any]
 
         assert clients == []
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_the_key_of_the_node_and_the_key_of_another_certificate_are_rejected(
@@ -119,12 +119,12 @@ def test_an_unusable_pair_is_rejected_only_by_the_typed_class(fields: dict[str, 
     fields = {"url": "wss://feed.example"} | fields
     plain = Resource("r", kind="websocket", **fields)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with manager() as drm:
             with pytest.raises(InvalidResource, match="requires"):
                 await drm.add(Websocket("r", **fields))
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
     assert tls_files(plain) == {}
     assert FIELDS.warning(plain).startswith("ignoring tls_")
 

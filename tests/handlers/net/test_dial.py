@@ -46,7 +46,7 @@ def named(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("named")
 def test_an_address_that_does_not_answer_has_a_head_start_and_no_share_of_the_timeout() -> None:
-    async def scene(port: int) -> None:
+    async def scenario(port: int) -> None:
         hold: Any = Guard()
         began_s = time.monotonic()
         with await dial(hold, "127.0.0.2,127.0.0.1", port, timeout_s=600) as sock:
@@ -56,14 +56,14 @@ def test_an_address_that_does_not_answer_has_a_head_start_and_no_share_of_the_ti
             assert [other.fileno() for other in hold.sockets] == [-1, sock.fileno()]
 
     with listener("127.0.0.1") as port, silence("127.0.0.2", port):
-        asyncio.run(scene(port))
+        asyncio.run(scenario(port))
 
 
 @pytest.mark.usefixtures("named")
 def test_after_a_refusal_the_next_address_is_tried_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dialling, "HEAD_START_S", 60)
 
-    async def scene(port: int) -> None:
+    async def scenario(port: int) -> None:
         hold: Any = Guard()
         with await asyncio.wait_for(dial(hold, "127.0.0.2,127.0.0.3,127.0.0.1", port, timeout_s=10), 5) as sock:
             assert sock.getpeername()[0] == "127.0.0.1"
@@ -71,19 +71,19 @@ def test_after_a_refusal_the_next_address_is_tried_at_once(monkeypatch: pytest.M
             await dial(hold, "127.0.0.2,127.0.0.3", port, timeout_s=10)
 
     with listener("127.0.0.1") as port:
-        asyncio.run(scene(port))
+        asyncio.run(scenario(port))
 
 
 @pytest.mark.usefixtures("named")
 def test_addresses_that_do_not_answer_are_named_after_the_timeout() -> None:
-    async def scene(port: int) -> None:
+    async def scenario(port: int) -> None:
         hold: Any = Guard()
         with pytest.raises(TimeoutError, match=r"no response from 127\.0\.0\.2 within 0\.4 s"):
             await dial(hold, "127.0.0.2,127.0.0.3", port, timeout_s=0.4)
         assert {sock.fileno() for sock in hold.sockets} == {-1}
 
     with listener("127.0.0.1") as port, silence("127.0.0.2", port):
-        asyncio.run(scene(port))
+        asyncio.run(scenario(port))
 
 
 @pytest.mark.usefixtures("named")
@@ -91,11 +91,11 @@ def test_a_hold_that_is_over_ends_all_tries() -> None:
     def guard(sock: socket.socket, *, shared: bool) -> None:
         raise Fenced("over")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with pytest.raises(Fenced):
             await dial(SimpleNamespace(guard=guard), "127.0.0.2,127.0.0.1", 1, timeout_s=10)  # type: ignore[arg-type]
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_ipv6_and_ipv4_take_turns() -> None:
@@ -107,7 +107,7 @@ def test_ipv6_and_ipv4_take_turns() -> None:
 def test_after_a_failure_the_hold_has_a_probe_for_the_same_address() -> None:
     """The probe needs no hold, and sends nothing."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         hold: Any = Guard()
         with socket.socket() as server:
             server.bind(("127.0.0.1", 0))
@@ -125,4 +125,4 @@ def test_after_a_failure_the_hold_has_a_probe_for_the_same_address() -> None:
             with await dial(hold, *server.getsockname(), timeout_s=10):
                 assert hold.probe is None
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

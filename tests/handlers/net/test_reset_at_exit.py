@@ -22,7 +22,7 @@ from pydrm.handlers.redis.server import RedisAddress
 from pydrm.handlers.websocket.kind import WebsocketKind
 from pydrm.testing import held as held_module
 from pydrm.testing.held import Held, until
-from tests.handlers.net.test_unsent import Deaf, Play, play  # noqa: F401 (a fixture)
+from tests.handlers.net.test_unsent import Deaf, RunScenario, run_scenario  # noqa: F401 (a fixture)
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="fast takeover needs Linux")
 
@@ -65,8 +65,8 @@ def respond_and_finish(server: Deaf, response: bytes) -> str:
 
 @pytest.mark.usefixtures("each_transport")
 @pytest.mark.parametrize("closer", ["client", "server"])
-def test_a_websocket(server: Deaf, play: Play, closer: str) -> None:  # noqa: F811
-    async def scene() -> None:
+def test_a_websocket(server: Deaf, run_scenario: RunScenario, closer: str) -> None:  # noqa: F811
+    async def scenario() -> None:
         held = Held(WebsocketKind(Callbacks()), Resource("r1", kind="websocket", url=server.url("ws")))
         await asyncio.to_thread(server.accept, websocket=True)
         await held.until_open()
@@ -81,12 +81,12 @@ def test_a_websocket(server: Deaf, play: Play, closer: str) -> None:  # noqa: F8
         held.task.cancel()
         await asyncio.gather(held.task, return_exceptions=True)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("rest", [b"\r\nuntil the end", b"Content-Length: 0\r\n\r\n"], ids=["unframed", "kept alive"])
-def test_an_http_connection(server: Deaf, play: Play, rest: bytes) -> None:  # noqa: F811
-    async def scene() -> None:
+def test_an_http_connection(server: Deaf, run_scenario: RunScenario, rest: bytes) -> None:  # noqa: F811
+    async def scenario() -> None:
         held, client = Held(Idle(), Resource("r1", kind="idle")), HttpClient()
         await held.until_open()
         sending = asyncio.create_task(
@@ -100,11 +100,11 @@ def test_an_http_connection(server: Deaf, play: Play, rest: bytes) -> None:  # n
         await sending
         await client.close()
 
-    play(scene)
+    run_scenario(scenario)
 
 
-def test_a_redis_connection(server: Deaf, play: Play) -> None:  # noqa: F811
-    async def scene() -> None:
+def test_a_redis_connection(server: Deaf, run_scenario: RunScenario) -> None:  # noqa: F811
+    async def scenario() -> None:
         held = Held(Idle(), Resource("r1", kind="idle"))
         await held.until_open()
         connection = GuardedConnection(
@@ -121,4 +121,4 @@ def test_a_redis_connection(server: Deaf, play: Play) -> None:  # noqa: F811
 
         assert await ending == "FIN"
 
-    play(scene)
+    run_scenario(scenario)

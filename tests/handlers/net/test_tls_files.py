@@ -28,12 +28,12 @@ from tests.waiting import until
 def test_a_pipe_fails_only_its_resource(fields: dict[str, Any], tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with manager() as drm:
             await drm.add(Resource("r", tls_ca=str(tmp_path / "pipe"), **fields))
             await until(lambda: f"tls_ca {tmp_path}/pipe: it is not a regular file" in detail(drm, "r"))
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_files_are_loaded_in_a_thread_and_again_when_they_change(

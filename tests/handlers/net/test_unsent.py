@@ -36,7 +36,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the send queue 
 
 MUCH = bytes(500_000)
 
-Play = Callable[[Callable[[], Awaitable[None]]], None]
+RunScenario = Callable[[Callable[[], Awaitable[None]]], None]
 
 
 class Deaf:
@@ -88,12 +88,12 @@ def deaf(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Deaf]:
 
 
 @pytest.fixture(params=["asyncio", "uvloop"])
-def play(request: pytest.FixtureRequest) -> Play:
+def run_scenario(request: pytest.FixtureRequest) -> RunScenario:
     new_loop = pytest.importorskip(request.param).new_event_loop
 
-    def run(scene: Callable[[], Awaitable[None]]) -> None:
+    def run(scenario: Callable[[], Awaitable[None]]) -> None:
         with asyncio.Runner(loop_factory=new_loop) as runner:
-            runner.run(asyncio.wait_for(scene(), PATIENCE_S))
+            runner.run(asyncio.wait_for(scenario(), PATIENCE_S))
 
     return run
 
@@ -110,8 +110,8 @@ async def flood(transport: asyncio.Transport) -> None:
     await asyncio.sleep(0.05)
 
 
-def test_the_fence_discards_it_while_the_event_loop_is_blocked(deaf: Deaf, play: Play) -> None:
-    async def scene() -> None:
+def test_the_fence_discards_it_while_the_event_loop_is_blocked(deaf: Deaf, run_scenario: RunScenario) -> None:
+    async def scenario() -> None:
         transport, fence = await connected(deaf), Fence()
         fence.opened(7, 1, guarded=True)
         fence.register(7, 1, transport.get_extra_info("socket"))
@@ -122,11 +122,11 @@ def test_the_fence_discards_it_while_the_event_loop_is_blocked(deaf: Deaf, play:
         assert deaf.late_bytes() == 0
         transport.abort()
 
-    play(scene)
+    run_scenario(scenario)
 
 
-def test_an_abort_discards_it(deaf: Deaf, play: Play) -> None:
-    async def scene() -> None:
+def test_an_abort_discards_it(deaf: Deaf, run_scenario: RunScenario) -> None:
+    async def scenario() -> None:
         transport = await connected(deaf)
         await flood(transport)
 
@@ -135,11 +135,13 @@ def test_an_abort_discards_it(deaf: Deaf, play: Play) -> None:
 
         assert deaf.late_bytes() == 0
 
-    play(scene)
+    run_scenario(scenario)
 
 
-def test_a_second_abort_spares_the_connection_that_has_the_descriptor_now(deaf: Deaf, play: Play) -> None:
-    async def scene() -> None:
+def test_a_second_abort_spares_the_connection_that_has_the_descriptor_now(
+    deaf: Deaf, run_scenario: RunScenario
+) -> None:
+    async def scenario() -> None:
         old = await connected(deaf)
         abort(old)
         await asyncio.sleep(0.01)
@@ -153,7 +155,7 @@ def test_a_second_abort_spares_the_connection_that_has_the_descriptor_now(deaf: 
             assert await asyncio.to_thread(stream.read, len(MUCH)) == MUCH
         new.abort()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_connection_without_queued_data_ends_without_a_reset() -> None:
@@ -173,8 +175,8 @@ def test_a_connection_without_queued_data_ends_without_a_reset() -> None:
 
 
 @pytest.mark.usefixtures("each_transport")
-def test_a_websocket_whose_close_times_out_discards_it(deaf: Deaf, play: Play) -> None:
-    async def scene() -> None:
+def test_a_websocket_whose_close_times_out_discards_it(deaf: Deaf, run_scenario: RunScenario) -> None:
+    async def scenario() -> None:
         fields = {"tls_ca": deaf.tls_ca} if deaf.tls_ca else {}
         held = Held(WebsocketKind(Callbacks()), Resource("r1", kind="websocket", url=deaf.url("ws"), **fields))
         await asyncio.to_thread(deaf.accept, websocket=True)
@@ -188,10 +190,10 @@ def test_a_websocket_whose_close_times_out_discards_it(deaf: Deaf, play: Play) -
 
         assert deaf.late_bytes() == 0
 
-    play(scene)
+    run_scenario(scenario)
 
 
-def test_an_http_request_that_times_out_is_discarded(deaf: Deaf, play: Play) -> None:
+def test_an_http_request_that_times_out_is_discarded(deaf: Deaf, run_scenario: RunScenario) -> None:
     """The socket is closed then, so the end of the lease could not reach it any more."""
 
     class Idle:
@@ -199,7 +201,7 @@ def test_an_http_request_that_times_out_is_discarded(deaf: Deaf, play: Play) -> 
             hold.ready()
             await asyncio.Event().wait()
 
-    async def scene() -> None:
+    async def scenario() -> None:
         held, client = Held(Idle(), Resource("r1", kind="idle")), HttpClient(route=Route(tls_ca=deaf.tls_ca))
         await held.until_open()
         posting = client.send(held.hold, "POST", deaf.url("http"), {}, MUCH, timeout_s=0.5, bytes_max=100)
@@ -210,4 +212,4 @@ def test_an_http_request_that_times_out_is_discarded(deaf: Deaf, play: Play) -> 
         assert isinstance(failure, RequestFailed)
         assert await asyncio.to_thread(deaf.late_bytes) == 0
 
-    play(scene)
+    run_scenario(scenario)

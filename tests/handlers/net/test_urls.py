@@ -75,7 +75,7 @@ def test_a_request_has_the_url_as_it_was_written() -> None:
         await reader.read()
         writer.close()
 
-    async def scene() -> None:
+    async def scenario() -> None:
         hold: Any = SimpleNamespace(valid=True, token=7, guard=lambda sock, shared: None)
         async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
             client = HttpClient()
@@ -83,7 +83,7 @@ def test_a_request_has_the_url_as_it_was_written() -> None:
             await client.send(hold, "GET", url, {}, None, timeout_s=5, bytes_max=0)
             await client.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
     assert lines == [b"GET /a%2Cb?sig=x%2Fy HTTP/1.1"]
 
@@ -101,7 +101,7 @@ def test_a_signed_url_is_sent_as_it_was_signed_by_every_kind(kind: str, monkeypa
         asked.append((request.raw_path, request.headers.getall("Host")))
         return web.Response(text="[]")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         server = TestServer(web.Application())
         server.app.router.add_route("*", "/{path:.*}", answer)
         transport: Any = kind if kind in ("websockets", "picows") else "websockets"
@@ -123,7 +123,7 @@ def test_a_signed_url_is_sent_as_it_was_signed_by_every_kind(kind: str, monkeypa
 
         assert asked[0] == (f"{signed}&signature={signature}", [here if kind == "webhook" else "feed.example"])
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize(

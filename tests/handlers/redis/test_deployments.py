@@ -17,8 +17,8 @@ from redis import Redis
 from pydrm import RedisPubsub, RedisStream, ResourceManager
 from pydrm.agent.handles.hold import Hold
 from pydrm.handlers.redis import sentinel as discovery
-from tests.counterparts import Server, redis_sentinel, redis_server
 from tests.handlers.self_signed import SelfSigned
+from tests.servers import Server, redis_sentinel, redis_server
 from tests.sources.build import detail, manager
 from tests.waiting import until
 
@@ -74,7 +74,7 @@ def test_both_kinds_follow_a_failover_through_guarded_sockets(tmp_path: Path, mo
             unguarded.append(to)
         connect(sock, to)
 
-    async def scene(primary: Server, old: Redis, new: Redis, sentinel: Redis, url: str) -> None:
+    async def scenario(primary: Server, old: Redis, new: Redis, sentinel: Redis, url: str) -> None:
         async with App().reading(url) as app:
             await app.receives(old, 1)
             await until(lambda: new.xlen("orders") == 1 and sentinel.sentinel_slaves("Main"))
@@ -109,14 +109,14 @@ def test_both_kinds_follow_a_failover_through_guarded_sockets(tmp_path: Path, mo
             Redis(port=one.port, password="hunter2") as sentinel,
         ):
             url = f"redis+sentinel://127.0.0.1:{gone.port},127.0.0.1:{one.port}/Main?sentinel_password=hunter2"
-            asyncio.run(scene(primary, old, new, sentinel, url))
+            asyncio.run(scenario(primary, old, new, sentinel, url))
 
     assert guarded
     assert one.port not in [to[1] for to in unguarded]
 
 
 def test_a_former_primary_that_still_replies_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scene(old: Redis, new: Redis, sentinel: Redis, port: int, new_port: int) -> None:
+    async def scenario(old: Redis, new: Redis, sentinel: Redis, port: int, new_port: int) -> None:
         async with App().reading(f"redis+sentinel://127.0.0.1:{port}/Main") as app:
             await app.receives(old, 1)
 
@@ -134,7 +134,7 @@ def test_a_former_primary_that_still_replies_is_left(tmp_path: Path, monkeypatch
         Redis(port=b.port) as new,
         Redis(port=one.port) as sentinel,
     ):
-        asyncio.run(scene(old, new, sentinel, one.port, b.port))
+        asyncio.run(scenario(old, new, sentinel, one.port, b.port))
 
 
 def test_a_node_checks_a_sentinel_group_once_for_all_its_resources(
@@ -150,7 +150,7 @@ def test_a_node_checks_a_sentinel_group_once_for_all_its_resources(
     def readers(server: Redis) -> int:
         return sum(client["cmd"] == "xread" for client in server.client_list())
 
-    async def scene(old: Redis, new: Redis, sentinel: Redis, port: int, new_port: int) -> None:
+    async def scenario(old: Redis, new: Redis, sentinel: Redis, port: int, new_port: int) -> None:
         url = f"redis+sentinel://127.0.0.1:{port}/Main"
         async with App().reading(url) as app:
             await app.receives(old, 1)
@@ -177,16 +177,16 @@ def test_a_node_checks_a_sentinel_group_once_for_all_its_resources(
         Redis(port=b.port) as new,
         Redis(port=one.port) as sentinel,
     ):
-        asyncio.run(scene(old, new, sentinel, one.port, b.port))
+        asyncio.run(scenario(old, new, sentinel, one.port, b.port))
 
 
 def test_an_unknown_service_is_named_in_the_detail(tmp_path: Path) -> None:
-    async def scene(port: int) -> None:
+    async def scenario(port: int) -> None:
         async with App().reading(f"redis+sentinel://127.0.0.1:{port}/other") as app:
             await until(lambda: all("no primary of 'other' was found: Sentinel" in detail(app.drm, id) for id in "sp"))
 
     with redis_server(tmp_path) as server, redis_sentinel(tmp_path / "s", server) as sentinel:
-        asyncio.run(scene(sentinel.port))
+        asyncio.run(scenario(sentinel.port))
 
 
 @pytest.mark.parametrize("in_url", [False, True])
@@ -195,7 +195,7 @@ def test_a_private_ca_and_a_client_certificate(in_url: bool, tmp_path: Path) -> 
     files = {"tls_ca": str(own), "tls_cert": str(client), "tls_key": str(client.with_suffix(".key"))}
     query = "?ssl_ca_certs={tls_ca}&ssl_certfile={tls_cert}&ssl_keyfile={tls_key}".format(**files)
 
-    async def scene(url: str, writer: Redis) -> None:
+    async def scenario(url: str, writer: Redis) -> None:
         async with App().reading(url) as app:
             await until(lambda: "CERTIFICATE_VERIFY_FAILED" in detail(app.drm, "s"))
         async with App().reading(url + query) if in_url else App().reading(url, **files) as app:
@@ -205,11 +205,11 @@ def test_a_private_ca_and_a_client_certificate(in_url: bool, tmp_path: Path) -> 
     with redis_server(tmp_path, *tls.split(), "--tls-ca-cert-file", str(client)) as server:
         url = f"rediss://127.0.0.1:{server.port}"
         with Redis.from_url(url + query) as writer:
-            asyncio.run(scene(url, writer))
+            asyncio.run(scenario(url, writer))
 
 
 def test_the_options_of_a_secret_url_are_used_or_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scene(writer: Redis) -> None:
+    async def scenario(writer: Redis) -> None:
         async with App().reading("{env:REDIS_URL}") as app:
             await app.receives(writer, 1)
 
@@ -221,11 +221,11 @@ def test_the_options_of_a_secret_url_are_used_or_reported(tmp_path: Path, monkey
         Redis(port=server.port, db=2, password="pw") as writer,
     ):
         monkeypatch.setenv("REDIS_URL", f"{url_of(server)}?db=2&password=pw&client_name=feeds&protocol=3")
-        asyncio.run(scene(writer))
+        asyncio.run(scenario(writer))
 
 
 def test_a_changed_definition_keeps_its_backlog(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    async def scene(port: int, writer: Redis) -> None:
+    async def scenario(port: int, writer: Redis) -> None:
         app = App()
         is_reading: Callable[[], bool] = lambda: any(one["cmd"] == "xread" for one in writer.client_list())  # noqa: E731
         async with app.drm as drm:
@@ -244,7 +244,7 @@ def test_a_changed_definition_keeps_its_backlog(tmp_path: Path, caplog: pytest.L
             assert digest in repr(drm.get_checkpoint("s"))
 
     with redis_server(tmp_path) as server, Redis(port=server.port) as writer:
-        asyncio.run(scene(server.port, writer))
+        asyncio.run(scenario(server.port, writer))
 
     assert caplog.text.count("the stream 'b' is no longer in the definition") == 1
 
@@ -252,7 +252,7 @@ def test_a_changed_definition_keeps_its_backlog(tmp_path: Path, caplog: pytest.L
 def test_a_position_that_is_kept_at_another_address_gets_one_warning(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async def scene(url: str, first: Redis, unrelated: Redis) -> None:
+    async def scenario(url: str, first: Redis, unrelated: Redis) -> None:
         first.xadd("orders", {"n": 1}, id="5-0")
         unrelated.xadd("orders", {"n": 2}, id="4-0")
         unrelated.xadd("orders", {"n": 3}, id="6-0")
@@ -271,14 +271,14 @@ def test_a_position_that_is_kept_at_another_address_gets_one_warning(
             await until(lambda: app.entries == [1, 3, 4])
 
     with redis_server(tmp_path) as server, Redis(port=server.port) as first, Redis(port=server.port, db=1) as other:
-        asyncio.run(scene(url_of(server), first, other))
+        asyncio.run(scenario(url_of(server), first, other))
 
     assert caplog.text.count("has changed; resuming the stream 'orders' after 5-0") == 1
 
 
 @pytest.mark.parametrize(("queue", "yields"), [(1000, 0), (1, 3)])
 def test_a_burst_reaches_a_fast_callback_beside_a_blocked_one(queue: int, yields: int, tmp_path: Path) -> None:
-    async def scene(url: str, writer: Redis) -> None:
+    async def scenario(url: str, writer: Redis) -> None:
         drm, numbers = manager(close_timeout=0.1), []
 
         @drm.on_message("fast")
@@ -304,4 +304,4 @@ def test_a_burst_reaches_a_fast_callback_beside_a_blocked_one(queue: int, yields
         assert numbers == list(range(3000))
 
     with redis_server(tmp_path) as server, Redis(port=server.port) as writer:
-        asyncio.run(scene(url_of(server), writer))
+        asyncio.run(scenario(url_of(server), writer))

@@ -14,7 +14,7 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.redis.hub import ChannelSubscription, RedisHub
 from pydrm.handlers.redis.server import ConnectionLost, RedisAddress
-from tests.counterparts import redis_server
+from tests.servers import redis_server
 
 
 class HandClock:
@@ -55,7 +55,7 @@ def news() -> ChannelSubscription:
 def test_what_was_asked_of_a_lost_connection_is_not_expected_of_the_next_one(tmp_path: Path) -> None:
     """Its time to be asked whether it is there comes between the two; the next one's answers are its own."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with redis_server(tmp_path) as server:
             clock = HandClock()
             subject, before, after = hub(server.port, clock), news(), news()
@@ -72,14 +72,14 @@ def test_what_was_asked_of_a_lost_connection_is_not_expected_of_the_next_one(tmp
             await subject.leave(after, graceful=True)
             await subject.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("garbage", [b"*1\r\n$7\r\nmessage\r\n", b":x\r\n", b"*1\r\n" * 5000, b"\xff\xfe\r\n"])
 def test_a_malformed_reply_ends_the_connection_at_once(garbage: bytes) -> None:
     """Otherwise the resource would show as open and get no messages."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async def confirm_and_rave(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             said = b""
             while b"SUBSCRIBE" not in said:
@@ -98,4 +98,4 @@ def test_a_malformed_reply_ends_the_connection_at_once(garbage: bytes) -> None:
                 await asyncio.wait_for(subscription.next(), 5)
             await subject.close()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -19,7 +19,7 @@ from pydrm.handlers.delivery.callbacks import Callbacks
 from pydrm.handlers.redis.pubsub import ChannelMessage, RedisPubsubKind
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
-from tests.counterparts import Server, redis_server
+from tests.servers import Server, redis_server
 from tests.waiting import PATIENCE_S, until
 
 
@@ -40,13 +40,13 @@ class Inbox:
         return [(message.channel, message.data) for message in self.messages]
 
 
-Scene = Callable[[Server, Any, Inbox], Awaitable[None]]
+Scenario = Callable[[Server, Any, Inbox], Awaitable[None]]
 
 
-def play(directory: Path, scene: Scene) -> None:
+def run_scenario(directory: Path, scenario: Scenario) -> None:
     async def run(server: Server) -> None:
         async with Redis(port=server.port) as publisher:
-            await scene(server, publisher, Inbox())
+            await scenario(server, publisher, Inbox())
 
     with redis_server(directory) as server:
         asyncio.run(run(server))
@@ -63,7 +63,7 @@ async def clients(publisher: Any) -> int:
 
 
 def test_it_is_open_once_confirmed_and_delivers_what_is_published_with_its_token(tmp_path: Path) -> None:
-    async def scene(server: Server, publisher: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         subject = resource(server, channels="news-{id}", patterns=["price.*"], decode="text")
         held = Held(inbox.kind, subject, token=17)
         await held.until_open()
@@ -80,11 +80,11 @@ def test_it_is_open_once_confirmed_and_delivers_what_is_published_with_its_token
         ]
         assert await publisher.publish("news-r1", "too late") == 0
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_many_resources_share_one_connection_and_each_hears_its_own(tmp_path: Path) -> None:
-    async def scene(server: Server, publisher: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         many = [
             Held(inbox.kind, resource(server, f"r{number}", channels=["all", f"c{number}"]), token=number)
             for number in range(1, 101)
@@ -103,7 +103,7 @@ def test_many_resources_share_one_connection_and_each_hears_its_own(tmp_path: Pa
         assert {message.token for message in inbox.messages[1:]} == set(range(2, 101))
         await until_async(lambda: clients(publisher), 0)
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 async def until_async(ask: Callable[[], Awaitable[int]], wanted: int) -> None:
@@ -113,18 +113,18 @@ async def until_async(ask: Callable[[], Awaitable[int]], wanted: int) -> None:
 
 
 def test_sharded_channels_are_heard_too(tmp_path: Path) -> None:
-    async def scene(server: Server, publisher: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         held = Held(inbox.kind, resource(server, sharded=["s1", "s2"]))
         await held.until_open()
         await publisher.execute_command("SPUBLISH", "s2", "hello")
         await until(lambda: inbox.heard == [("s2", b"hello")])
         await held.release()
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_when_the_server_is_killed_it_shows_and_when_it_is_back_all_hear_again(tmp_path: Path) -> None:
-    async def scene(server: Server, publisher: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         many = [Held(inbox.kind, resource(server, f"r{n}", channels=[f"c{n}"]), token=n) for n in range(1, 11)]
         await until(lambda: all(held.is_open for held in many))
         await asyncio.to_thread(server.kill)
@@ -137,13 +137,13 @@ def test_when_the_server_is_killed_it_shows_and_when_it_is_back_all_hear_again(t
         await until(lambda: inbox.heard == [("c3", b"back")])
         await asyncio.gather(*(held.release() for held in many))
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_all_come_back_with_the_first_one(tmp_path: Path) -> None:
     """None of them waits for the end of its own pause, which grows while the server is away."""
 
-    async def scene(server: Server, publisher: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         many = [Held(inbox.kind, resource(server, f"r{n}", channels=[f"c{n}"]), token=n) for n in range(1, 11)]
         await until(lambda: all(held.is_open for held in many))
         for held in many[1:]:
@@ -154,13 +154,13 @@ def test_all_come_back_with_the_first_one(tmp_path: Path) -> None:
         await until(lambda: all(held.is_open for held in many))
         await asyncio.gather(*(held.release() for held in many))
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_those_that_every_node_has_given_up_come_back_with_the_first_one(tmp_path: Path) -> None:
     """However long their quarantine would last."""
 
-    async def scene(server: Server, publisher: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         async with ResourceManager(cluster="orders", node="a", quarantine=3600) as drm:
             kept = [resource(server, f"r{n}", channels=f"n{n}", on_message=None, give_up_after=1) for n in range(20)]
             await drm.add(*kept)
@@ -173,11 +173,11 @@ def test_those_that_every_node_has_given_up_come_back_with_the_first_one(tmp_pat
 
             await until(lambda: all(row["state"] == "open" for row in drm.resources()))
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_while_a_server_does_not_answer_it_is_not_open(tmp_path: Path) -> None:
-    async def scene(server: Server, publisher: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         await publisher.execute_command("CLIENT", "PAUSE", "1000", "ALL")
         held = Held(inbox.kind, resource(server, channels=["c"]))
         await asyncio.sleep(0.5)
@@ -185,11 +185,11 @@ def test_while_a_server_does_not_answer_it_is_not_open(tmp_path: Path) -> None:
         await held.until_open()
         await held.release()
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_what_the_server_refuses_is_shown_and_costs_nobody_else_anything(tmp_path: Path) -> None:
-    async def scene(server: Server, publisher: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         await publisher.execute_command("ACL", "SETUSER", "guest", "on", ">sesame", "resetchannels", "&open", "+@all")
         as_guest = {"username": "guest", "password": "sesame"}
         well = Held(inbox.kind, resource(server, "r1", channels=["open"], **as_guest), token=1)
@@ -205,11 +205,11 @@ def test_what_the_server_refuses_is_shown_and_costs_nobody_else_anything(tmp_pat
         assert "sesame" not in repr(ill.told + wrong.told)
         await asyncio.gather(well.release(), ill.release(), wrong.release())
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_what_comes_when_the_lease_is_over_is_not_delivered(tmp_path: Path) -> None:
-    async def scene(server: Server, publisher: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         held = Held(inbox.kind, resource(server, channels=["c"]))
         await held.until_open()
         held.lease.deadline = 0.0
@@ -220,11 +220,11 @@ def test_what_comes_when_the_lease_is_over_is_not_delivered(tmp_path: Path) -> N
         assert inbox.messages == []
         await until_async(lambda: clients(publisher), 0)
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_a_slow_callback_costs_its_own_oldest_messages_and_nobody_elses(tmp_path: Path) -> None:
-    async def scene(server: Server, publisher: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         told: list[bytes] = []
         go = asyncio.Event()
 
@@ -248,11 +248,11 @@ def test_a_slow_callback_costs_its_own_oldest_messages_and_nobody_elses(tmp_path
         assert inbox.kind.counts.overflowed_messages == 7
         await asyncio.gather(late.release(), quick.release())
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_a_callback_that_raises_costs_its_message_only(tmp_path: Path) -> None:
-    async def scene(server: Server, publisher: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         held = Held(inbox.kind, resource(server, channels=["c"], decode="json"))
         await held.until_open()
         await publisher.publish("c", "{")
@@ -263,7 +263,7 @@ def test_a_callback_that_raises_costs_its_message_only(tmp_path: Path) -> None:
         assert held.conditions == [Condition.OPEN]
         await held.release()
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_where_nobody_listens_it_is_tried_again_and_shown() -> None:

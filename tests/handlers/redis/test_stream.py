@@ -25,7 +25,7 @@ from pydrm.handlers.redis.pubsub import RedisPubsubKind
 from pydrm.handlers.redis.stream import Entry, RedisStreamKind
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held
-from tests.counterparts import Server, redis_cluster_node, redis_server
+from tests.servers import Server, redis_cluster_node, redis_server
 from tests.waiting import until
 
 
@@ -46,13 +46,13 @@ class Inbox:
         return [int(entry.data["n"]) for entry in self.entries]
 
 
-Scene = Callable[[Server, Any, Inbox], Awaitable[None]]
+Scenario = Callable[[Server, Any, Inbox], Awaitable[None]]
 
 
-def play(directory: Path, scene: Scene) -> None:
+def run_scenario(directory: Path, scenario: Scenario) -> None:
     async def run(server: Server) -> None:
         async with Redis(port=server.port) as writer:
-            await scene(server, writer, Inbox())
+            await scenario(server, writer, Inbox())
 
     with redis_server(directory) as server:
         asyncio.run(run(server))
@@ -68,7 +68,7 @@ async def add(writer: Any, *numbers: int, stream: str = "orders", **options: Any
 
 
 def test_entries_are_delivered_in_order_with_their_ids_and_token(tmp_path: Path) -> None:
-    async def scene(server: Server, writer: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         await add(writer, 1)
         subject = resource(server)
         held = Held(inbox.kind, subject, token=17)
@@ -82,11 +82,11 @@ def test_entries_are_delivered_in_order_with_their_ids_and_token(tmp_path: Path)
             Entry({"n": "3"}, held.hold, stream="orders", entry_id=ids[1]),
         ]
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_start_says_where_a_new_resource_begins(tmp_path: Path) -> None:
-    async def scene(server: Server, writer: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         ids = await add(writer, 1, 2, 3)
         for start, numbers in {"0": [1, 2, 3], ids[1]: [3]}.items():
             inbox = Inbox()
@@ -94,11 +94,11 @@ def test_start_says_where_a_new_resource_begins(tmp_path: Path) -> None:
             await until(lambda inbox=inbox, numbers=numbers: inbox.numbers == numbers)
             await held.release()
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_what_is_published_during_a_move_is_read_by_the_next_holder(tmp_path: Path) -> None:
-    async def scene(server: Server, writer: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         former = Held(inbox.kind, resource(server), token=17)
         await former.until_open()
         await add(writer, 1, 2)
@@ -112,13 +112,13 @@ def test_what_is_published_during_a_move_is_read_by_the_next_holder(tmp_path: Pa
         assert inbox.numbers == [1, 2, 3, 4]
         assert [entry.token for entry in inbox.entries] == [17, 17, 18, 18]
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_a_move_before_the_first_entry_loses_nothing_either(tmp_path: Path) -> None:
     """Where it begins is saved before it shows as open; the stream need not even be there."""
 
-    async def scene(server: Server, writer: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         former = Held(inbox.kind, resource(server), token=17)
         await former.until_open()
         await former.end_lease()
@@ -127,11 +127,11 @@ def test_a_move_before_the_first_entry_loses_nothing_either(tmp_path: Path) -> N
         await until(lambda: inbox.numbers == [1])
         await following.release()
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_several_streams_are_read_by_one_resource(tmp_path: Path) -> None:
-    async def scene(server: Server, writer: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         held = Held(inbox.kind, resource(server, streams=["a", "b"]))
         await held.until_open()
         await add(writer, 1, stream="a")
@@ -141,11 +141,11 @@ def test_several_streams_are_read_by_one_resource(tmp_path: Path) -> None:
 
         assert {(entry.stream, entry.data["n"]) for entry in inbox.entries} == {("a", "1"), ("b", "2")}
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_when_the_server_is_killed_it_goes_on_where_it_was(tmp_path: Path) -> None:
-    async def scene(server: Server, writer: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         held = Held(inbox.kind, resource(server))
         await held.until_open()
         await add(writer, 1)
@@ -158,11 +158,11 @@ def test_when_the_server_is_killed_it_goes_on_where_it_was(tmp_path: Path) -> No
         await until(lambda: inbox.numbers == [1, 2])
         await held.release()
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_a_server_that_pauses_delays_and_nothing_more(tmp_path: Path) -> None:
-    async def scene(server: Server, writer: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         held = Held(inbox.kind, resource(server))
         await held.until_open()
         await writer.execute_command("CLIENT", "PAUSE", "500", "ALL")
@@ -172,11 +172,11 @@ def test_a_server_that_pauses_delays_and_nothing_more(tmp_path: Path) -> None:
 
         assert held.conditions == [Condition.OPEN]
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_what_maxlen_cut_off_before_it_was_read_is_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    async def scene(server: Server, writer: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         former = Held(inbox.kind, resource(server), token=17)
         await former.until_open()
         await add(writer, 1)
@@ -190,7 +190,7 @@ def test_what_maxlen_cut_off_before_it_was_read_is_reported(tmp_path: Path, capl
         assert inbox.kind.counts.cut_off_entries == 7
 
     with caplog.at_level(logging.WARNING, logger="pydrm"):
-        play(tmp_path, scene)
+        run_scenario(tmp_path, scenario)
 
     assert [record.getMessage().split(" after ")[0] for record in caplog.records] == [
         "7 entries of the stream 'orders'"
@@ -198,7 +198,7 @@ def test_what_maxlen_cut_off_before_it_was_read_is_reported(tmp_path: Path, capl
 
 
 def test_what_was_cut_off_after_it_was_read_is_none_of_anybodys_business(tmp_path: Path) -> None:
-    async def scene(server: Server, writer: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         former = Held(inbox.kind, resource(server, start="0"), token=17)
         await former.until_open()
         await add(writer, 1, 2, 3)
@@ -211,11 +211,11 @@ def test_what_was_cut_off_after_it_was_read_is_none_of_anybodys_business(tmp_pat
 
         assert inbox.kind.counts.cut_off_entries == 0
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_after_a_crash_that_lost_the_newest_entry_nothing_is_delivered_again(tmp_path: Path) -> None:
-    async def scene(server: Server, writer: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         held = Held(inbox.kind, resource(server, start="0"))
         await add(writer, *range(1, 21))
         await until(lambda: len(inbox.entries) == 20)
@@ -236,13 +236,13 @@ def test_after_a_crash_that_lost_the_newest_entry_nothing_is_delivered_again(tmp
 
         assert inbox.numbers == list(range(1, 23))
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_in_a_cluster_a_stream_is_read_on_the_node_that_has_it(tmp_path: Path) -> None:
     """The url is that of another node."""
 
-    async def scene(first: Server, second: Server) -> None:
+    async def scenario(first: Server, second: Server) -> None:
         inbox = Inbox()
         async with Redis(port=first.port) as asked, Redis(port=second.port) as owner:
             await owner.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
@@ -267,13 +267,13 @@ def test_in_a_cluster_a_stream_is_read_on_the_node_that_has_it(tmp_path: Path) -
             await held.release()
 
     with redis_cluster_node(tmp_path / "a") as first, redis_cluster_node(tmp_path / "b") as second:
-        asyncio.run(asyncio.wait_for(scene(first, second), 40))
+        asyncio.run(asyncio.wait_for(scenario(first, second), 40))
 
 
 def test_a_stream_that_began_anew_is_read_from_its_beginning(tmp_path: Path) -> None:
     """Its ids may be lower than those before; without that they would never be seen."""
 
-    async def scene(server: Server, writer: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         former = Held(inbox.kind, resource(server), token=17)
         await former.until_open()
         await add(writer, 1)
@@ -285,7 +285,7 @@ def test_a_stream_that_began_anew_is_read_from_its_beginning(tmp_path: Path) -> 
         await until(lambda: inbox.numbers == [1, 2])
         await following.release()
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_a_stream_that_begins_anew_while_it_is_read_is_read_from_its_beginning(
@@ -295,7 +295,7 @@ def test_a_stream_that_begins_anew_while_it_is_read_is_read_from_its_beginning(
     monkeypatch.setattr("pydrm.handlers.redis.stream.BLOCK_S", 0.05)
     monkeypatch.setattr("pydrm.handlers.redis.stream.LOOK_AGAIN_S", 0.0)
 
-    async def scene(server: Server, writer: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         held = Held(inbox.kind, resource(server))
         await held.until_open()
         await add(writer, 1)
@@ -307,7 +307,7 @@ def test_a_stream_that_begins_anew_while_it_is_read_is_read_from_its_beginning(
         assert held.conditions == [Condition.OPEN]
         await held.release()
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_an_entry_whose_event_could_not_be_published_is_given_again(tmp_path: Path) -> None:
@@ -316,7 +316,7 @@ def test_an_entry_whose_event_could_not_be_published_is_given_again(tmp_path: Pa
     lost.
     """
 
-    async def scene(server: Server, writer: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         told: list[str] = []
 
         async def pass_on(entry: Entry) -> None:
@@ -334,11 +334,11 @@ def test_an_entry_whose_event_could_not_be_published_is_given_again(tmp_path: Pa
         assert told == ["1", "1", "2"]
         assert inbox.kind.counts.callback_failures == 0
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_a_callback_that_raises_temporary_gets_the_same_entry_again(tmp_path: Path) -> None:
-    async def scene(server: Server, writer: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         told: list[str] = []
 
         async def picky(entry: Entry) -> None:
@@ -358,11 +358,11 @@ def test_a_callback_that_raises_temporary_gets_the_same_entry_again(tmp_path: Pa
         assert told == ["1", "1", "1", "2", "3"]
         assert inbox.kind.counts.callback_failures == 1
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_the_position_is_noted_after_the_callback(tmp_path: Path) -> None:
-    async def scene(server: Server, writer: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         at_work, go = asyncio.Event(), asyncio.Event()
 
         async def slow(entry: Entry) -> None:
@@ -383,11 +383,11 @@ def test_the_position_is_noted_after_the_callback(tmp_path: Path) -> None:
         assert held.checkpoint is not None
         assert decode_checkpoint(held.checkpoint)["marks"] == {"orders": [id, 1]}
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_what_comes_when_the_lease_is_over_is_not_delivered(tmp_path: Path) -> None:
-    async def scene(server: Server, writer: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         held = Held(inbox.kind, resource(server))
         await held.until_open()
         held.lease.deadline = 0.0
@@ -397,7 +397,7 @@ def test_what_comes_when_the_lease_is_over_is_not_delivered(tmp_path: Path) -> N
 
         assert inbox.entries == []
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 @pytest.mark.parametrize(
@@ -439,7 +439,7 @@ def test_a_server_that_has_no_connection_left_is_left_alone(
 
     monkeypatch.setattr(connection, "dial", slowly)
 
-    async def scene(server: Server, writer: Any, inbox: Inbox) -> None:
+    async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         async with ResourceManager(cluster="orders", node="a") as drm:
             await writer.config_set("maxclients", 1)
             await drm.add(resource(server, on_message=None))
@@ -450,4 +450,4 @@ def test_a_server_that_has_no_connection_left_is_left_alone(
 
             await until(lambda: drm.resources()[0]["state"] == "open")
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)

@@ -18,15 +18,15 @@ SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 NEVER_PER_S = 0.001
 
 
-def run(scene: Callable[[ResourceManager, Receiver], Any]) -> None:
-    async def play() -> None:
+def run(scenario: Callable[[ResourceManager, Receiver], Any]) -> None:
+    async def run_scenario() -> None:
         # Whoever does not end when it is told to shows by that: longer than any test waits.
         # A node has its share of a budget a `lease_ttl` after it has joined.
         drm = ResourceManager(cluster="c", node="a", close_timeout=60, lease_ttl=2)
         async with Receiver() as receiver, asyncio.timeout(PATIENCE_S), drm:
-            await scene(drm, receiver)
+            await scenario(drm, receiver)
 
-    asyncio.run(play())
+    asyncio.run(run_scenario())
 
 
 def hook(receiver: Receiver, id: str, **fields: Any) -> Resource:
@@ -42,7 +42,7 @@ def due(drm: ResourceManager, id: str) -> list[DeliveryState]:
 def test_all_webhooks_of_a_group_together_keep_to_its_rate():
     """One at once, and then one in a twentieth of a second."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         await drm.budgets.set("customers", requests_per_second=20)
         await drm.add(hook(receiver, "one", budget="customers"), hook(receiver, "two", budget="customers"))
         began = asyncio.get_running_loop().time()
@@ -53,13 +53,13 @@ def test_all_webhooks_of_a_group_together_keep_to_its_rate():
 
         assert asyncio.get_running_loop().time() - began >= 15 / 20
 
-    run(scene)
+    run(scenario)
 
 
 def test_a_delivery_that_waits_for_the_budget_is_not_claimed_and_is_dropped_at_once():
     """So the next holder knows the state of every delivery."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         await drm.budgets.set("customers", requests_per_second=NEVER_PER_S)
         await drm.add(hook(receiver, "one", budget="customers", delivery="at_most_once"))
         for _ in range(3):
@@ -71,13 +71,13 @@ def test_a_delivery_that_waits_for_the_budget_is_not_claimed_and_is_dropped_at_o
         assert due(drm, "one") == [DeliveryState.DUE] * 2
         assert len(receiver.received) == 1
 
-    run(scene)
+    run(scenario)
 
 
 def test_what_waits_for_the_budget_takes_no_room_from_the_others(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr("pydrm.handlers.webhook.kind.POSTS_MAX", 1)
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         await drm.budgets.set("customers", requests_per_second=NEVER_PER_S)
         await drm.add(hook(receiver, "one", budget="customers"), hook(receiver, "free"))
         for _ in range(3):
@@ -88,11 +88,11 @@ def test_what_waits_for_the_budget_takes_no_room_from_the_others(monkeypatch: py
 
         assert len(receiver.received) == 2
 
-    run(scene)
+    run(scenario)
 
 
 def test_a_webhook_that_is_told_to_wait_makes_the_others_of_its_group_wait():
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         receiver.answer = lambda received: web.Response(status=429, headers={"Retry-After": "3600"})
         await drm.add(hook(receiver, "one", budget="customers"), hook(receiver, "two", budget="customers"))
         await drm.publish("one.x", b"")
@@ -104,4 +104,4 @@ def test_a_webhook_that_is_told_to_wait_makes_the_others_of_its_group_wait():
         assert len(receiver.received) == 1
         assert due(drm, "two") == [DeliveryState.DUE]
 
-    run(scene)
+    run(scenario)

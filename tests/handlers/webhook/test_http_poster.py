@@ -24,16 +24,16 @@ LOOPBACK = (network_of("127.0.0.0/8"), network_of("::1"))
 HOLD: Any = SimpleNamespace(valid=True, token=7, guard=lambda sock, shared: None)
 
 
-def talk(scene: Callable[[HttpPoster, Receiver], Awaitable[None]]) -> None:
-    async def play() -> None:
+def talk(scenario: Callable[[HttpPoster, Receiver], Awaitable[None]]) -> None:
+    async def run_scenario() -> None:
         async with Receiver() as receiver, asyncio.timeout(PATIENCE_S):
             poster = HttpPoster()
             try:
-                await scene(poster, receiver)
+                await scenario(poster, receiver)
             finally:
                 await poster.close()
 
-    asyncio.run(play())
+    asyncio.run(run_scenario())
 
 
 def post_to(url: str, allowed: tuple[Network, ...] = LOOPBACK, *, timeout_s: float = 5.0, fresh: bool = False) -> Post:
@@ -46,19 +46,19 @@ def post_to(url: str, allowed: tuple[Network, ...] = LOOPBACK, *, timeout_s: flo
 def test_nothing_leads_to_an_address_that_is_not_public(host: str):
     """However it is written: what counts is what would be connected to."""
 
-    async def scene(poster: HttpPoster, receiver: Receiver) -> None:
+    async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         with pytest.raises(NotSent):
             await poster.post(HOLD, post_to(receiver.url.replace("127.0.0.1", host), ()))
         assert receiver.received == []
 
-    talk(scene)
+    talk(scenario)
 
 
 def test_one_address_that_is_not_public_is_enough_to_refuse_a_name(monkeypatch: pytest.MonkeyPatch):
     """Otherwise it would depend on chance which address is connected to."""
     found = [(socket.AF_INET, 1, 6, "", ("127.0.0.1", 0)), (socket.AF_INET6, 1, 6, "", ("::1", 0, 0, 0))]
 
-    async def scene(poster: HttpPoster, receiver: Receiver) -> None:
+    async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
         url = receiver.url.replace("127.0.0.1", "receiver.example")
         with pytest.raises(NotSent, match="::1 is not a public address"):
@@ -67,24 +67,24 @@ def test_one_address_that_is_not_public_is_enough_to_refuse_a_name(monkeypatch: 
 
         assert (await poster.post(HOLD, post_to(url))).status == 204
 
-    talk(scene)
+    talk(scenario)
 
 
 def test_a_redirect_is_an_answer_like_any_other():
     """Where it points is not asked."""
 
-    async def scene(poster: HttpPoster, receiver: Receiver) -> None:
+    async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         receiver.answer = lambda received: web.Response(status=302, headers={"Location": receiver.url})
         assert (await poster.post(HOLD, post_to(receiver.url))).status == 302
         assert len(receiver.received) == 1
 
-    talk(scene)
+    talk(scenario)
 
 
 def test_a_request_that_was_not_answered_is_lost_and_one_that_never_left_is_not_sent():
     """With "at_most_once" the difference decides whether to try again."""
 
-    async def scene(poster: HttpPoster, receiver: Receiver) -> None:
+    async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         async def hang(received: Received) -> web.Response:
             await asyncio.sleep(60)
             return web.Response()
@@ -98,20 +98,20 @@ def test_a_request_that_was_not_answered_is_lost_and_one_that_never_left_is_not_
             await poster.post(SimpleNamespace(valid=False, token=7, guard=HOLD.guard), post_to(receiver.url))  # type: ignore[arg-type]
         assert len(receiver.received) == 1
 
-    talk(scene)
+    talk(scenario)
 
 
 def test_connections_are_kept_unless_a_fresh_one_is_wanted():
     """One that was idle can be gone without anybody having heard of it."""
 
-    async def scene(poster: HttpPoster, receiver: Receiver) -> None:
+    async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         for fresh, connections in ((False, 1), (True, 3)):
             before = len(set(receiver.ports))
             for _ in range(3):
                 await poster.post(HOLD, post_to(receiver.url, fresh=fresh))
             assert len(set(receiver.ports)) - before == connections
 
-    talk(scene)
+    talk(scenario)
 
 
 @contextlib.asynccontextmanager
@@ -162,13 +162,13 @@ OK = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
 def test_a_status_counts_whatever_follows_it(answer: bytes, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(http_client, "DRAIN_S", 0.3)
 
-    async def scene(poster: HttpPoster, receiver: Receiver) -> None:
+    async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         async with scripted(answer, OK) as (url, _):
             # The body lasts longer than the timeout.
             assert (await poster.post(HOLD, post_to(url, timeout_s=0.2))).status == 200
             assert (await poster.post(HOLD, post_to(url))).status == 200
 
-    talk(scene)
+    talk(scenario)
 
 
 @pytest.mark.parametrize(
@@ -182,7 +182,7 @@ def test_a_status_counts_whatever_follows_it(answer: bytes, monkeypatch: pytest.
     ids=["malformed body", "two lengths", "one length twice", "wrong length"],
 )
 def test_a_status_counts_if_the_rest_of_its_packet_is_malformed(answer: bytes):
-    async def scene(poster: HttpPoster, receiver: Receiver) -> None:
+    async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         for status in (200, 429):
             whole = answer.replace(b"{}", b"%d" % status)
             async with scripted(whole, OK, in_one=True) as (url, _):
@@ -190,22 +190,22 @@ def test_a_status_counts_if_the_rest_of_its_packet_is_malformed(answer: bytes):
                 assert (reply.status, reply.headers["Retry-After"]) == (status, "7")
                 assert (await poster.post(HOLD, post_to(url))).status == 200
 
-    talk(scene)
+    talk(scenario)
 
 
 def test_the_outcome_is_unknown_if_an_answer_begins_with_empty_lines_and_has_no_status():
-    async def scene(poster: HttpPoster, receiver: Receiver) -> None:
+    async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         async with scripted(b"\r\n\r\nno status\r\n\r\n", in_one=True) as (url, _):
             with pytest.raises(OutcomeUnknown):
                 await poster.post(HOLD, post_to(url))
 
-    talk(scene)
+    talk(scenario)
 
 
 def test_a_kept_connection_that_was_lost_is_no_failure():
     """The request is sent again at once, on a new connection and not on another kept one."""
 
-    async def scene(poster: HttpPoster, receiver: Receiver) -> None:
+    async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         async with scripted(OK, OK, None, OK) as (url, asked):
             await asyncio.gather(*(poster.post(HOLD, post_to(url)) for _ in range(2)))
             assert (await poster.post(HOLD, post_to(url))).status == 200
@@ -213,31 +213,31 @@ def test_a_kept_connection_that_was_lost_is_no_failure():
             assert asked[2] in (1, 2)
             assert asked[3:] == [3]
 
-    talk(scene)
+    talk(scenario)
 
 
 def test_a_new_connection_that_is_lost_is_a_failure():
-    async def scene(poster: HttpPoster, receiver: Receiver) -> None:
+    async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         async with scripted(None, OK) as (url, asked):
             with pytest.raises(OutcomeUnknown):
                 await poster.post(HOLD, post_to(url))
             assert asked == [1]
 
-    talk(scene)
+    talk(scenario)
 
 
 def test_an_answer_to_no_request_is_not_the_next_ones():
     """RFC 9112, section 9.2."""
     refusal = b"HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n"
 
-    async def scene(poster: HttpPoster, receiver: Receiver) -> None:
+    async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         async with scripted(OK + OK, refusal) as (url, asked):
             assert (await poster.post(HOLD, post_to(url))).status == 200
             await asyncio.sleep(0.1)
             assert (await poster.post(HOLD, post_to(url))).status == 500
             assert asked == [1, 2]
 
-    talk(scene)
+    talk(scenario)
 
 
 def test_a_connection_is_not_kept_when_its_name_has_another_address(monkeypatch: pytest.MonkeyPatch):
@@ -252,7 +252,7 @@ def test_a_connection_is_not_kept_when_its_name_has_another_address(monkeypatch:
 
     monkeypatch.setattr(http_client, "resolve", resolve)
 
-    async def scene(poster: HttpPoster, receiver: Receiver) -> None:
+    async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         async with scripted(OK, OK, OK) as (url, asked):
             named = url.replace("127.0.0.1", "receiver.example")
             await poster.post(HOLD, post_to(named))
@@ -263,17 +263,17 @@ def test_a_connection_is_not_kept_when_its_name_has_another_address(monkeypatch:
             with pytest.raises(NotSent):
                 await poster.post(HOLD, post_to(named))
 
-    talk(scene)
+    talk(scenario)
 
 
 def test_a_request_that_meets_the_end_of_an_idle_connection_is_sent_again():
     """A server that closes an idle connection may say so with status 408, which answers no request."""
     timeout = b"HTTP/1.1 408 Request Timeout\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 
-    async def scene(poster: HttpPoster, receiver: Receiver) -> None:
+    async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         async with scripted(OK, timeout, OK) as (url, asked):
             for _ in range(2):
                 assert (await poster.post(HOLD, post_to(url))).status == 200
             assert asked == [1, 1, 2]
 
-    talk(scene)
+    talk(scenario)

@@ -28,12 +28,12 @@ SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 OTHER_SECRET = "whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oDC2FVsBQIhrs="
 
 
-def run(scene: Callable[[ResourceManager, Receiver], Any]) -> None:
-    async def play() -> None:
+def run(scenario: Callable[[ResourceManager, Receiver], Any]) -> None:
+    async def run_scenario() -> None:
         async with Receiver() as receiver, ResourceManager(cluster="c", node="a") as drm, asyncio.timeout(PATIENCE_S):
-            await scene(drm, receiver)
+            await scenario(drm, receiver)
 
-    asyncio.run(play())
+    asyncio.run(run_scenario())
 
 
 def hook(receiver: Receiver, id: str = "hook", **fields: Any) -> Resource:
@@ -56,7 +56,7 @@ def verified(received: Received, secret: str = SECRET) -> Any:
 def test_an_event_is_posted_to_every_webhook_that_wants_its_topic_and_signed():
     """Signed as in Standard Webhooks, with the subscription's token in a header."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         await drm.add(hook(receiver, "one"), hook(receiver, "two"), hook(receiver, "other", topics="users.*"))
 
         published = await drm.publish("orders.created", {"id": 7})
@@ -70,13 +70,13 @@ def test_an_event_is_posted_to_every_webhook_that_wants_its_topic_and_signed():
         tokens = {str(view["token"]) for view in drm.resources() if view["id"] != "other"}
         assert {received.headers["pydrm-token"] for received in receiver.received} == tokens
 
-    run(scene)
+    run(scenario)
 
 
 def test_an_id_that_was_published_is_not_delivered_again():
     """The second call returns that the event is a duplicate, and how many subscriptions matched the first time."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         await drm.add(hook(receiver))
         id = event_id("feed", 42)
 
@@ -87,7 +87,7 @@ def test_an_id_that_was_published_is_not_delivered_again():
         assert (first.matched, first.duplicate, again.matched, again.duplicate) == (1, False, 1, True)
         assert receiver.ids == [id]
 
-    run(scene)
+    run(scenario)
 
 
 @pytest.fixture
@@ -126,7 +126,7 @@ def parked(drm: ResourceManager) -> bool:
 def test_a_payload_is_sent_as_it_was_given(payload: Any, content_type: str, body: bytes):
     """Bytes as bytes, a string as text, all else as JSON."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         await drm.add(hook(receiver))
         await drm.publish("orders", payload)
         await delivered(drm)
@@ -134,13 +134,13 @@ def test_a_payload_is_sent_as_it_was_given(payload: Any, content_type: str, body
         [received] = receiver.received
         assert (received.headers["content-type"], received.body) == (content_type, body)
 
-    run(scene)
+    run(scenario)
 
 
 def test_with_two_secrets_each_of_them_verifies():
     """A receiver changes to the new one when it likes."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         await drm.add(hook(receiver, secret=None, secrets=[OTHER_SECRET, SECRET]))
         await drm.publish("orders", {"id": 1})
         await delivered(drm)
@@ -148,7 +148,7 @@ def test_with_two_secrets_each_of_them_verifies():
         [received] = receiver.received
         assert verified(received) == verified(received, OTHER_SECRET) == {"id": 1}
 
-    run(scene)
+    run(scenario)
 
 
 def test_secrets_are_read_where_the_definition_says_and_not_shown(monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
@@ -156,7 +156,7 @@ def test_secrets_are_read_where_the_definition_says_and_not_shown(monkeypatch: p
     monkeypatch.setenv("HOOK_SECRET", SECRET)
     (tmp_path / "key").write_text("Bearer xyz\n")
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         headers = {"Authorization": f"{{file:{tmp_path}/key}}"}
         await drm.add(hook(receiver, secret="{env:HOOK_SECRET}", headers=headers))
         await drm.publish("orders", {"id": 1})
@@ -167,14 +167,14 @@ def test_secrets_are_read_where_the_definition_says_and_not_shown(monkeypatch: p
         assert received.headers["authorization"] == "Bearer xyz"
         assert SECRET not in repr(drm.get("hook"))
 
-    run(scene)
+    run(scenario)
 
 
 @pytest.mark.usefixtures("soon")
 def test_what_is_not_answered_with_2xx_is_sent_again_under_the_same_id():
     """A redirect is no success, and is not followed."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         receiver.answer = statuses(500, 302, 404, 200)
         await drm.add(hook(receiver))
         published = await drm.publish("orders", {"id": 1})
@@ -183,14 +183,14 @@ def test_what_is_not_answered_with_2xx_is_sent_again_under_the_same_id():
         assert receiver.ids == [published.event_id] * 4
         await until(lambda: state_of(drm) == "open")
 
-    run(scene)
+    run(scenario)
 
 
 @pytest.mark.usefixtures("soon")
 def test_after_the_last_try_it_is_dead_and_can_be_replayed():
     """After ten tries, as in the schedule of Standard Webhooks, it is delivered only if the app asks for it."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         receiver.answer = statuses(500)
         await drm.add(hook(receiver))
         published = await drm.publish("orders", {"id": 1})
@@ -205,13 +205,13 @@ def test_after_the_last_try_it_is_dead_and_can_be_replayed():
         await delivered(drm)
         assert receiver.ids == [published.event_id] * 11
 
-    run(scene)
+    run(scenario)
 
 
 def test_a_receiver_that_is_gone_for_good_is_not_asked_again():
     """After status 410 the subscription is paused with the reason, until it is resumed by hand."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         receiver.answer = statuses(410)
         await drm.add(hook(receiver))
         await drm.publish("orders", 1)
@@ -222,14 +222,14 @@ def test_a_receiver_that_is_gone_for_good_is_not_asked_again():
         assert why is not None and why.reason == "disabled: answered with HTTP status 410"
         assert len(receiver.received) == 1
 
-    run(scene)
+    run(scenario)
 
 
 @pytest.mark.usefixtures("soon")
 def test_one_that_fails_for_long_is_disabled():
     """After it is resumed, the time is counted from 0."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         receiver.answer = statuses(500)
         await drm.add(hook(receiver, disable_after=0.03))
         await drm.publish("orders", 1)
@@ -238,14 +238,14 @@ def test_one_that_fails_for_long_is_disabled():
         why = drm._running().engine.state.records["hook"].parked
         assert why is not None and why.reason.startswith("disabled: failing for")
 
-    run(scene)
+    run(scenario)
 
 
 @pytest.mark.usefixtures("soon")
 def test_retry_after_is_heeded_for_all_of_a_subscription():
     """Whatever else is due waits as well."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         at: list[float] = []
 
         def answer(received: Received) -> web.Response:
@@ -261,14 +261,14 @@ def test_retry_after_is_heeded_for_all_of_a_subscription():
 
         assert at[1] - at[0] >= 1
 
-    run(scene)
+    run(scenario)
 
 
 @pytest.mark.usefixtures("soon")
 def test_ordered_means_one_after_the_other_in_the_order_of_publication():
     """One that fails holds up those behind it."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         receiver.answer = statuses(200, 500, 500, 200)
         await drm.add(hook(receiver, ordered=True))
         ids = [(await drm.publish("orders", number)).event_id for number in range(4)]
@@ -276,14 +276,14 @@ def test_ordered_means_one_after_the_other_in_the_order_of_publication():
 
         assert receiver.ids == [ids[0], ids[1], ids[1], ids[1], ids[2], ids[3]]
 
-    run(scene)
+    run(scenario)
 
 
 @pytest.mark.usefixtures("soon")
 def test_at_most_once_nothing_that_may_have_left_is_sent_again():
     """Neither after an answer that is no success, nor without any; what never left is tried again."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         async def hang(received: Received) -> web.Response:
             await asyncio.sleep(60)
             return web.Response()
@@ -300,14 +300,14 @@ def test_at_most_once_nothing_that_may_have_left_is_sent_again():
         assert dead(drm)[0] == "answered with HTTP status 500"
         assert dead(drm)[1].startswith("unknown: ")
 
-    run(scene)
+    run(scenario)
 
 
 @pytest.mark.usefixtures("soon")
 def test_at_most_once_a_connection_that_was_refused_is_tried_again():
     """Nothing can have been received."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         with socket.socket() as bound:
             bound.bind(("127.0.0.1", 0))  # Nobody listens there.
             url = f"http://127.0.0.1:{bound.getsockname()[1]}/"
@@ -318,13 +318,13 @@ def test_at_most_once_a_connection_that_was_refused_is_tried_again():
         assert dead(drm)[0].startswith("not sent: ")
         assert "in the last of 10 tries" in dead(drm)[0]
 
-    run(scene)
+    run(scenario)
 
 
 def test_where_it_may_not_be_sent_is_known_at_once_if_the_url_has_an_address():
     """A name is known when it is connected to; then it counts as a failure."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         with pytest.raises(InvalidResource, match="is not a public address") as refused:
             await drm.add(hook(receiver, allow=None))
         assert refused.value.field == "url"
@@ -335,13 +335,13 @@ def test_where_it_may_not_be_sent_is_known_at_once_if_the_url_has_an_address():
         assert "is not a public address" in deliveries(drm)[0].reason
         assert receiver.received == []
 
-    run(scene)
+    run(scenario)
 
 
 def test_connections_are_shared_only_where_the_same_is_allowed():
     """Otherwise a subscription could use a connection to an address that only another one allows."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         url = receiver.url.replace("127.0.0.1", "localhost")
         await drm.add(hook(receiver, "may", url=url, allow=["127.0.0.0/8", "::1"]))
         await drm.publish("orders", 1)
@@ -352,13 +352,13 @@ def test_connections_are_shared_only_where_the_same_is_allowed():
 
         assert len(receiver.received) == 1
 
-    run(scene)
+    run(scenario)
 
 
 def test_slow_receivers_do_not_hold_up_the_events_of_others(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(webhook_kind, "POSTS_MAX", 1)
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         async def answer(received: Received) -> web.Response:
             if received.body == b"slow":
                 await asyncio.sleep(60)
@@ -376,13 +376,13 @@ def test_slow_receivers_do_not_hold_up_the_events_of_others(monkeypatch: pytest.
         # A place of all webhooks, and one of the slow receiver's own.
         assert [received.body for received in receiver.received].count(b"slow") == 2
 
-    run(scene)
+    run(scenario)
 
 
 def test_a_long_response_is_cut_off():
     """The body of a response is not used."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         receiver.answer = lambda received: web.Response(body=bytes(5_000_000))
         await drm.add(hook(receiver))
         await drm.publish("orders", 1)
@@ -390,13 +390,13 @@ def test_a_long_response_is_cut_off():
 
         assert len(receiver.received) == 1
 
-    run(scene)
+    run(scenario)
 
 
 def test_a_handler_publishes_under_its_hold():
     """After the hold is over it cannot publish."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         holds: list[Hold] = []
 
         @drm.handler("feed")
@@ -415,7 +415,7 @@ def test_a_handler_publishes_under_its_hold():
         with pytest.raises(Fenced):
             await drm.publish("orders", {"id": 2}, hold=holds[0])
 
-    run(scene)
+    run(scenario)
 
 
 def deep(levels: int) -> Any:
@@ -448,25 +448,25 @@ def deep(levels: int) -> Any:
 def test_what_cannot_be_published_is_refused_before_anything_is_sent(arguments: dict[str, Any], field: str):
     """The error names the argument."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         with pytest.raises(ConfigurationError) as refused:
             await drm.publish(**({"topic": "orders", "payload": 1} | arguments))
         assert refused.value.field == field
 
-    run(scene)
+    run(scenario)
 
 
 def test_a_full_ledger_says_so(monkeypatch: pytest.MonkeyPatch):
     """The app can wait, or do without."""
     monkeypatch.setattr(events, "EVENTS_MAX", 0)
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         await drm.add(hook(receiver))
         with pytest.raises(ClusterRefused, match="the ledger is full") as refused:
             await drm.publish("orders", 1)
         assert refused.value.reason == "full"
 
-    run(scene)
+    run(scenario)
 
 
 WRONG: list[tuple[dict[str, Any], str]] = [
@@ -512,7 +512,7 @@ def test_a_field_that_cannot_be_used_is_named(fields: dict[str, Any], field: str
 def test_a_holder_that_leaves_waits_for_what_is_under_way():
     """So a planned move sends no event twice."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         async def slow(received: Received) -> web.Response:
             await asyncio.sleep(0.3)
             return web.Response()
@@ -526,13 +526,13 @@ def test_a_holder_that_leaves_waits_for_what_is_under_way():
 
         assert deliveries(drm) == []
 
-    run(scene)
+    run(scenario)
 
 
 def test_nothing_is_sent_under_a_hold_that_is_over():
     """The lease may end between the claim's commit and the request."""
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         await drm.add(hook(receiver))
         await until(lambda: state_of(drm) == "open")
         node = drm._running()
@@ -549,7 +549,7 @@ def test_nothing_is_sent_under_a_hold_that_is_over():
 
         assert receiver.received == []
 
-    run(scene)
+    run(scenario)
 
 
 def test_a_dead_receiver_pays_for_a_full_store_visibly(
@@ -558,7 +558,7 @@ def test_a_dead_receiver_pays_for_a_full_store_visibly(
     monkeypatch.setattr(events, "EVENTS_MAX", 4)
     monkeypatch.setattr(events, "FANOUT_MAX", 1)
 
-    async def scene(drm: ResourceManager, receiver: Receiver) -> None:
+    async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         dead = [Resource.from_dict(hook(receiver).to_dict() | {"id": id, "topics": "news"}) for id in ("d1", "d2")]
         await drm.add(hook(receiver), dead)
         await drm.pause("d1", "d2")
@@ -576,4 +576,4 @@ def test_a_dead_receiver_pays_for_a_full_store_visibly(
         assert caplog.text.count("the event store is full: dropping the oldest deliveries of 'd") == 1
         assert caplog.text.count("more than 1 webhooks subscribe to the topic 'news'") == 1
 
-    run(scene)
+    run(scenario)

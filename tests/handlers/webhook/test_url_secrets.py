@@ -49,21 +49,21 @@ async def delivering(
 def test_a_reference_is_filled_in_or_gets_a_warning(
     url: str, secret: str, fields: dict[str, Any], path: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with delivering(monkeypatch, url, secret, allow=LOOPBACK, **fields) as (drm, paths):
             await until(lambda: paths)
 
             assert paths == [path]
             await until(lambda: ("sent literally" in detail(drm, "chat")) == ("env:HOOK" in path))
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
 def test_the_address_guard_applies_to_a_secret_url(
     host: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         secret = f"http://{host}:PORT/hunter2hunter2"
         async with delivering(monkeypatch, "{env:HOOK}", secret, url_secrets=True) as (drm, paths):
             await until(lambda: "see allow" in detail(drm, "chat"))
@@ -71,4 +71,4 @@ def test_the_address_guard_applies_to_a_secret_url(
             assert paths == []
             assert "hunter2" not in detail(drm, "chat") + caplog.text
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -25,8 +25,8 @@ from tests.waiting import until
 pytestmark = pytest.mark.usefixtures("each_transport")
 
 
-def play(scene: Callable[[], Awaitable[None]]) -> None:
-    asyncio.run(scene())
+def run_scenario(scenario: Callable[[], Awaitable[None]]) -> None:
+    asyncio.run(scenario())
 
 
 def kind_with(hook: Any, name: str = "account") -> WebsocketKind:
@@ -77,7 +77,7 @@ class Exchange:
 
 
 def test_a_hook_gives_url_headers_and_first_messages_of_each_connection() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         exchange, tickets = Exchange(), iter(range(10))
 
         async def account(connect: Connect) -> None:
@@ -104,11 +104,11 @@ def test_a_hook_gives_url_headers_and_first_messages_of_each_connection() -> Non
             '{"op":"login","ticket":1}',
         ]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_hook_that_changes_nothing_leaves_the_definition_as_it_is() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         exchange, seen = Exchange(), []
 
         async def account(connect: Connect) -> None:
@@ -123,11 +123,11 @@ def test_a_hook_that_changes_nothing_leaves_the_definition_as_it_is() -> None:
             assert seen == [(f"{url}/r1", {"X-Signature": "17"}, ['{"op":"r1"}'], "r1", 17)]
             assert (exchange.paths, exchange.headers, exchange.heard) == (["/r1"], ["17"], ['{"op":"r1"}'])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_generator_encloses_the_connection_and_ends_before_the_next_one_begins() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         exchange, diary = Exchange(), []
 
         async def account(connect: Connect) -> AsyncIterator[None]:
@@ -151,11 +151,11 @@ def test_a_generator_encloses_the_connection_and_ends_before_the_next_one_begins
 
         assert diary == ["begins 0, 0 open", "ends 0", "begins 1, 0 open", "ends 1"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_hook_that_raises_is_a_failed_try_to_open() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         exchange, tries = Exchange(), []
 
         async def account(connect: Connect) -> None:
@@ -172,11 +172,11 @@ def test_a_hook_that_raises_is_a_failed_try_to_open() -> None:
         assert held.told[0][1].startswith("on_connect 'account' failed: LookupError: no listen key (line ")
         assert len(exchange.paths) == 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_hook_may_ask_for_a_delay_or_for_another_node() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async def account(connect: Connect) -> AsyncIterator[None]:
             raise Temporary("the exchange is closed", delay=3600)
             yield
@@ -188,13 +188,13 @@ def test_a_hook_may_ask_for_a_delay_or_for_another_node() -> None:
         assert held.told == [(Condition.RETRYING, "the exchange is closed")]
         assert held.handle.next_try_ms > 0
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_when_a_task_of_the_hook_fails_the_connection_is_opened_anew() -> None:
     """Such as the one that renews the key without which nothing arrives any more."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         exchange, renewals = Exchange(), []
 
         async def renew() -> None:
@@ -218,13 +218,13 @@ def test_when_a_task_of_the_hook_fails_the_connection_is_opened_anew() -> None:
         assert held.conditions == [Condition.OPEN, Condition.RETRYING, Condition.OPEN]
         assert "PermissionError: the key is gone" in held.told[1][1]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_what_a_hook_gave_is_shown_nowhere(caplog: pytest.LogCaptureFixture) -> None:
     """The third party repeats the ticket, the signature and the login in the reason for which it closes."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         secret = ["ticket-4711", "c2lnbmVk+w==", "pass phrase"]
         exchange = Exchange(close=(4001, f"bad {secret[0]}, {secret[1]} or {secret[2]}"))
 
@@ -247,13 +247,13 @@ def test_what_a_hook_gave_is_shown_nowhere(caplog: pytest.LogCaptureFixture) -> 
         assert not [text for text in secret if text in shown]
 
     caplog.set_level(logging.DEBUG)
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_an_error_of_the_hook_shows_neither_what_it_gave_nor_the_query_of_a_url(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async def account(connect: Connect) -> None:
             connect.url = "ws://feed.example/ticket-4711"
             raise RuntimeError(f"cannot use {connect.url}: see https://api.example/key?signature=c2lnbmVk")
@@ -268,7 +268,7 @@ def test_an_error_of_the_hook_shows_neither_what_it_gave_nor_the_query_of_a_url(
         assert "c2lnbmVk" not in shown
 
     caplog.set_level(logging.DEBUG)
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
@@ -283,7 +283,7 @@ def test_an_error_of_the_hook_shows_neither_what_it_gave_nor_the_query_of_a_url(
     ],
 )
 def test_what_cannot_be_used_is_named_and_not_shown(name: str, value: Any, shown: str) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async def account(connect: Connect) -> None:
             setattr(connect, name, value)
 
@@ -294,11 +294,11 @@ def test_what_cannot_be_used_is_named_and_not_shown(name: str, value: Any, shown
         assert shown in held.told[0][1]
         assert "secret" not in held.told[0][1]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_hook_that_does_not_return_is_cancelled_after_the_open_timeout() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         ended = []
 
         async def account(connect: Connect) -> AsyncIterator[None]:
@@ -315,11 +315,11 @@ def test_a_hook_that_does_not_return_is_cancelled_after_the_open_timeout() -> No
         assert ended
         await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_when_the_hold_ends_a_hook_that_takes_too_long_is_cancelled() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         exchange, diary = Exchange(), []
 
         async def account(connect: Connect) -> AsyncIterator[None]:
@@ -337,11 +337,11 @@ def test_when_the_hold_ends_a_hook_that_takes_too_long_is_cancelled() -> None:
         assert held.task.done()
         assert diary == ["cancelled, 0 open"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_hook_is_cancelled_when_the_lease_is_over() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         exchange, diary = Exchange(), []
 
         async def account(connect: Connect) -> AsyncIterator[None]:
@@ -359,7 +359,7 @@ def test_a_hook_is_cancelled_when_the_lease_is_over() -> None:
 
         assert diary == ["valid: False"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_hook_is_not_called_if_the_lease_ended_while_a_secret_was_read(tmp_path: Path) -> None:
@@ -367,7 +367,7 @@ def test_a_hook_is_not_called_if_the_lease_ended_while_a_secret_was_read(tmp_pat
     secret = tmp_path / "token"
     secret.write_text("not-a-real-one")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         called: list[int] = []
 
         async def account(connect: Connect) -> None:
@@ -380,7 +380,7 @@ def test_a_hook_is_not_called_if_the_lease_ended_while_a_secret_was_read(tmp_pat
 
         assert called == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_third_party_that_is_held_back_while_the_hook_runs_gets_no_connection() -> None:
@@ -400,7 +400,7 @@ def test_a_third_party_that_is_held_back_while_the_hook_runs_gets_no_connection(
         def answered(self) -> None:
             raise AssertionError("nobody has answered")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         exchange, budget = Exchange(), Budget()
 
         async def account(connect: Connect) -> None:
@@ -415,13 +415,13 @@ def test_a_third_party_that_is_held_back_while_the_hook_runs_gets_no_connection(
 
         assert held.told[0][1] == "a rate limit cooldown began while on_connect was running"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_hook_waits_for_the_pause_after_a_failed_try() -> None:
     """What it fetches would be stale by the time of the connection."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         exchange, calls = Exchange(), []
         exchange.refused = True
 
@@ -437,14 +437,14 @@ def test_a_hook_waits_for_the_pause_after_a_failed_try() -> None:
 
         assert (len(calls), len(exchange.paths)) == (1, 1)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- registering and naming ------------------------------------------------------------------------------------------
 
 
 def test_a_hook_may_be_a_context_manager_already() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         exchange, diary = Exchange(), []
 
         @contextlib.asynccontextmanager
@@ -460,7 +460,7 @@ def test_a_hook_may_be_a_context_manager_already() -> None:
 
         assert diary == ["begins", "ends"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("hook", [lambda connect: None, "account", None])
@@ -479,7 +479,7 @@ def test_a_name_is_registered_once() -> None:
 
 
 def test_a_node_without_the_hook_wants_another_node_to_hold_the_resource() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with Exchange().served() as url:
             held = Held(WebsocketKind(Callbacks()), resource(url))
             await until(lambda: bool(held.told))
@@ -487,7 +487,7 @@ def test_a_node_without_the_hook_wants_another_node_to_hold_the_resource() -> No
 
             assert held.told[0] == (Condition.RETRYING, "no on_connect 'account' is registered on node 'a'")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_misspelt_hook_is_refused_where_there_are_any() -> None:
@@ -542,7 +542,7 @@ def test_what_was_accepted_before_is_so_still_with_a_remark(fields: dict[str, An
 
 
 def test_a_value_that_is_no_hook_changes_no_connection() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         exchange = Exchange()
 
         async with exchange.served() as url:
@@ -552,4 +552,4 @@ def test_a_value_that_is_no_hook_changes_no_connection() -> None:
 
         assert exchange.paths == ["/btc"]
 
-    play(scene)
+    run_scenario(scenario)

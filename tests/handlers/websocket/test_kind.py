@@ -27,8 +27,8 @@ from tests.waiting import PATIENCE_S, until
 pytestmark = pytest.mark.usefixtures("each_transport")
 
 
-def play(scene: Callable[[], Awaitable[None]]) -> None:
-    asyncio.run(scene())
+def run_scenario(scenario: Callable[[], Awaitable[None]]) -> None:
+    asyncio.run(scenario())
 
 
 class Inbox:
@@ -86,7 +86,7 @@ def unused_url() -> str:
 
 
 def test_it_is_open_once_the_third_party_has_it_connected_with_its_token() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with ThirdParty() as third_party:
             held = Held(Inbox().kind, resource(third_party.url), token=17)
             await held.until_open()
@@ -95,11 +95,11 @@ def test_it_is_open_once_the_third_party_has_it_connected_with_its_token() -> No
             assert (stay.resource, stay.node, stay.token) == ("r1", "a", 17)
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_what_arrives_is_delivered_in_order_with_its_resource_and_token() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async def say(connection: ServerConnection) -> None:
             await connection.send("one")
             await connection.send(b"two")
@@ -115,11 +115,11 @@ def test_what_arrives_is_delivered_in_order_with_its_resource_and_token() -> Non
             assert [(message.resource, message.token) for message in inbox.messages] == [(subject, 17)] * 2
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_headers_are_sent_and_it_subscribes_before_it_is_open() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         heard: list[Any] = []
 
         async def listen(connection: ServerConnection) -> None:
@@ -138,13 +138,13 @@ def test_headers_are_sent_and_it_subscribes_before_it_is_open() -> None:
 
             assert heard == ["17", "hello", '{"op":"sub","channel":"r1"}']
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_header_of_the_definition_replaces_the_one_that_would_be_sent(each_transport: str) -> None:
     """A server must refuse a request with two lines of Host (RFC 9112, section 3.2)."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         hosts = []
 
         async def listen(connection: ServerConnection) -> None:
@@ -158,11 +158,11 @@ def test_a_header_of_the_definition_replaces_the_one_that_would_be_sent(each_tra
 
             assert hosts == [["feed.example"]]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_compression_is_not_even_offered() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         offered = []
 
         async def listen(connection: ServerConnection) -> None:
@@ -176,13 +176,13 @@ def test_compression_is_not_even_offered() -> None:
 
             assert offered == [None]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_messages_without_a_callback_are_read_and_dropped() -> None:
     """Unread, they would stop the connection's pings too."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         done = asyncio.Event()
 
         async def flood(connection: ServerConnection) -> None:
@@ -198,14 +198,14 @@ def test_messages_without_a_callback_are_read_and_dropped() -> None:
                 await done.wait()
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- connections that are lost ---------------------------------------------------------------------------------------
 
 
 def test_a_lost_connection_is_opened_again_under_the_same_token() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with ThirdParty() as third_party:
             held = Held(Inbox().kind, resource(third_party.url), token=17)
             await held.until_open()
@@ -218,11 +218,11 @@ def test_a_lost_connection_is_opened_again_under_the_same_token() -> None:
             assert held.told[1][1].startswith("connection lost")
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_connection_that_the_third_party_closes_politely_is_opened_again_too() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         connections = 0
 
         async def go_away(connection: ServerConnection) -> None:
@@ -237,11 +237,11 @@ def test_a_connection_that_the_third_party_closes_politely_is_opened_again_too()
 
             assert held.told[1][1] == "connection lost: received 1001 (going away); then sent 1001 (going away)"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_third_party_that_is_down_shows_as_retrying_and_opens_when_it_is_up() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         url = unused_url()
         held = Held(Inbox().kind, resource(url))
         await until(lambda: held.handle.condition is Condition.RETRYING)
@@ -254,11 +254,11 @@ def test_a_third_party_that_is_down_shows_as_retrying_and_opens_when_it_is_up() 
             await held.until_open()
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_refused_handshake_shows_its_status() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async def refuse(connection: ServerConnection, request: Any) -> Any:
             return connection.respond(403, "no\n")
 
@@ -272,11 +272,11 @@ def test_a_refused_handshake_shows_its_status() -> None:
             assert held.handle.detail == "refused with HTTP status 403"
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_redirect_is_not_followed() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async def redirect(connection: ServerConnection, request: Any) -> Any:
             response = connection.respond(302, "")
             response.headers["Location"] = "ws://127.0.0.1:1/"
@@ -292,13 +292,13 @@ def test_a_redirect_is_not_followed() -> None:
             assert held.handle.detail == "refused with HTTP status 302, a redirect, which is not followed"
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_through_a_proxy_a_redirect_is_not_followed_either() -> None:
     """The headers of the definition are only for the server that it names."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async def redirect(connection: ServerConnection, request: Any) -> Any:
             response = connection.respond(302, "")
             response.headers["Location"] = elsewhere_url
@@ -331,7 +331,7 @@ def test_through_a_proxy_a_redirect_is_not_followed_either() -> None:
             assert "a redirect, which is not followed" in held.handle.detail
             assert reached == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 async def pour(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -341,7 +341,7 @@ async def pour(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
 
 
 def test_a_silent_third_party_is_given_up_after_open_timeout() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with silent_server() as (url, diary):
             held = Held(Inbox().kind, resource(url, open_timeout=0.1))
             await until(lambda: held.handle.condition is Condition.RETRYING)
@@ -350,22 +350,22 @@ def test_a_silent_third_party_is_given_up_after_open_timeout() -> None:
             assert held.handle.detail == "not open within 0.1 s"
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_host_that_does_not_exist_shows_as_retrying() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         held = Held(Inbox().kind, resource("ws://pydrm.invalid/"))
         await until(lambda: held.handle.condition is Condition.RETRYING)
         await held.release()
 
         assert held.handle.detail.startswith("cannot connect: ")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_proxy_is_used_if_the_resource_asks_for_one() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         asked = []
 
         async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -391,14 +391,14 @@ def test_a_proxy_is_used_if_the_resource_asks_for_one() -> None:
             await until(lambda: not third_party.diary.stays()[0].lasts)
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- the end of a hold -----------------------------------------------------------------------------------------------
 
 
 def test_a_release_closes_with_a_handshake() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         codes = []
 
         async def listen(connection: ServerConnection) -> None:
@@ -414,11 +414,11 @@ def test_a_release_closes_with_a_handshake() -> None:
             await until(lambda: codes == [1000])
             assert held.fence.tokens() == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_third_party_that_never_answers_the_close_delays_a_release_by_a_fraction_of_a_second() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         over = asyncio.Event()
 
         async def deaf(connection: ServerConnection) -> None:
@@ -439,11 +439,11 @@ def test_a_third_party_that_never_answers_the_close_delays_a_release_by_a_fracti
             assert Condition.STUCK not in held.conditions
             over.set()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_when_the_lease_ends_the_connection_is_aborted_without_a_handshake() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         codes = []
 
         async def listen(connection: ServerConnection) -> None:
@@ -459,13 +459,13 @@ def test_when_the_lease_ends_the_connection_is_aborted_without_a_handshake() -> 
             await until(lambda: codes == [1006])
             assert held.fence.tokens() == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_the_fence_alone_cuts_the_connection_even_if_this_loop_does_nothing() -> None:
     """The engine's thread does it while the app's loop is busy."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with ThirdParty() as third_party:
             held = Held(Inbox().kind, resource(third_party.url))
             await held.until_open()
@@ -477,11 +477,11 @@ def test_the_fence_alone_cuts_the_connection_even_if_this_loop_does_nothing() ->
             await asyncio.wait({held.task})
             assert len(third_party.diary.stays()) == 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_message_that_arrives_under_a_lease_that_is_over_is_dropped() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with ThirdParty() as third_party:
             inbox = Inbox()
             held = Held(inbox.kind, resource(third_party.url, on_message="inbox"))
@@ -496,11 +496,11 @@ def test_a_message_that_arrives_under_a_lease_that_is_over_is_dropped() -> None:
             assert inbox.texts == ["in time"]
             assert inbox.kind.counts.dropped_messages == 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_message_that_waits_behind_a_slow_callback_is_dropped_if_the_lease_ends_meanwhile() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with ThirdParty() as third_party:
             callbacks, seen = Callbacks(), []
             finish = asyncio.Event()
@@ -522,11 +522,11 @@ def test_a_message_that_waits_behind_a_slow_callback_is_dropped_if_the_lease_end
 
             assert seen == ["first"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_no_connection_is_made_under_a_lease_that_is_over() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with ThirdParty() as third_party:
             held = Held(Inbox().kind, resource(third_party.url))
             held.lease.deadline = 0.0
@@ -534,11 +534,11 @@ def test_no_connection_is_made_under_a_lease_that_is_over() -> None:
 
             assert third_party.diary.stays() == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_release_while_it_connects_leaves_nothing_behind() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with silent_server() as (url, diary):
             held = Held(Inbox().kind, resource(url))
             await until(lambda: diary == ["accepted"])
@@ -548,14 +548,14 @@ def test_a_release_while_it_connects_leaves_nothing_behind() -> None:
             assert held.fence.tokens() == []
             await until(lambda: diary == ["accepted", "gone"])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- callbacks -------------------------------------------------------------------------------------------------------
 
 
 def test_a_callback_that_raises_costs_its_message_and_not_the_connection(caplog: pytest.LogCaptureFixture) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with ThirdParty() as third_party:
             callbacks, seen = Callbacks(), []
 
@@ -577,7 +577,7 @@ def test_a_callback_that_raises_costs_its_message_and_not_the_connection(caplog:
             await held.release()
 
     with caplog.at_level(logging.ERROR, logger="pydrm"):
-        play(scene)
+        run_scenario(scenario)
 
     assert [(record.resource, record.token) for record in caplog.records] == [("r1", 17)]
 
@@ -592,18 +592,18 @@ def test_a_callback_that_this_node_lacks_is_named_when_the_resource_is_added_her
 
 
 def test_a_callback_that_this_node_lacks_is_shown_when_the_resource_came_from_elsewhere() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         held = Held(Inbox().kind, resource("ws://x.example/", on_message="trades"))
         await until(lambda: held.handle.condition is Condition.RETRYING)
 
         assert held.handle.detail == "no callback 'trades' is registered on node 'a'"
         await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_many_are_opened_and_released_at_once() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with ThirdParty() as third_party:
             kind = Inbox().kind
             many = [
@@ -616,4 +616,4 @@ def test_many_are_opened_and_released_at_once() -> None:
             assert len(third_party.diary.stays()) == 200
             await until(lambda: not third_party.diary.held())
 
-    play(scene)
+    run_scenario(scenario)

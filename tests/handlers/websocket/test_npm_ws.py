@@ -107,10 +107,10 @@ class Inbox:
         self.data.append(message.data)
 
 
-def play(scene: Callable[[Counterpart], Awaitable[None]]) -> None:
+def run_scenario(scenario: Callable[[Counterpart], Awaitable[None]]) -> None:
     async def limited() -> None:
         async with asyncio.timeout(PATIENCE_S), Counterpart() as counterpart:
-            await scene(counterpart)
+            await scenario(counterpart)
 
     asyncio.run(limited())
 
@@ -121,7 +121,7 @@ def resource(url: str, **fields: Any) -> Resource:
 
 @pytest.mark.parametrize("compression", ["off", "deflate"])
 def test_text_and_binary_go_there_and_come_back(compression: str) -> None:
-    async def scene(counterpart: Counterpart) -> None:
+    async def scenario(counterpart: Counterpart) -> None:
         inbox = Inbox()
         fields = {"headers": {"X-Key": "{token}"}, "subprotocols": ["v9", "v1"], "compression": compression}
         held = Held(inbox.kind, resource(f"{counterpart.url}/echo", **fields))
@@ -138,11 +138,11 @@ def test_text_and_binary_go_there_and_come_back(compression: str) -> None:
         assert counterpart.saw[0] == {"connected": "/echo", "key": "7", "protocol": "v1", "deflates": deflates}
         assert counterpart.saw[-1] == {"closed": 1000, "reason": ""}
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_message_in_fragments_is_one_message() -> None:
-    async def scene(counterpart: Counterpart) -> None:
+    async def scenario(counterpart: Counterpart) -> None:
         inbox = Inbox()
         held = Held(inbox.kind, resource(f"{counterpart.url}/fragments"))
         await until(lambda: len(inbox.data) == 2)
@@ -150,11 +150,11 @@ def test_a_message_in_fragments_is_one_message() -> None:
 
         assert inbox.data == ["one text", b"\x00\xff"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_it_goes_on_where_it_was_and_shows_the_code_with_which_it_was_sent_away() -> None:
-    async def scene(counterpart: Counterpart) -> None:
+    async def scenario(counterpart: Counterpart) -> None:
         inbox = Inbox()
         subject = resource(f"{counterpart.url}/feed?last_id={{checkpoint}}", decode="json", checkpoint_field="id")
         held = Held(inbox.kind, subject)
@@ -165,46 +165,46 @@ def test_it_goes_on_where_it_was_and_shows_the_code_with_which_it_was_sent_away(
         assert decode_checkpoint(held.checkpoint) == 9
         assert "received 4000 (private use) come again" in str(held.told)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_it_is_pinged_and_answers() -> None:
-    async def scene(counterpart: Counterpart) -> None:
+    async def scenario(counterpart: Counterpart) -> None:
         held = Held(Inbox().kind, resource(f"{counterpart.url}/echo", ping_interval=0.1, ping_timeout=5))
         await until(lambda: counterpart.saw.count({"ping": True}) >= 3)
 
         assert held.conditions == [Condition.OPEN]
         await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_one_that_is_cut_off_is_opened_again() -> None:
-    async def scene(counterpart: Counterpart) -> None:
+    async def scenario(counterpart: Counterpart) -> None:
         held = Held(Inbox().kind, resource(f"{counterpart.url}/terminate"))
         await until(lambda: len([event for event in counterpart.saw if "connected" in event]) == 3)
         await held.release()
 
         assert "connection lost: no close frame received or sent" in str(held.told)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_close_without_a_code_is_answered_without_one() -> None:
     """The server sees the code 1006, "abnormal closure", if the answer has a code that is none."""
 
-    async def scene(counterpart: Counterpart) -> None:
+    async def scenario(counterpart: Counterpart) -> None:
         held = Held(Inbox().kind, resource(f"{counterpart.url}/leave"))
         await until(lambda: any("closed" in event for event in counterpart.saw))
         await held.release()
 
         assert next(event for event in counterpart.saw if "closed" in event) == {"closed": 1005, "reason": ""}
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_subprotocol_may_be_named_in_a_header() -> None:
-    async def scene(counterpart: Counterpart) -> None:
+    async def scenario(counterpart: Counterpart) -> None:
         for fields in ({}, {"subprotocols": ["v9"]}):
             headers = {"sec-websocket-protocol": "v8, v1"}
             held = Held(Inbox().kind, resource(f"{counterpart.url}/echo", headers=headers, **fields))
@@ -214,11 +214,11 @@ def test_a_subprotocol_may_be_named_in_a_header() -> None:
         chosen = [event["protocol"] for event in counterpart.saw if "connected" in event]
         assert chosen == ["v1", "v1"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_its_retry_after_is_heard() -> None:
-    async def scene(counterpart: Counterpart) -> None:
+    async def scenario(counterpart: Counterpart) -> None:
         held = Held(Inbox().kind, resource(f"{counterpart.url}/busy"))
         held.task.cancel()
         held.fence.opened(held.hold.token, held.hold.incarnation, guarded=True)
@@ -228,4 +228,4 @@ def test_its_retry_after_is_heard() -> None:
         assert raised.value.delay is not None
         assert 7 <= raised.value.delay <= 7.7
 
-    play(scene)
+    run_scenario(scenario)

@@ -34,10 +34,10 @@ Talk = Callable[[ServerConnection], Awaitable[None]]
 pytestmark = pytest.mark.usefixtures("each_transport")
 
 
-def play(scene: Callable[[], Awaitable[None]]) -> None:
+def run_scenario(scenario: Callable[[], Awaitable[None]]) -> None:
     async def limited() -> None:
         async with asyncio.timeout(PATIENCE_S):
-            await scene()
+            await scenario()
 
     asyncio.run(limited())
 
@@ -97,7 +97,7 @@ def says(*messages: str | bytes) -> Talk:
 
 
 def test_subprotocols_are_offered_in_order() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         chosen = []
 
         async def talk(connection: ServerConnection) -> None:
@@ -111,12 +111,12 @@ def test_subprotocols_are_offered_in_order() -> None:
 
             assert chosen == [("v9, v1", "v1")]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("compression", ["off", "deflate"])
 def test_compression_is_negotiated_if_it_is_asked_for(compression: str) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         offered = []
 
         async def talk(connection: ServerConnection) -> None:
@@ -132,11 +132,11 @@ def test_compression_is_negotiated_if_it_is_asked_for(compression: str) -> None:
 
             assert offered == [compression == "deflate"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_ca_of_its_own_is_trusted_and_no_other(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         own, other = SelfSigned(tmp_path / "own"), SelfSigned(tmp_path / "other")
         async with server(stay, ssl=own.context()) as url:
             held = Held(Inbox().kind, resource(url, tls_ca=str(own.certificate)))
@@ -153,7 +153,7 @@ def test_a_ca_of_its_own_is_trusted_and_no_other(tmp_path: Path) -> None:
             assert held.handle.detail == f"cannot connect: tls_ca {tmp_path}/none.pem: No such file or directory"
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- refusals --------------------------------------------------------------------------------------------------------
@@ -181,7 +181,7 @@ async def failure(status: int, **headers: str) -> Exception:
 
 @pytest.mark.parametrize("status", [429, 503])
 def test_retry_after_is_waited_for_and_not_by_all_to_the_same_instant(status: int) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         delays = set()
         for _ in range(5):
             error = await failure(status, Retry_After="30")
@@ -191,29 +191,29 @@ def test_retry_after_is_waited_for_and_not_by_all_to_the_same_instant(status: in
             delays.add(error.delay)
         assert len(delays) > 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_retry_after_may_be_a_date() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         error = await failure(503, Retry_After=format_datetime(datetime.now(UTC) + timedelta(seconds=100), usegmt=True))
 
         assert isinstance(error, Temporary)
         assert error.delay is not None
         assert 60 < error.delay <= 110
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("status", [400, 401, 403, 404, 429, 500, 503])
 def test_what_may_pass_is_tried_again_after_a_backoff(status: int) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         error = await failure(status)
 
         assert isinstance(error, Temporary)
         assert (str(error), error.delay) == (f"refused with HTTP status {status}", None)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
@@ -233,7 +233,7 @@ def test_a_refusal_that_is_no_proper_http_1_1_is_understood(answer: bytes) -> No
         await reader.read()
         writer.close()
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with await asyncio.start_server(refuse, "127.0.0.1", 0) as refusing:
             url = f"ws://127.0.0.1:{refusing.sockets[0].getsockname()[1]}/"
             held = Held(Inbox().kind, resource(url))
@@ -242,7 +242,7 @@ def test_a_refusal_that_is_no_proper_http_1_1_is_understood(answer: bytes) -> No
 
             assert held.handle.detail == "refused with HTTP status 429, retrying after 30 s"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_proxy_that_says_not_now_is_understood_too() -> None:
@@ -251,7 +251,7 @@ def test_a_proxy_that_says_not_now_is_understood_too() -> None:
         writer.write(b"HTTP/1.0 429 Too Many Requests\r\nRetry-After: 30\r\n\r\n")
         writer.close()
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with await asyncio.start_server(refuse, "127.0.0.1", 0) as proxy:
             port = proxy.sockets[0].getsockname()[1]
             held = Held(Inbox().kind, resource("ws://127.0.0.1:9/", proxy=f"http://127.0.0.1:{port}"))
@@ -261,11 +261,11 @@ def test_a_proxy_that_says_not_now_is_understood_too() -> None:
             assert "429" in held.handle.detail
             assert held.handle.detail.endswith("retrying after 30 s")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_what_is_gone_for_good_is_not_tried_again() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server(stay, **refuses(410)) as url:
             held = Held(Inbox().kind, resource(url))
             await until(lambda: held.handle.condition is Condition.FAILED)
@@ -273,13 +273,13 @@ def test_what_is_gone_for_good_is_not_tried_again() -> None:
             assert held.handle.detail == "refused with HTTP status 410: permanently gone"
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_connection_that_flaps_does_not_reset_the_backoff() -> None:
     """Each is open for an instant. A backoff that began anew would try some hundred times; full jitter, some ten."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         connections = 0
 
         async def talk(connection: ServerConnection) -> None:
@@ -295,13 +295,13 @@ def test_a_connection_that_flaps_does_not_reset_the_backoff() -> None:
 
             assert 3 <= connections <= 20
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_connection_is_over_after_a_close_frame_also_if_the_server_leaves_it_open() -> None:
     """No ping finds that out here. What came before the close frame is delivered."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         connections = 0
 
         async def close(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -321,14 +321,14 @@ def test_a_connection_is_over_after_a_close_frame_also_if_the_server_leaves_it_o
             assert "received 1001" in held.told[1][1]
             assert inbox.data[:2] == ["bye", "bye"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- silence ---------------------------------------------------------------------------------------------------------
 
 
 def test_a_connection_without_a_message_for_so_long_is_broken() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server(says("hello")) as url:
             inbox = Inbox()
             held = Held(inbox.kind, resource(url, idle_timeout=0.2))
@@ -337,11 +337,11 @@ def test_a_connection_without_a_message_for_so_long_is_broken() -> None:
             assert (Condition.RETRYING, "connection lost: no message for 0.2 s") in held.told
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_messages_keep_it_alive_and_pings_do_not() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async def talk(connection: ServerConnection) -> None:
             for _ in range(8):
                 await connection.send("tick")
@@ -358,11 +358,11 @@ def test_messages_keep_it_alive_and_pings_do_not() -> None:
             await until(lambda: held.handle.condition is Condition.RETRYING)
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_callback_at_work_is_not_a_third_partys_silence() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server(says("one")) as url:
             inbox = Inbox()
             inbox.gate.clear()
@@ -373,7 +373,7 @@ def test_a_callback_at_work_is_not_a_third_partys_silence() -> None:
             assert held.conditions == [Condition.OPEN]
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 async def upgrade(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -396,7 +396,7 @@ async def upgrade_and_say_nothing(reader: asyncio.StreamReader, writer: asyncio.
 
 @pytest.mark.parametrize(("fields", "lost"), [({"ping_timeout": 0.1}, True), ({"ping_timeout": "off"}, False)])
 def test_a_ping_without_an_answer_ends_it_unless_that_is_off(fields: dict[str, Any], lost: bool) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with await asyncio.start_server(upgrade_and_say_nothing, "127.0.0.1", 0) as silent:
             url = f"ws://127.0.0.1:{silent.sockets[0].getsockname()[1]}/"
             held = Held(Inbox().kind, resource(url, ping_interval=0.1, **fields))
@@ -410,13 +410,13 @@ def test_a_ping_without_an_answer_ends_it_unless_that_is_off(fields: dict[str, A
             held.handle.cut()
             await asyncio.wait({held.task})
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_slow_callback_is_not_a_missing_pong() -> None:
     """All of a burst arrives over one connection, though the pongs wait behind messages that are not read."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         connections = 0
 
         async def burst(connection: ServerConnection) -> None:
@@ -438,14 +438,14 @@ def test_a_slow_callback_is_not_a_missing_pong() -> None:
             assert (connections, held.conditions) == (1, [Condition.OPEN])
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- what arrives ----------------------------------------------------------------------------------------------------
 
 
 def test_json_is_decoded_and_what_is_none_is_counted_and_costs_nothing_else(caplog: pytest.LogCaptureFixture) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server(says('{"id":1}', "not json", b"[2]", b"\xff", "NaN", "[" * 100_000, "3")) as url:
             inbox = Inbox()
             held = Held(inbox.kind, resource(url, decode="json"))
@@ -457,12 +457,12 @@ def test_json_is_decoded_and_what_is_none_is_counted_and_costs_nothing_else(capl
             await held.release()
 
     with caplog.at_level(logging.WARNING, logger="pydrm"):
-        play(scene)
+        run_scenario(scenario)
     assert len([record for record in caplog.records if "not JSON" in record.getMessage()]) == 1
 
 
 def test_a_message_above_max_size_ends_the_connection_with_its_code() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server(says("x" * 101)) as url:
             held = Held(Inbox().kind, resource(url, max_size=100))
             await until(lambda: held.handle.condition is Condition.RETRYING)
@@ -470,11 +470,11 @@ def test_a_message_above_max_size_ends_the_connection_with_its_code() -> None:
             assert "1009 (message too big)" in held.handle.detail
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_full_queue_waits_by_default_so_nothing_is_lost() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         messages = [str(number) for number in range(500)]
         async with server(says(*messages)) as url:
             inbox = Inbox()
@@ -488,11 +488,11 @@ def test_a_full_queue_waits_by_default_so_nothing_is_lost() -> None:
             assert inbox.data == messages
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_full_queue_drops_the_oldest_if_it_is_told_to() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server(says(*"0123456789")) as url:
             inbox = Inbox()
             inbox.gate.clear()
@@ -505,11 +505,11 @@ def test_a_full_queue_drops_the_oldest_if_it_is_told_to() -> None:
             assert held.conditions == [Condition.OPEN]
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_full_queue_disconnects_if_it_is_told_to_and_delivers_what_it_has() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server(says(*"01234")) as url:
             inbox = Inbox()
             inbox.gate.clear()
@@ -523,13 +523,13 @@ def test_a_full_queue_disconnects_if_it_is_told_to_and_delivers_what_it_has() ->
             assert inbox.data[:4] == ["0", "1", "2", "3"]
             assert held.told[1][1] == "connection lost: queue overflow: 3 messages are waiting for the callback"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_no_task_is_left_if_a_hold_ends_while_the_last_messages_of_a_lost_connection_wait() -> None:
     """asyncio would log it as destroyed, and it would keep the messages."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server(says(*"01234")) as url:
             inbox = Inbox()
             inbox.gate.clear()
@@ -543,11 +543,11 @@ def test_no_task_is_left_if_a_hold_ends_while_the_last_messages_of_a_lost_connec
 
         assert asyncio.all_tasks() <= before
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_what_waits_in_a_queue_is_not_delivered_once_the_lease_is_over() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server(says(*"0123")) as url:
             inbox = Inbox()
             inbox.gate.clear()
@@ -562,7 +562,7 @@ def test_what_waits_in_a_queue_is_not_delivered_once_the_lease_is_over() -> None
 
             assert inbox.data == ["0"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- going on from a checkpoint --------------------------------------------------------------------------------------
@@ -579,7 +579,7 @@ async def replay(connection: ServerConnection) -> None:
 
 
 def test_the_next_connection_goes_on_after_what_was_delivered() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server(replay) as url:
             inbox = Inbox()
             subject = resource(
@@ -592,11 +592,11 @@ def test_the_next_connection_goes_on_after_what_was_delivered() -> None:
             assert inbox.data == [{"id": number} for number in range(1, 10)]
             assert decode_checkpoint(held.checkpoint) == 9
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_the_next_holder_goes_on_after_what_the_last_one_saved() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server(replay) as url:
             inbox = Inbox()
             subject = resource(f"{url}?last_id={{checkpoint}}", decode="json", checkpoint_field="id")
@@ -606,11 +606,11 @@ def test_the_next_holder_goes_on_after_what_the_last_one_saved() -> None:
 
             assert inbox.data == [{"id": 8}, {"id": 9}]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_message_whose_callback_raises_does_not_count_as_delivered() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server(says('{"id":1}', '{"bad":true}', '{"other":2}')) as url:
             inbox = Inbox()
             held = Held(inbox.kind, resource(url, decode="json", checkpoint_field="id"))
@@ -620,11 +620,11 @@ def test_a_message_whose_callback_raises_does_not_count_as_delivered() -> None:
             assert decode_checkpoint(held.checkpoint) == 1
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_callback_may_say_by_itself_how_far_it_is_and_answer() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         heard = []
 
         async def talk(connection: ServerConnection) -> None:
@@ -647,11 +647,11 @@ def test_a_callback_may_say_by_itself_how_far_it_is_and_answer() -> None:
             assert decode_checkpoint(held.checkpoint) == {"after": "one"}
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_position_of_any_size_is_saved() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server(says(f'{{"id":{2**64 + 1}}}')) as url:
             held = Held(Inbox().kind, resource(url, decode="json", checkpoint_field="id"))
             await until(lambda: held.checkpoint is not None)
@@ -659,11 +659,11 @@ def test_a_position_of_any_size_is_saved() -> None:
 
             assert decode_checkpoint(held.checkpoint) == "18446744073709551617"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_position_that_cannot_be_saved_costs_nothing_else(caplog: pytest.LogCaptureFixture) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server(says(f'{{"id":"{"x" * 5000}"}}', '{"id":2}')) as url:
             inbox = Inbox()
             held = Held(inbox.kind, resource(url, decode="json", checkpoint_field="id"))
@@ -673,14 +673,14 @@ def test_a_position_that_cannot_be_saved_costs_nothing_else(caplog: pytest.LogCa
             assert decode_checkpoint(held.checkpoint) == 2
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- sending and leaving ---------------------------------------------------------------------------------------------
 
 
 def test_what_is_sent_is_text_or_binary_as_it_was_given() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         heard: list[Any] = []
 
         async def talk(connection: ServerConnection) -> None:
@@ -696,11 +696,11 @@ def test_what_is_sent_is_text_or_binary_as_it_was_given() -> None:
             await until(lambda: heard == ["text", b"binary", ""])
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_nothing_is_sent_before_it_is_open_or_after_the_hold() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with server(stay) as url:
             held = Held(Inbox().kind, resource(url))
             with pytest.raises(Permanent):
@@ -710,13 +710,13 @@ def test_nothing_is_sent_before_it_is_open_or_after_the_hold() -> None:
             with pytest.raises(Fenced):
                 await held.hold.send("late")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_sending_waits_until_the_operating_system_has_it_all() -> None:
     """The third party does not read. Data that the system has not taken is not reported as sent."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with await asyncio.start_server(_upgrade_and_never_read, "127.0.0.1", 0) as deaf:
             url = f"ws://127.0.0.1:{deaf.sockets[0].getsockname()[1]}/"
             held = Held(Inbox().kind, resource(url, ping_interval="off"))
@@ -730,7 +730,7 @@ def test_sending_waits_until_the_operating_system_has_it_all() -> None:
                 await sending
             await asyncio.wait({held.task})
 
-    play(scene)
+    run_scenario(scenario)
 
 
 async def _upgrade_and_never_read(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -750,7 +750,7 @@ async def _upgrade_and_never_read(reader: asyncio.StreamReader, writer: asyncio.
 
 
 def test_it_unsubscribes_before_a_polite_close_and_only_then() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         heard: list[list[Any]] = []
 
         async def talk(connection: ServerConnection) -> None:
@@ -772,4 +772,4 @@ def test_it_unsubscribes_before_a_polite_close_and_only_then() -> None:
 
             assert heard == [["sub 7", "unsub r1", '{"op":"bye"}', 1000], ["sub 7", 1006]]
 
-    play(scene)
+    run_scenario(scenario)

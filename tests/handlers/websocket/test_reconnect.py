@@ -50,8 +50,8 @@ class Feed:
         self.ended.append(connection.close_code or 0)
 
 
-def play(scene: Callable[[], Awaitable[None]]) -> None:
-    asyncio.run(scene())
+def run_scenario(scenario: Callable[[], Awaitable[None]]) -> None:
+    asyncio.run(scenario())
 
 
 def held_with(callback: Any, url: str, **fields: Any) -> Held:
@@ -64,7 +64,7 @@ def held_with(callback: Any, url: str, **fields: Any) -> Held:
 def test_a_callback_that_raises_reconnect_has_the_connection_closed_and_another_one_opened(mode: Any) -> None:
     """Once, although a thousand messages wait. They came over a connection that is of no use."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         feed, told = Feed(burst=1000), []
 
         async def callback(message: Message) -> None:
@@ -85,12 +85,12 @@ def test_a_callback_that_raises_reconnect_has_the_connection_closed_and_another_
             (Condition.OPEN, ""),
         ]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("mode", MODES)
 def test_a_message_may_ask_for_another_connection_and_what_has_arrived_is_still_delivered(mode: Any) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         feed, told = Feed(burst=3), []
 
         async def callback(message: Message) -> None:
@@ -106,11 +106,11 @@ def test_a_message_may_ask_for_another_connection_and_what_has_arrived_is_still_
         assert told == ["1.0", "1.1", "1.2", "2.0", "2.1", "2.2"]
         assert feed.connects == 2
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_tasks_that_ask_late_for_an_old_connection_do_not_cost_the_new_one() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         feed, kept = Feed(), []
 
         async def callback(message: Message) -> None:
@@ -131,11 +131,11 @@ def test_tasks_that_ask_late_for_an_old_connection_do_not_cost_the_new_one() -> 
         assert feed.connects == 2
         assert feed.ended == [1000, 1000]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_temporary_from_a_callback_costs_its_message_only() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         feed, told = Feed(burst=3), []
 
         async def callback(message: Message) -> None:
@@ -149,4 +149,4 @@ def test_temporary_from_a_callback_costs_its_message_only() -> None:
 
         assert feed.connects == 1
 
-    play(scene)
+    run_scenario(scenario)

@@ -45,7 +45,7 @@ class Diary:
 
 
 def test_in_a_deploy_each_resource_is_flushed_by_one_node_before_the_next_one_loads_it(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         diary = Diary()
         with Ports() as ports:
             peers = {name: f"127.0.0.1:{ports.reserve()}" for name in "abc"}
@@ -82,7 +82,7 @@ def test_in_a_deploy_each_resource_is_flushed_by_one_node_before_the_next_one_lo
             assert tokens == sorted(set(tokens))
             assert diary.checkpoints[id][: len(tokens)] == [None, *tokens[:-1]]
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_what_is_no_async_function_is_refused() -> None:

@@ -26,10 +26,10 @@ from tests.waiting import PATIENCE_S, until
 Sent = list[tuple[str, str, str | bytes]]  # (node, resource, data)
 
 
-def play(scene: Callable[[], Awaitable[None]]) -> None:
+def run_scenario(scenario: Callable[[], Awaitable[None]]) -> None:
     async def limited() -> None:
         async with asyncio.timeout(PATIENCE_S):
-            await scene()
+            await scenario()
 
     asyncio.run(limited())
 
@@ -103,7 +103,7 @@ async def refusal(drm: ResourceManager, id: str, data: str | bytes = "x", timeou
 def test_every_node_reaches_every_holder_including_workers(tmp_path: Path) -> None:
     """Workers are not linked with each other: a voter forwards the data."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         senders = Senders()
         async with cluster(tmp_path, senders, workers="vw") as drms:
             ids = [f"r{number}" for number in range(10)]
@@ -121,11 +121,11 @@ def test_every_node_reaches_every_holder_including_workers(tmp_path: Path) -> No
                 (holder[id].holder, id, f"from {name}") for id in ids for name in drms
             )
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_text_is_text_binary_is_binary_and_large_is_whole(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         senders = Senders()
         async with cluster(tmp_path, senders) as drms:
             await drms["a"].add([Resource(id, kind="line") for id in ("r1", "r2", "r3")])
@@ -139,11 +139,11 @@ def test_text_is_text_binary_is_binary_and_large_is_whole(tmp_path: Path) -> Non
                 assert [data for _, to, data in senders.sent if to == id] == ["ä", b"\x00\xff", "", large]
             assert await refusal(drms["a"], "r1", large + b"x") == "too-large"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_data_from_one_node_is_sent_in_order(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         senders = Senders()
         async with cluster(tmp_path, senders) as drms:
             await drms["a"].add(Resource("r1", kind="line"))
@@ -155,11 +155,11 @@ def test_data_from_one_node_is_sent_in_order(tmp_path: Path) -> None:
 
             assert [data for _, _, data in senders.sent] == [str(number) for number in range(200)]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_refusal_has_a_reason_and_means_that_nothing_was_sent(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         senders = Senders()
         async with cluster(tmp_path, senders) as drms:
             await drms["a"].add(
@@ -184,13 +184,13 @@ def test_a_refusal_has_a_reason_and_means_that_nothing_was_sent(tmp_path: Path) 
             with pytest.raises(ConfigurationError):
                 await drms["a"].send("line", "\ud800")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_failure_while_sending_leaves_the_outcome_unknown(tmp_path: Path) -> None:
     """The handler hangs, or fails."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         senders = Senders()
         async with cluster(tmp_path, senders) as drms:
             await drms["a"].add(Resource("r1", kind="line"))
@@ -209,7 +209,7 @@ def test_a_failure_while_sending_leaves_the_outcome_unknown(tmp_path: Path) -> N
                     assert not unknown.value.unsent
                     assert "secret" not in str(unknown.value)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def unanswered(drm: ResourceManager) -> int:
@@ -222,7 +222,7 @@ def unanswered(drm: ResourceManager) -> int:
 def test_every_request_to_send_is_answered(tmp_path: Path) -> None:
     """A node accepts a bounded number of requests: one without an answer would take a place for good."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         senders = Senders()
         async with cluster(tmp_path, senders) as drms:
             await drms["a"].add(Resource("r1", kind="line"))
@@ -249,11 +249,11 @@ def test_every_request_to_send_is_answered(tmp_path: Path) -> None:
             for drm in drms.values():
                 await drm.send("r1", "x", timeout=5)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_websocket_sends_data_from_any_node(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with ThirdParty() as third_party, cluster(tmp_path, Senders()) as drms:
             await drms["a"].add(Resource("r1", kind="websocket", url=third_party.url))
             await until(lambda: all(is_open(drm, "r1") for drm in drms.values()))
@@ -264,4 +264,4 @@ def test_a_websocket_sends_data_from_any_node(tmp_path: Path) -> None:
             await until(lambda: len(third_party.diary.messages("r1")) == 3)
             assert [event.text for event in third_party.diary.messages("r1")] == ["from a", "from b", "from c"]
 
-    play(scene)
+    run_scenario(scenario)

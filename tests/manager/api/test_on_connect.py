@@ -49,7 +49,7 @@ class Tickets:
 def test_a_ticket_is_fetched_when_the_budget_allows_the_connection_and_so_is_never_stale(transport: Any) -> None:
     pytest.importorskip(transport)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         exchange = Tickets()
         async with serve(exchange.serve, "127.0.0.1", 0, process_request=exchange.look) as server:
             url = f"ws://127.0.0.1:{next(iter(server.sockets)).getsockname()[1]}"
@@ -74,7 +74,7 @@ def test_a_ticket_is_fetched_when_the_budget_allows_the_connection_and_so_is_nev
 
         assert exchange.refused == []
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("transport", ["websockets", "picows"])
@@ -86,7 +86,7 @@ def test_a_third_party_that_is_held_back_costs_no_ticket(transport: Any) -> None
         response.headers["Retry-After"] = "600"
         return response
 
-    async def scene() -> None:
+    async def scenario() -> None:
         drm, fetched = ResourceManager(cluster="orders", node="a", websocket_transport=transport), []
 
         @drm.on_connect
@@ -108,4 +108,4 @@ def test_a_third_party_that_is_held_back_costs_no_ticket(transport: Any) -> None
 
             assert fetched == ["refused", "elsewhere"]
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

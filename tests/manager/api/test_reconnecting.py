@@ -30,7 +30,7 @@ async def refusal(drm: ResourceManager, id: str) -> str:
 
 
 def test_a_thousand_calls_on_every_node_replace_a_connection_once_under_the_same_token(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         with Ports() as ports:
             peers = {name: f"127.0.0.1:{ports.reserve()}" for name in "ab"}
             a, b = (
@@ -53,11 +53,11 @@ def test_a_thousand_calls_on_every_node_replace_a_connection_once_under_the_same
 
         assert [stay.token for stay in stays] == [view.token] * 2
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_what_has_no_connection_to_replace_is_refused_with_the_reason() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         drm = ResourceManager(cluster="orders", node="a")
 
         @drm.handler("mute")
@@ -74,7 +74,7 @@ def test_what_has_no_connection_to_replace_is_refused_with_the_reason() -> None:
             assert await refusal(drm, "r2") == "not-held"
             assert await refusal(drm, "r3") == "not-found"
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_a_node_of_the_first_version_sends_nothing_when_it_is_asked_to_reconnect() -> None:

@@ -56,13 +56,13 @@ class Trio:
                 await asyncio.sleep(0.01)
 
 
-def play(directory: Path, scene: Callable[[Trio], Awaitable[None]], **options: Any) -> None:
+def run_scenario(directory: Path, scenario: Callable[[Trio], Awaitable[None]], **options: Any) -> None:
     async def run() -> None:
         async with ThirdParty() as third_party:
             trio = Trio(ports, third_party, directory, **options)
             await trio.start()
             try:
-                await scene(trio)
+                await scenario(trio)
             finally:
                 await trio.stop()
 
@@ -71,7 +71,7 @@ def play(directory: Path, scene: Callable[[Trio], Awaitable[None]], **options: A
 
 
 def test_a_stopping_node_hands_over_and_the_others_keep_their_connections(tmp_path: Path) -> None:
-    async def scene(trio: Trio) -> None:
+    async def scenario(trio: Trio) -> None:
         await trio.nodes["a"].add(trio.resources(60))
         await trio.until_open(60)
         diary = trio.third_party.diary
@@ -84,11 +84,11 @@ def test_a_stopping_node_hands_over_and_the_others_keep_their_connections(tmp_pa
         assert diary.overlaps() == []
         assert diary.ended(stopped_s, nodes="ab") == []
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_a_restarted_node_gets_its_share_under_higher_tokens(tmp_path: Path) -> None:
-    async def scene(trio: Trio) -> None:
+    async def scenario(trio: Trio) -> None:
         await trio.nodes["a"].add(trio.resources(60))
         await trio.until_open(60)
         await trio.nodes["c"].stop()
@@ -106,7 +106,7 @@ def test_a_restarted_node_gets_its_share_under_higher_tokens(tmp_path: Path) -> 
         assert diary.overlaps() == []
         assert diary.tokens_out_of_order() == []
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)
 
 
 def test_configured_resources_are_not_all_opened_by_the_first_node(
@@ -115,7 +115,7 @@ def test_configured_resources_are_not_all_opened_by_the_first_node(
     # However slow the machine is.
     monkeypatch.setattr("pydrm.manager.lifecycle.seeding.PEERS_TIMEOUT_S", 30)
 
-    async def scene(ports: Ports) -> None:
+    async def scenario(ports: Ports) -> None:
         async with ThirdParty() as third_party:
             names = numbered(30)
             resources = [Resource(name, kind="websocket", url=third_party.url) for name in names]
@@ -127,13 +127,13 @@ def test_configured_resources_are_not_all_opened_by_the_first_node(
             await trio.stop()
 
     with Ports() as ports:
-        asyncio.run(scene(ports))
+        asyncio.run(scenario(ports))
 
 
 def test_nodes_that_stop_together_do_not_wait_for_drain_timeout(tmp_path: Path) -> None:
     """Handing over ends when no other node can take the resources."""
 
-    async def scene(trio: Trio) -> None:
+    async def scenario(trio: Trio) -> None:
         await trio.nodes["a"].add(trio.resources(30))
         await trio.until_open(30)
 
@@ -142,13 +142,13 @@ def test_nodes_that_stop_together_do_not_wait_for_drain_timeout(tmp_path: Path) 
 
         assert trio.third_party.diary.held() == {}
 
-    play(tmp_path, scene, drain_timeout=300)
+    run_scenario(tmp_path, scenario, drain_timeout=300)
 
 
 def test_only_nodes_with_the_handler_hold_a_kind(tmp_path: Path) -> None:
     """An app is deployed to one node after the other."""
 
-    async def scene(trio: Trio) -> None:
+    async def scenario(trio: Trio) -> None:
         async def mqtt(hold: Hold) -> None:
             hold.ready()
             await asyncio.Event().wait()
@@ -160,4 +160,4 @@ def test_only_nodes_with_the_handler_hold_a_kind(tmp_path: Path) -> None:
             while {(row["holder"], row["state"]) for row in trio.nodes["a"].resources()} != {("a", "open")}:
                 await asyncio.sleep(0.01)
 
-    play(tmp_path, scene)
+    run_scenario(tmp_path, scenario)

@@ -13,7 +13,7 @@ from pydrm.config.config import Config
 from pydrm.core.commands.request import Command
 from pydrm.core.state.state import State
 from pydrm.manager.lifecycle.seeding import add_configured
-from tests.agent.stage import LoopClock, play
+from tests.agent.agent_cluster import LoopClock, run_scenario
 
 
 class Leaving:
@@ -39,11 +39,11 @@ class Leaving:
 def test_a_node_that_stops_while_it_adds_what_its_configuration_has_can_end() -> None:
     """The engine stops first, and then refuses each request at once."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         node: Any = Leaving()
         config = Config.load(cluster="orders", node="a", budgets={"api": {"connections": 2}})
 
         with pytest.raises(Unavailable):
             await add_configured(config, node, node.running, builder=node, proposer=node, clock=LoopClock())
 
-    play(scene)
+    run_scenario(scenario)

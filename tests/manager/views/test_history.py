@@ -17,7 +17,7 @@ from pydrm.manager.views.history import history_of, watch
 from pydrm.manager.views.why import why_of
 from pydrm.system.clock import SystemClock
 from tests.core.build import Cluster, add, cluster, numbered, remove
-from tests.core.house import house
+from tests.core.timed_cluster import timed_cluster
 
 
 @pytest.fixture(autouse=True)
@@ -25,22 +25,22 @@ def kept_from_the_beginning(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state, "HISTORY_SINCE", 1)
 
 
-def report(house: Cluster, resource: str, condition: Condition, detail: str = "") -> None:
-    claim = house.claim(resource)
+def report(timed_cluster: Cluster, resource: str, condition: Condition, detail: str = "") -> None:
+    claim = timed_cluster.claim(resource)
     handle = HandleReport(resource, 0, claim.token, condition, detail)
-    house.apply(Report(claim.node, claim.incarnation, (handle,)))
+    timed_cluster.apply(Report(claim.node, claim.incarnation, (handle,)))
 
 
 def test_a_failover_and_a_deploy_can_be_read():
-    house = cluster("a", "b", resources=numbered(2))
-    [lost] = [name for name in numbered(2) if house.claim(name).node == "b"]
-    report(house, lost, Condition.OPEN)
-    house.expire("b")
-    report(house, lost, Condition.RETRYING, "refused with 503")
-    house.join("c")
-    house.settle()
+    timed_cluster = cluster("a", "b", resources=numbered(2))
+    [lost] = [name for name in numbered(2) if timed_cluster.claim(name).node == "b"]
+    report(timed_cluster, lost, Condition.OPEN)
+    timed_cluster.expire("b")
+    report(timed_cluster, lost, Condition.RETRYING, "refused with 503")
+    timed_cluster.join("c")
+    timed_cluster.settle()
 
-    texts = [entry["text"] for entry in history_of(house.state, lost)]
+    texts = [entry["text"] for entry in history_of(timed_cluster.state, lost)]
 
     assert texts[:4] == [
         "added and assigned to b",
@@ -48,30 +48,30 @@ def test_a_failover_and_a_deploy_can_be_read():
         "assigned to a, because b had not renewed its lease for 2 s",
         "failed on a: refused with 503",
     ]
-    moved = [entry["text"] for entry in history_of(house.state) if entry["cause"] == "balanced"]
+    moved = [entry["text"] for entry in history_of(timed_cluster.state) if entry["cause"] == "balanced"]
     assert moved == ["moving from a, because c joined the cluster"]
 
 
 def test_a_new_connection_of_the_same_holder_is_told_apart_from_the_first():
-    house = cluster("a", resources=["r1"])
+    timed_cluster = cluster("a", resources=["r1"])
     for condition in (Condition.OPEN, Condition.OPENING, Condition.OPEN):
-        report(house, "r1", condition)
+        report(timed_cluster, "r1", condition)
 
-    _, first, second = history_of(house.state, "r1")
+    _, first, second = history_of(timed_cluster.state, "r1")
 
     assert [first["text"], second["text"]] == ["opened on a", "reopened on a"]
-    assert history_of(house.state, after=first["number"]) == [second]
+    assert history_of(timed_cluster.state, after=first["number"]) == [second]
 
 
 def test_a_reader_goes_on_at_another_node_with_nothing_missing_and_nothing_twice(monkeypatch: pytest.MonkeyPatch):
-    house = cluster("a", resources=["r1"])
-    house.apply(remove("r1"))
-    house.release("r1")
-    known = [entry["number"] for entry in history_of(house.state)]
+    timed_cluster = cluster("a", resources=["r1"])
+    timed_cluster.apply(remove("r1"))
+    timed_cluster.release("r1")
+    known = [entry["number"] for entry in history_of(timed_cluster.state)]
 
     async def read(after: int | None, count: int) -> list[tuple[int, str]]:
         found = []
-        async for entry in watch(lambda: house.state, None, after=after, clock=SystemClock()):
+        async for entry in watch(lambda: timed_cluster.state, None, after=after, clock=SystemClock()):
             found.append((entry["number"], entry["happened"]))
             if len(found) == count:
                 break
@@ -79,9 +79,9 @@ def test_a_reader_goes_on_at_another_node_with_nothing_missing_and_nothing_twice
 
     assert [number for number, _ in asyncio.run(read(known[0], len(known) - 1))] == known[1:]
     monkeypatch.setattr(history, "ROWS_MAX", 2)
-    house.apply(add("r2"))
-    house.apply(add("r3"))
-    newest = house.state.history.next_number - 1
+    timed_cluster.apply(add("r2"))
+    timed_cluster.apply(add("r3"))
+    newest = timed_cluster.state.history.next_number - 1
     assert asyncio.run(read(1, 3)) == [(newest - 2, "missing"), (newest - 1, "added"), (newest, "added")]
 
 
@@ -95,39 +95,39 @@ def test_why_a_resource_is_where_it_is_may_be_forgotten(monkeypatch: pytest.Monk
 
 
 def test_why_a_resource_is_not_open_and_what_would_change_that():
-    house = cluster("a", resources=["r"])
-    report(house, "r", Condition.OPEN)
-    assert why_of(house.state, "r")["because"] == ""
-    assert why_of(house.state, "r")["here"] == "added and assigned to a"
+    timed_cluster = cluster("a", resources=["r"])
+    report(timed_cluster, "r", Condition.OPEN)
+    assert why_of(timed_cluster.state, "r")["because"] == ""
+    assert why_of(timed_cluster.state, "r")["here"] == "added and assigned to a"
 
-    report(house, "r", Condition.RETRYING, "refused with 503")
-    assert why_of(house.state, "r")["because"] == "it failed on a and will be retried: refused with 503"
+    report(timed_cluster, "r", Condition.RETRYING, "refused with 503")
+    assert why_of(timed_cluster.state, "r")["because"] == "it failed on a and will be retried: refused with 503"
 
-    without_lease = why_of(house.state, "r", fenced="a")
+    without_lease = why_of(timed_cluster.state, "r", fenced="a")
     assert (without_lease["state"], without_lease["because"]) == (
         "closed",
         "a has lost its lease, and closed it; ask another node for the current holder",
     )
 
-    house.apply(PauseResources(("r",), "maintenance"))
-    assert (why_of(house.state, "r")["because"], why_of(house.state, "r")["remedy"]) == (
+    timed_cluster.apply(PauseResources(("r",), "maintenance"))
+    assert (why_of(timed_cluster.state, "r")["because"], why_of(timed_cluster.state, "r")["remedy"]) == (
         "it is paused: maintenance",
         "pydrm resume r",
     )
 
-    house.apply(add("سعر الذهب"))
-    house.apply(PauseResources(("سعر الذهب",)))
-    assert why_of(house.state, "سعر الذهب")["remedy"] == "pydrm resume 'سعر الذهب'"
+    timed_cluster.apply(add("سعر الذهب"))
+    timed_cluster.apply(PauseResources(("سعر الذهب",)))
+    assert why_of(timed_cluster.state, "سعر الذهب")["remedy"] == "pydrm resume 'سعر الذهب'"
 
-    house.apply(add("s"))
-    house.expire("a")
-    assert why_of(house.state, "s")["remedy"] == "start a node"
+    timed_cluster.apply(add("s"))
+    timed_cluster.expire("a")
+    assert why_of(timed_cluster.state, "s")["remedy"] == "start a node"
     with pytest.raises(ClusterRefused, match="there is no resource 'x'"):
-        why_of(house.state, "x")
+        why_of(timed_cluster.state, "x")
 
 
 def test_what_helps_a_resource_that_waits_for_its_budget():
-    built = house(1)
+    built = timed_cluster(1)
     built.apply(add("r1", "r2", group="g"))
     assert built.do(SetBudget("g", connections_per_node=1)) == Done(updated=1)
     assert built.take("r1") == ["r1"]

@@ -22,13 +22,13 @@ from pydrm.results import LeftRow, Plan
 from tests.core.build import add
 from tests.core.decide.test_traits import add as add_with_fields
 from tests.core.decide.test_traits import describe
-from tests.core.house import House, house
+from tests.core.timed_cluster import TimedCluster, timed_cluster
 from tests.waiting import until
 
 VOTERS = ["a", "b", "c"]
 
 
-def planned(built: House, node: str = "b", voters: list[str] | None = None) -> Plan:
+def planned(built: TimedCluster, node: str = "b", voters: list[str] | None = None) -> Plan:
     status = EngineStatus(has_majority=True, linked=tuple(built.state.nodes), voters=tuple(voters or VOTERS))
     return plan_of(built.state, node, Quorum.seen_by("a", built.state, status))
 
@@ -36,7 +36,7 @@ def planned(built: House, node: str = "b", voters: list[str] | None = None) -> P
 @pytest.mark.parametrize(("nodes", "resources"), [(3, 90), (3, 100), (5, 77)])
 @pytest.mark.parametrize("way", ["stop", "drain"])
 def test_the_real_move_does_what_the_plan_says(nodes: int, resources: int, way: str):
-    built = house(nodes, resources=resources)
+    built = timed_cluster(nodes, resources=resources)
     built.apply(add("o1", "o2", "o3", "o4", overlap=True))
     built.settle()
     plan = planned(built)
@@ -53,7 +53,7 @@ def test_the_real_move_does_what_the_plan_says(nodes: int, resources: int, way: 
 
 
 def test_it_is_not_safe_without_a_majority():
-    built = house(resources=9)
+    built = timed_cluster(resources=9)
     assert planned(built, "w1" if "w1" in built.state.nodes else "a")["is_safe"]
     built.crash("c")
     built.settle()
@@ -65,14 +65,14 @@ def test_it_is_not_safe_without_a_majority():
 
 
 def test_it_is_not_safe_while_another_voter_stops():
-    built = house(resources=9)
+    built = timed_cluster(resources=9)
     built.drain("c")
 
     assert planned(built)["problems"] == ["quorum would be lost: 2 of 3 voters must be running, and c is stopping"]
 
 
 def test_it_is_not_safe_if_no_other_node_may_hold_something():
-    built = house(2, resources=4)
+    built = timed_cluster(2, resources=4)
     stuck = next(id for id, node in built.held().items() if node == "a")
     built.force(stuck)
 
@@ -84,7 +84,7 @@ def test_it_is_not_safe_if_no_other_node_may_hold_something():
 
 
 def test_what_only_one_node_has_the_label_for_stays_there():
-    built = house(3)
+    built = timed_cluster(3)
     describe(built, "a", "c", labels={"region": "us"})
     describe(built, "b", labels={"region": "eu"})
     add_with_fields(built, "r1", "r2", requires={"region": "eu"})
@@ -98,14 +98,14 @@ def test_what_only_one_node_has_the_label_for_stays_there():
 
 
 def test_it_is_not_safe_if_a_cordoned_node_would_have_to_take_over():
-    built = house(2, resources=4)
+    built = timed_cluster(2, resources=4)
     built.apply(Cordon("a"))
 
     assert planned(built, "b", ["a"])["problems"] == ["a is cordoned, and would get 2 of them"]
 
 
 def test_it_takes_as_long_as_the_budgets_say():
-    built = house(resources=0)
+    built = timed_cluster(resources=0)
     built.limit("api.example.com", connects_per_s=2.0, sessions_per_day=40)
     built.apply(add(*(f"r{number}" for number in range(90)), group="api.example.com"))
 
@@ -121,7 +121,7 @@ def test_it_takes_as_long_as_the_budgets_say():
 
 def test_the_other_nodes_need_room_for_its_connections():
     """A drained node keeps what would have to wait elsewhere."""
-    built = house(resources=0)
+    built = timed_cluster(resources=0)
     built.limit("api.example.com", connections_per_node=4)
     built.apply(add(*(f"r{number}" for number in range(9)), group="api.example.com"))
 
@@ -140,7 +140,7 @@ def test_the_other_nodes_need_room_for_its_connections():
 
 
 def test_a_node_that_is_down_hands_over_nothing():
-    built = house(resources=9)
+    built = timed_cluster(resources=9)
     built.drain("b")
     built.settle()
     built.resign("b")
@@ -151,7 +151,7 @@ def test_a_node_that_is_down_hands_over_nothing():
 
 
 def test_what_is_left_at_a_drained_node_is_named_with_the_reason():
-    built = house(3, resources=9)
+    built = timed_cluster(3, resources=9)
     here = [id for id, node in built.held().items() if node == "b"]
     for name in ("a", "c"):
         built.apply(Cordon(name))
@@ -165,7 +165,7 @@ def test_what_is_left_at_a_drained_node_is_named_with_the_reason():
 
 
 def test_what_moves_is_left_until_it_is_closed():
-    built = house(3, resources=9)
+    built = timed_cluster(3, resources=9)
     here = [id for id, node in built.held().items() if node == "b"]
 
     built.apply(Cordon("b", drains=True))
@@ -183,12 +183,12 @@ def test_a_drain_looks_for_what_is_left_beside_the_event_loop(monkeypatch: pytes
         threads.append(threading.current_thread())
         return left_at(state, node)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with ResourceManager(cluster="orders", node="a") as drm:
             await until(lambda: in_force(drm._running().engine.state.settings, 2))
             assert await drm.drain("a") == []
 
     monkeypatch.setattr("pydrm.manager.manager.left_at", look)
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
     assert threads != [] and threading.main_thread() not in threads

@@ -22,7 +22,7 @@ from pydrm.manager.views.rows import (
     resource_rows,
 )
 from tests.core.build import Cluster, cluster, remove
-from tests.core.house import house
+from tests.core.timed_cluster import timed_cluster
 
 
 def reported(built: Cluster, resource: str, condition: Condition) -> None:
@@ -129,7 +129,7 @@ def test_nodes_are_sorted_by_name_with_voters_that_never_joined() -> None:
 
 
 def test_a_node_without_its_share_says_why() -> None:
-    built = house(resources=9)
+    built = timed_cluster(resources=9)
     for _ in range(3):
         built.start("c")
     built.restart("b")
@@ -145,7 +145,7 @@ def test_a_node_without_its_share_says_why() -> None:
 
 def test_a_node_that_can_hold_nothing_says_what_it_lacks() -> None:
     """Its app has a typing error in the name of a callback, or is older than the others."""
-    built = house(3)
+    built = timed_cluster(3)
     for name, callbacks in (("a", ("trades",)), ("b", ("trades",)), ("c", ("tardes",))):
         assert isinstance(built.do(Describe(name, built.incarnation(name), ("websocket",), callbacks)), Done)
     assert {row["detail"] for row in node_rows(built.state, "abc")} == {""}
@@ -171,13 +171,13 @@ def test_a_recovery_is_a_problem_until_a_leader_has_led_for_long_enough() -> Non
 
 def test_a_parked_resource_shows_the_reason() -> None:
     built = cluster("a", resources=["paused", "refused"])
-    built.apply(PauseResources(("paused",), "moving house"))
+    built.apply(PauseResources(("paused",), "moving timed_cluster"))
     built.release("paused")
     built.give_up("refused", "HTTP status 500")
     built.release("refused")
 
     assert assignment_views(built.state) == [
-        AssignmentView("paused", 0, "paused", None, None, "moving house"),
+        AssignmentView("paused", 0, "paused", None, None, "moving timed_cluster"),
         AssignmentView("refused", 0, "quarantined", None, None, "HTTP status 500"),
     ]
     assert resource_counts(built.state) == {

@@ -5,11 +5,11 @@ from __future__ import annotations
 from pydrm.manager.views.status import unmet_constraints
 from tests.core.build import numbered
 from tests.core.decide.test_traits import add, describe
-from tests.core.house import house
+from tests.core.timed_cluster import timed_cluster
 
 
 def test_resources_that_are_together_are_named_with_their_node() -> None:
-    built = house(2)
+    built = timed_cluster(2)
     add(built, "r1", "r2", apart="btc")
     assert unmet_constraints(built.state) == ""
 
@@ -19,7 +19,7 @@ def test_resources_that_are_together_are_named_with_their_node() -> None:
 
 
 def test_a_node_that_cannot_have_its_share_is_named() -> None:
-    built = house(2)
+    built = timed_cluster(2)
     describe(built, "a")
     describe(built, "b", capacity=3000, callbacks=())
 

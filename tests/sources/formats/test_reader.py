@@ -152,7 +152,7 @@ def test_a_response_that_repeats_an_id_is_not_used_but_other_keys_may_repeat() -
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(bodies[-1]), bodies[-1]))
         writer.close()
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with await asyncio.start_server(respond, "127.0.0.1", 0) as server, manager() as drm:
             url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
             await drm.add(Resource("feed", kind="source.http", url=url, poll=0.05, max_shrink=1))
@@ -163,7 +163,7 @@ def test_a_response_that_repeats_an_id_is_not_used_but_other_keys_may_repeat() -
             await until(lambda: "line 2 repeats the key 'id' of line 1" in detail(drm))
             assert ids(drm) == ["a"]
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("line", ["{key} = 1", "[{key}]", "[[{key}]]", "x = {{{key} = 1}}"])

@@ -17,7 +17,7 @@ from pydrm.handlers.fields.reader import FieldReader, text, whole_number
 from pydrm.sources.entries import SourceEntries
 from pydrm.sources.formats.readings import Readings, written_in
 from pydrm.sources.options import SourceOptions
-from tests.sources.build import detail, ids, manager, play
+from tests.sources.build import detail, ids, manager, run_scenario
 from tests.waiting import until
 
 yaml_list = pytest.importorskip("pydrm.sources.formats.yaml_loader")
@@ -109,7 +109,7 @@ def test_a_source_logs_the_ids_that_keep_their_old_reading(tmp_path: Path, caplo
     path = tmp_path / "list.yaml"
     path.write_text("- {id: 83, kind: idle}\n")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with manager() as drm:
             await drm.add(Resource("feed", kind="source.file", path=str(path), poll=0.05))
             await until(lambda: ids(drm) == ["83"])
@@ -120,7 +120,7 @@ def test_a_source_logs_the_ids_that_keep_their_old_reading(tmp_path: Path, caplo
             assert ids(drm) == ["83"]
 
     with caplog.at_level(logging.WARNING):
-        play(scene)
+        run_scenario(scenario)
     assert "quote the value to use it as written" in caplog.text
 
 

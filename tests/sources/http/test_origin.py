@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from pydrm import Resource
-from tests.sources.build import detail, entry, ids, manager, play, state, token
+from tests.sources.build import detail, entry, ids, manager, run_scenario, state, token
 from tests.sources.nginx import Nginx
 from tests.waiting import until
 
@@ -20,7 +20,7 @@ def source(nginx: Nginx, path: str = "list.json", **fields: Any) -> Resource:
 
 
 def test_what_the_list_has_is_added_and_what_it_has_no_more_is_removed() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry("r1"), entry("r2"), entry("r3")]})
             async with manager() as drm:
@@ -33,13 +33,13 @@ def test_what_the_list_has_is_added_and_what_it_has_no_more_is_removed() -> None
                 await until(lambda: ids(drm) == ["r2", "r3", "r4"])
                 await until(lambda: drm.get("r3") == Resource("r3", kind="idle", color="red"))
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_an_entry_that_did_not_change_keeps_its_holder_and_token() -> None:
     """Only what differs is handed over."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry("r1"), entry("r2")]})
             async with manager() as drm:
@@ -53,13 +53,13 @@ def test_an_entry_that_did_not_change_keeps_its_holder_and_token() -> None:
                 assert drm.get("r2") == Resource("r2", kind="idle", color="red")
                 assert token(drm, "r1") == tokens["r1"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_list_is_asked_for_on_the_condition_that_it_changed() -> None:
     """The validators are sent back as they were received, and the server does not send the list again."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry("r1")]}, age_s=60)
             async with manager() as drm:
@@ -72,13 +72,13 @@ def test_a_list_is_asked_for_on_the_condition_that_it_changed() -> None:
         assert all(request["if_none_match"].startswith('"') for request in others)
         assert all(request["if_modified_since"].endswith("GMT") for request in others)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_list_that_changed_in_this_very_second_is_asked_for_without_condition() -> None:
     """Its validators have whole seconds, so the next change may have the same ones (RFC 9110, section 8.8.2.2)."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry("r1"), entry("r2")]})
             async with manager() as drm:
@@ -89,13 +89,13 @@ def test_a_list_that_changed_in_this_very_second_is_asked_for_without_condition(
 
                 await until(lambda: ids(drm) == ["r1", "r3"])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_the_next_holder_asks_on_the_same_condition(tmp_path: Path) -> None:
     """The validators are in the checkpoint, so after a restart the list is not sent again."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry("r1")]}, age_s=60)
             async with manager(data_dir=tmp_path / "a") as drm:
@@ -108,13 +108,13 @@ def test_the_next_holder_asks_on_the_same_condition(tmp_path: Path) -> None:
                 await until(lambda: state(drm) == "open")
                 assert ids(drm) == ["r1"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_what_the_app_removed_by_call_comes_back_although_the_list_did_not_change() -> None:
     """As long as it is in the list it is wanted; an answer that nothing changed is not asked for then."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry("r1"), entry("r2")]}, age_s=60)
             async with manager() as drm:
@@ -126,13 +126,13 @@ def test_what_the_app_removed_by_call_comes_back_although_the_list_did_not_chang
 
                 await until(lambda: ids(drm) == ["r1", "r2"])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_resources_of_the_app_are_never_touched() -> None:
     """Neither if the list has the same id, nor if the list drops it. The source shows that the entry was ignored."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry("r1"), entry("r2", color="red")]})
             async with manager() as drm:
@@ -148,13 +148,13 @@ def test_resources_of_the_app_are_never_touched() -> None:
                 assert drm.get("r2") == mine
                 assert state(drm) == "open"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_an_empty_list_changes_nothing_and_is_reported() -> None:
     """The original dropped everything once, and every connection with it."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry("r1"), entry("r2")]})
             async with manager() as drm:
@@ -170,11 +170,11 @@ def test_an_empty_list_changes_nothing_and_is_reported() -> None:
                 await until(lambda: ids(drm) == ["r1", "r3"])
                 await until(lambda: state(drm) == "open")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_an_empty_list_is_believed_where_it_is_allowed() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry("r1"), entry("r2")]})
             async with manager() as drm:
@@ -185,12 +185,12 @@ def test_an_empty_list_is_believed_where_it_is_allowed() -> None:
 
                 await until(lambda: ids(drm) == [])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("max_shrink", [0.5, 0.8])
 def test_a_list_that_shrinks_by_more_than_allowed_changes_nothing(max_shrink: float) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry(f"r{number}") for number in range(10)]})
             async with manager() as drm:
@@ -209,11 +209,11 @@ def test_a_list_that_shrinks_by_more_than_allowed_changes_nothing(max_shrink: fl
                 )
                 assert len(ids(drm)) == 10
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_what_is_missing_is_kept_where_that_is_wanted() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry("r1"), entry("r2")]})
             async with manager() as drm:
@@ -227,11 +227,11 @@ def test_what_is_missing_is_kept_where_that_is_wanted() -> None:
                 await until(lambda: nginx.requests()[-1]["status"] == 304)
                 assert (state(drm), ids(drm)) == ("open", ["r1", "r2", "r3"])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_server_that_is_down_changes_nothing_and_is_asked_again() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry("r1")]})
             async with manager() as drm:
@@ -248,13 +248,13 @@ def test_a_server_that_is_down_changes_nothing_and_is_asked_again() -> None:
                 await until(lambda: ids(drm) == ["r1", "r2"])
                 await until(lambda: state(drm) == "open")
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_source_that_was_never_there_shows_why_and_is_given_up_after_max_retry() -> None:
     """Then another node may try; with none left it is quarantined, and comes back by itself."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             async with manager(quarantine=0.2, give_up_after=1) as drm:
                 await drm.add(source(nginx, max_retry=0.1))
@@ -265,7 +265,7 @@ def test_a_source_that_was_never_there_shows_why_and_is_given_up_after_max_retry
 
                 await until(lambda: ids(drm) == ["r1"])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
@@ -281,7 +281,7 @@ def test_a_source_that_was_never_there_shows_why_and_is_given_up_after_max_retry
 def test_an_answer_that_is_no_list_changes_nothing(content: Any, problem: str) -> None:
     """A half is never taken for the whole."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry("r1")]})
             async with manager() as drm:
@@ -293,13 +293,13 @@ def test_an_answer_that_is_no_list_changes_nothing(content: Any, problem: str) -
                 await until(lambda: problem in detail(drm))
                 assert ids(drm) == ["r1"]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_the_list_is_found_where_it_is_said_to_be_and_gets_defaults() -> None:
     """An entry's own fields go before them; a number for an id is a string here."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"result": {"items": [{"id": 1}, {"id": "2", "color": "red"}]}})
             defaults = {"kind": "idle", "color": "grey", "weight": 3}
@@ -310,13 +310,13 @@ def test_the_list_is_found_where_it_is_said_to_be_and_gets_defaults() -> None:
                 assert drm.get("1") == Resource("1", kind="idle", color="grey", weight=3)
                 assert drm.get("2") == Resource("2", kind="idle", color="red", weight=3)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_an_entry_that_cannot_be_used_costs_itself_only() -> None:
     """The resource under its id stays as it was, and the source shows the reason."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry("r1"), entry("r2", color="red")]})
             async with manager() as drm:
@@ -331,7 +331,7 @@ def test_an_entry_that_cannot_be_used_costs_itself_only() -> None:
                 assert (drm.get("r2") or {})["color"] == "red"
                 assert state(drm) == "open"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_list_can_be_asked_for_by_post() -> None:
@@ -341,7 +341,7 @@ def test_a_list_can_be_asked_for_by_post() -> None:
         location = /answer { error_page 405 =200 /list.json; return 405; }
     """
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx(locations) as nginx:
             nginx.put({"data": [entry("r1")]}, age_s=60)
             async with manager() as drm:
@@ -354,7 +354,7 @@ def test_a_list_can_be_asked_for_by_post() -> None:
                     ("POST", '{"filter": "{active}"}', "")
                 }
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_headers_are_sent_and_secrets_are_read_on_the_holder(
@@ -365,7 +365,7 @@ def test_headers_are_sent_and_secrets_are_read_on_the_holder(
     (tmp_path / "key").write_text("s3cret-in-file\n")
     caplog.set_level("DEBUG")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry("r1")]})
             async with manager() as drm:
@@ -384,14 +384,14 @@ def test_headers_are_sent_and_secrets_are_read_on_the_holder(
                 shown = json.dumps([drm.status(), drm.resources(), (drm.get("feed") or feed).to_dict()])
                 assert "s3cret" not in shown
 
-    play(scene)
+    run_scenario(scenario)
     assert "s3cret" not in caplog.text
 
 
 def test_a_secret_in_a_path_and_one_that_the_server_repeats_are_not_said(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FEED_KEY", "s3cret-in-env")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx('location /echo { return 200 \'{"wrong": "$http_x_key"}\'; }') as nginx:
             async with manager() as drm:
                 await drm.add(source(nginx, "{env:FEED_KEY}/list.json"))
@@ -400,11 +400,11 @@ def test_a_secret_in_a_path_and_one_that_the_server_repeats_are_not_said(monkeyp
                 await drm.add(source(nginx, "echo", headers={"X-Key": "{env:FEED_KEY}"}))
                 await until(lambda: "has no member 'data': {'wrong': '{env:FEED_KEY}'}" in detail(drm))
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_secret_that_is_not_there_is_named() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             async with manager() as drm:
                 await drm.add(source(nginx, headers={"X-Key": "{env:NO_SUCH_KEY}"}))
@@ -413,13 +413,13 @@ def test_a_secret_that_is_not_there_is_named() -> None:
                 assert detail(drm) == "cannot be fetched: {env:NO_SUCH_KEY} is not set, or is empty on this node"
                 assert nginx.requests() == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_an_entry_must_not_name_secrets_of_the_holder_unless_it_may() -> None:
     """Otherwise the author of the list could have them sent to a server of their own."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry("r1", color="{env:HOME}"), entry("r2")]})
             async with manager() as drm:
@@ -430,7 +430,7 @@ def test_an_entry_must_not_name_secrets_of_the_holder_unless_it_may() -> None:
                 await drm.add(source(nginx, allow_secrets=True))
                 await until(lambda: ids(drm) == ["r1", "r2"])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_pages_are_followed_by_the_header_link() -> None:
@@ -441,7 +441,7 @@ def test_pages_are_followed_by_the_header_link() -> None:
         location = /page3 { try_files /page3.json =404; }
     """
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx(locations) as nginx:
             for page in (1, 2, 3):
                 nginx.put([entry(f"r{page}")], f"page{page}.json")
@@ -455,7 +455,7 @@ def test_pages_are_followed_by_the_header_link() -> None:
                 asked = {(request["uri"], request["if_none_match"]) for request in nginx.requests()}
                 assert asked == {("/page1", ""), ("/page2", ""), ("/page3", "")}
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
@@ -466,7 +466,7 @@ def test_pages_are_followed_by_the_header_link() -> None:
     ],
 )
 def test_a_list_that_may_be_a_part_changes_nothing(headers: str, problem: str) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx(f"location = /part {{ {headers} try_files /part.json =404; }}") as nginx:
             nginx.put([entry("r1")], "part.json")
             async with manager() as drm:
@@ -475,7 +475,7 @@ def test_a_list_that_may_be_a_part_changes_nothing(headers: str, problem: str) -
                 await until(lambda: problem in detail(drm))
                 assert ids(drm) == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_pages_are_followed_by_a_cursor_in_the_answer() -> None:
@@ -483,7 +483,7 @@ def test_pages_are_followed_by_a_cursor_in_the_answer() -> None:
         location = /list { try_files /page$arg_after.json =404; }
     """
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx(locations) as nginx:
             nginx.put({"data": [entry("r1")], "paging": {"next": "x y"}}, "page.json")
             nginx.put({"data": [entry("r2")], "paging": {"next": None}}, "pagex+y.json")
@@ -496,7 +496,7 @@ def test_pages_are_followed_by_a_cursor_in_the_answer() -> None:
                     "/list?size=1&after=x+y",
                 ]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize(
@@ -510,7 +510,7 @@ def test_pages_are_followed_by_a_cursor_in_the_answer() -> None:
 def test_pages_that_lead_in_a_circle_or_elsewhere_are_no_list(following: Any, problem: str) -> None:
     """The headers of this source are for its own server only."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry("r1")], "next": following})
             async with manager() as drm:
@@ -519,13 +519,13 @@ def test_pages_that_lead_in_a_circle_or_elsewhere_are_no_list(following: Any, pr
                 await until(lambda: problem in detail(drm))
                 assert ids(drm) == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_redirects_are_not_followed_and_it_is_said_where_they_lead() -> None:
     locations = "location = /old { return 302 http://127.0.0.2/new?token=s3cret; }"
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx(locations) as nginx:
             async with manager() as drm:
                 await drm.add(source(nginx, "old"))
@@ -533,14 +533,14 @@ def test_redirects_are_not_followed_and_it_is_said_where_they_lead() -> None:
                 await until(lambda: "status 302 and redirects to http://127.0.0.2/new, which" in detail(drm))
                 assert "s3cret" not in detail(drm)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_server_that_wants_to_be_left_alone_is() -> None:
     """Retry-After, in seconds; a new definition does not wait for it if it is fetched from another server."""
     locations = "location = /busy { add_header Retry-After 600 always; return 429; }"
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx(locations) as nginx, Nginx() as other:
             other.put({"data": [entry("r1")]})
             async with manager() as drm:
@@ -552,7 +552,7 @@ def test_a_server_that_wants_to_be_left_alone_is() -> None:
                 await drm.add(source(other))
                 await until(lambda: ids(drm) == ["r1"])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("max_retry", [60, 0])
@@ -561,7 +561,7 @@ def test_a_refusal_is_no_reason_to_fetch_sooner_than_when_all_is_well(refusal: s
     """Also if the node gives up, and the agent runs the source again."""
     locations = f"location = /busy {{ {refusal}; }}"
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx(locations) as nginx:
             async with manager() as drm:
                 await drm.add(source(nginx, "busy", poll=60, max_retry=max_retry))
@@ -570,13 +570,13 @@ def test_a_refusal_is_no_reason_to_fetch_sooner_than_when_all_is_well(refusal: s
 
                 assert len(nginx.requests()) == 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_list_that_needs_several_commands_is_held_and_removed_whole() -> None:
     """A command adds or removes 500 at most, so that it does not hold up others."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry(f"r{number:05}") for number in range(1200)]})
             async with manager() as drm:
@@ -588,7 +588,7 @@ def test_a_list_that_needs_several_commands_is_held_and_removed_whole() -> None:
 
                 await until(lambda: drm.resources() == [])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 async def saying(answer: bytes, asked: list[bytes]) -> asyncio.Server:
@@ -610,7 +610,7 @@ def test_a_redirect_in_no_known_encoding_is_shown_as_it_came() -> None:
     """Latin-1 is not rare there. It must not get into the log as text that is none: the node would stop."""
     answer = b"HTTP/1.1 302 Found\r\nLocation: /caf\xe9\r\nContent-Length: 0\r\n\r\n"
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with await saying(answer, []) as server, manager() as drm:
             await drm.add(Resource("other", kind="idle"))
             await drm.add(Resource("feed", kind="source.http", url=address(server)))
@@ -618,7 +618,7 @@ def test_a_redirect_in_no_known_encoding_is_shown_as_it_came() -> None:
             await until(lambda: "and redirects to /caf\\udce9, which is not followed" in detail(drm))
             assert state(drm, "other") == "open"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_validator_that_cannot_be_kept_is_done_without() -> None:
@@ -627,12 +627,12 @@ def test_a_validator_that_cannot_be_kept_is_done_without() -> None:
     answer = b'HTTP/1.1 200 OK\r\nETag: "\xe9"\r\nContent-Length: %d\r\n\r\n%b' % (len(body), body)
     asked: list[bytes] = []
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with await saying(answer, asked) as server, manager() as drm:
             await drm.add(Resource("feed", kind="source.http", url=address(server), poll=0.05))
 
             await until(lambda: len(asked) > 3)
             assert (ids(drm), state(drm)) == (["r1"], "open")
 
-    play(scene)
+    run_scenario(scenario)
     assert not any(b"If-None-Match" in request for request in asked)

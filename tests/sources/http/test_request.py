@@ -53,7 +53,7 @@ def request(**fields: Any) -> HttpRequest:
 def test_a_field_that_cannot_be_used_is_refused_when_the_source_is_added(
     kind: str, fields: dict[str, Any], field: str, problem: str
 ) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with manager() as drm:
             given = {"url": URL, **fields} if kind == "http" else fields
             with pytest.raises(InvalidResource) as caught:
@@ -62,7 +62,7 @@ def test_a_field_that_cannot_be_used_is_refused_when_the_source_is_added(
             assert problem in str(caught.value)
             assert drm.resources() == []
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize(

@@ -9,11 +9,11 @@ from pydrm.core.commands.resources import Move, PauseResources, ResumeResources,
 from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.records.assignments import Condition, Phase
 from tests.core.build import Cluster, add, refused, remove, through_bytes
-from tests.core.house import house
+from tests.core.timed_cluster import timed_cluster
 
 
 def holding(nodes: int = 2, protocol: int = 3) -> Cluster:
-    built = house(nodes, protocol=protocol)
+    built = timed_cluster(nodes, protocol=protocol)
     built.do(add("r"))
     built.save("r", b"old")
     return built

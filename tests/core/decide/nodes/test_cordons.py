@@ -18,11 +18,11 @@ from pydrm.core.state.history import Happened
 from pydrm.core.state.records.assignments import Assignment
 from pydrm.core.state.state import State
 from tests.core.build import add, numbered, refused, remove, through_bytes
-from tests.core.house import House, house
+from tests.core.timed_cluster import TimedCluster, timed_cluster
 
 
-def cordoned(*names: str, nodes: int = 3, resources: int = 9, drains: bool = False) -> House:
-    built = house(nodes, resources=resources)
+def cordoned(*names: str, nodes: int = 3, resources: int = 9, drains: bool = False) -> TimedCluster:
+    built = timed_cluster(nodes, resources=resources)
     for name in names:
         assert built.do(Cordon(name, drains)) == Done(updated=1)
     return built
@@ -161,7 +161,7 @@ def test_a_resource_that_fails_elsewhere_does_not_come_to_a_cordoned_node():
 
 
 def test_only_known_nodes_are_cordoned():
-    built = house()
+    built = timed_cluster()
 
     assert refused(built.apply(Cordon("bb"))) is Reason.NOT_FOUND
     assert refused(built.apply(Uncordon("bb"))) is Reason.NOT_FOUND
@@ -169,7 +169,7 @@ def test_only_known_nodes_are_cordoned():
 
 
 def test_cordons_came_with_protocol_2():
-    old = house(protocol=1)
+    old = timed_cluster(protocol=1)
 
     assert refused(old.apply(Cordon("b"))) is Reason.UNSUPPORTED
     assert Section.CORDONS not in take(old.state).head.counts
@@ -181,12 +181,12 @@ def test_cordons_survive_in_snapshots_and_count_in_the_digest():
     again = through_bytes(built.state)
 
     assert again.cordons == built.state.cordons != {}
-    assert again.digest == built.state.digest != house(resources=9).digest
+    assert again.digest == built.state.digest != timed_cluster(resources=9).digest
 
 
 def test_a_resource_that_is_removed_meanwhile_is_no_part_of_a_departure(monkeypatch: pytest.MonkeyPatch):
     """A thread that answers a request reads the state while the engine goes on."""
-    built = house(3, resources=9)
+    built = timed_cluster(3, resources=9)
     mine = [resource for resource, node in built.held().items() if node == "a"]
     held = departure._held
 

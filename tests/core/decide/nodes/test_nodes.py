@@ -79,13 +79,13 @@ def test_a_cluster_without_voters_or_a_lease_is_not_formed(bad: Form):
 
 def test_a_join_assigns_the_next_incarnation_and_begins_a_lease_with_renewal_0():
     """The cluster, not the node, numbers incarnations."""
-    house = cluster("a")
+    machine = cluster("a")
 
-    outcome = house.apply(join("b", nonce="n", directory="disk"))
+    outcome = machine.apply(join("b", nonce="n", directory="disk"))
 
     node = Node("b", 2, "n", NodeState.ALIVE, 0, LEASE_TTL_MS, "disk", "b.example:7000")
     assert outcome == Outcome(Done(number=2), (NodeChanged(node),))
-    assert house.state.nodes["b"] == node
+    assert machine.state.nodes["b"] == node
 
 
 def test_nobody_joins_a_cluster_that_is_not_formed():
@@ -95,13 +95,13 @@ def test_nobody_joins_a_cluster_that_is_not_formed():
 
 def test_a_node_without_a_vote_joins_like_any_other():
     """Set up as a worker, or as a voter that has no vote yet: who may speak to the cluster is for the links to say."""
-    house = cluster("a")
+    machine = cluster("a")
 
     for role in Role:
         joined = replace(join(f"new-{role.value}"), role=role)
-        assert refused(house.apply(joined)) is None
+        assert refused(machine.apply(joined)) is None
 
-    assert house.state.nodes["new-worker"].role is Role.WORKER
+    assert machine.state.nodes["new-worker"].role is Role.WORKER
 
 
 def test_a_node_with_another_lease_ttl_does_not_join_and_is_told_both():
@@ -114,23 +114,23 @@ def test_a_node_with_another_lease_ttl_does_not_join_and_is_told_both():
 
 def test_a_join_that_is_repeated_gets_the_same_incarnation():
     """The nonce names the process; a Join that was lost and proposed again is the same one."""
-    house = cluster("a")
-    house.apply(join("b", nonce="n"))
-    before = house.digest
+    machine = cluster("a")
+    machine.apply(join("b", nonce="n"))
+    before = machine.digest
 
-    outcome = house.apply(join("b", nonce="n"))
+    outcome = machine.apply(join("b", nonce="n"))
 
     assert outcome == Outcome(Done(number=2), ())
-    assert house.digest == before
+    assert machine.digest == before
 
 
 def test_a_join_that_arrives_again_after_its_lease_ended_is_stale():
     """A process that was expired must come back as a new one, under a new nonce."""
-    house = cluster("a")
-    house.apply(join("b", nonce="n"))
-    house.expire("b")
+    machine = cluster("a")
+    machine.apply(join("b", nonce="n"))
+    machine.expire("b")
 
-    assert refused(house.apply(join("b", nonce="n", replaces=2))) is Reason.STALE
+    assert refused(machine.apply(join("b", nonce="n", replaces=2))) is Reason.STALE
 
 
 @pytest.mark.parametrize("replaces", [0, 1, 3])
@@ -139,10 +139,10 @@ def test_a_join_that_saw_another_incarnation_is_stale(replaces: int):
     Two processes start at once under one name. The second to be applied names an incarnation that is no longer the
     newest.
     """
-    house = cluster("a", "b")
-    house.expire("b")
+    machine = cluster("a", "b")
+    machine.expire("b")
 
-    assert refused(house.apply(join("b", replaces=replaces))) is Reason.STALE
+    assert refused(machine.apply(join("b", replaces=replaces))) is Reason.STALE
 
 
 def test_the_first_join_of_a_name_replaces_nothing():
@@ -153,57 +153,57 @@ def test_the_first_join_of_a_name_replaces_nothing():
 @pytest.mark.parametrize("directory", ["", "disk-elsewhere"])
 def test_while_a_lease_runs_a_process_on_another_directory_waits(directory: str):
     """The former process may be alive behind a partition; only its lease's end proves otherwise."""
-    house = cluster("a", "b", resources=["r1", "r2"])
+    machine = cluster("a", "b", resources=["r1", "r2"])
 
-    outcome = house.apply(join("a", nonce="new", replaces=1, directory=directory))
+    outcome = machine.apply(join("a", nonce="new", replaces=1, directory=directory))
 
     assert refused(outcome) is Reason.LEASE_RUNNING
-    assert house.held() == {"r1": "a", "r2": "b"}
+    assert machine.held() == {"r1": "a", "r2": "b"}
 
 
 def test_a_node_that_names_no_directory_is_not_taken_over_by_one_that_names_none():
     """Two empty names are not the same directory: nothing proves that the former process is gone."""
-    house = cluster("a")
-    house.join("b")
+    machine = cluster("a")
+    machine.join("b")
 
-    assert refused(house.apply(join("b", nonce="new", replaces=2, directory=""))) is Reason.LEASE_RUNNING
+    assert refused(machine.apply(join("b", nonce="new", replaces=2, directory=""))) is Reason.LEASE_RUNNING
 
 
 def test_a_process_on_the_same_locked_directory_takes_over_at_once_under_new_tokens():
     """The lock proves that the former process is gone, so nothing has to wait for its lease."""
-    house = cluster("a", "b", resources=["r1", "r2", "r3", "r4"])
-    former = {name: house.token(name) for name in ("r1", "r3")}
-    counter = house.state.next_number
+    machine = cluster("a", "b", resources=["r1", "r2", "r3", "r4"])
+    former = {name: machine.token(name) for name in ("r1", "r3")}
+    counter = machine.state.next_number
 
-    outcome = house.restart("a")
+    outcome = machine.restart("a")
 
     assert outcome.answer == Done(number=3)
-    assert house.held() == {"r1": "a", "r2": "b", "r3": "a", "r4": "b"}
-    assert {house.claim(name).incarnation for name in former} == {3}
-    assert all(house.token(name) >= counter > token for name, token in former.items())
+    assert machine.held() == {"r1": "a", "r2": "b", "r3": "a", "r4": "b"}
+    assert {machine.claim(name).incarnation for name in former} == {3}
+    assert all(machine.token(name) >= counter > token for name, token in former.items())
 
 
 def test_a_takeover_ends_the_former_lease_before_the_new_one_begins():
     """A reader of the changes sees the old incarnation die first."""
-    house = cluster("a", "b", resources=["r1", "r2"])
+    machine = cluster("a", "b", resources=["r1", "r2"])
 
-    changes = house.restart("a").changes
+    changes = machine.restart("a").changes
 
     left, session, joined = changes[:3]
     assert left == LeaseEnded(replace(left.node, name="a", incarnation=1, state=NodeState.LEFT))
     assert session == SessionEnded("a", 1)
-    assert joined == NodeChanged(house.state.nodes["a"])
+    assert joined == NodeChanged(machine.state.nodes["a"])
 
 
 def test_incarnations_are_never_used_twice_by_any_node():
     """One counter for all nodes, and it does not go back when a node leaves."""
-    house = cluster("a", "b")
+    machine = cluster("a", "b")
 
     seen = []
     for name in ("b", "a", "b"):
-        house.expire(name)
-        house.join(name)
-        seen.append(house.incarnation(name))
+        machine.expire(name)
+        machine.join(name)
+        seen.append(machine.incarnation(name))
 
     assert seen == [3, 4, 5]
 
@@ -213,45 +213,45 @@ def test_incarnations_are_never_used_twice_by_any_node():
 
 def test_a_renewal_is_remembered_with_its_own_time_to_live():
     """Both sides use the ttl of that renewal, so it travels in it."""
-    house = cluster("a", resources=["r1"])
-    node = house.state.nodes["a"]
+    machine = cluster("a", resources=["r1"])
+    node = machine.state.nodes["a"]
 
-    outcome = house.apply(renew("a", count=4, ttl_ms=3000))
+    outcome = machine.apply(renew("a", count=4, ttl_ms=3000))
 
     renewed = replace(node, count=4, ttl_ms=3000)
     assert outcome == Outcome(Done(), (NodeChanged(renewed),))
-    assert house.state.nodes["a"] == renewed
+    assert machine.state.nodes["a"] == renewed
 
 
 @pytest.mark.parametrize("count", [0, 1, 4, 5])
 def test_a_renewal_with_an_older_count_or_the_same_is_stale_and_changes_nothing(count: int):
     """A Renew that was delayed in a queue cannot replace a newer one, nor count twice."""
-    house = cluster("a")
-    house.apply(renew("a", count=5))
-    before = house.digest
+    machine = cluster("a")
+    machine.apply(renew("a", count=5))
+    before = machine.digest
 
-    assert refused(house.apply(renew("a", count=count))) is Reason.STALE
-    assert house.digest == before
+    assert refused(machine.apply(renew("a", count=count))) is Reason.STALE
+    assert machine.digest == before
 
 
 def test_a_renewal_under_an_old_incarnation_is_refused_and_changes_nothing():
     """A process that was replaced cannot extend the lease of its successor."""
-    house = cluster("a", "b", "c", resources=["r1"])
-    house.restart("a")
-    before = house.digest
+    machine = cluster("a", "b", "c", resources=["r1"])
+    machine.restart("a")
+    before = machine.digest
 
-    assert refused(house.apply(renew("a", incarnation=1))) is Reason.SUPERSEDED
-    assert house.digest == before
+    assert refused(machine.apply(renew("a", incarnation=1))) is Reason.SUPERSEDED
+    assert machine.digest == before
 
 
 def test_an_expired_lease_cannot_be_renewed():
     """Dead for ever: its resources are with others by now."""
-    house = cluster("a", "b", resources=["r1"])
-    house.expire("a")
-    before = house.digest
+    machine = cluster("a", "b", resources=["r1"])
+    machine.expire("a")
+    before = machine.digest
 
-    assert refused(house.apply(renew("a", count=9))) is Reason.EXPIRED
-    assert house.digest == before
+    assert refused(machine.apply(renew("a", count=9))) is Reason.EXPIRED
+    assert machine.digest == before
 
 
 def test_a_node_that_never_joined_cannot_renew():
@@ -261,11 +261,11 @@ def test_a_node_that_never_joined_cannot_renew():
 
 def test_a_draining_node_still_renews_its_lease():
     """It holds its resources until they are handed over, and stays draining."""
-    house = cluster("a", "b", resources=["r1"])
-    house.drain("a")
+    machine = cluster("a", "b", resources=["r1"])
+    machine.drain("a")
 
-    assert house.renew("a").answer == Done()
-    assert house.state.nodes["a"].state is NodeState.DRAINING
+    assert machine.renew("a").answer == Done()
+    assert machine.state.nodes["a"].state is NodeState.DRAINING
 
 
 # --- Expire ----------------------------------------------------------------------------------------------------------
@@ -273,58 +273,58 @@ def test_a_draining_node_still_renews_its_lease():
 
 def test_expiring_the_newest_renewal_ends_the_lease_and_gives_all_away_in_the_same_step():
     """No resource has to wait for another command to get a holder."""
-    house = cluster("a", "b", "c", resources=["r1", "r2", "r3", "r4", "r5", "r6"])
-    house.renew("a")
-    counter = house.state.next_number
+    machine = cluster("a", "b", "c", resources=["r1", "r2", "r3", "r4", "r5", "r6"])
+    machine.renew("a")
+    counter = machine.state.next_number
 
-    answer = house.do(Expire("a", 1, 1))
+    answer = machine.do(Expire("a", 1, 1))
 
     assert answer == Done()
-    assert house.state.nodes["a"].state is NodeState.LEFT
-    assert house.held() == {"r1": "b", "r2": "b", "r3": "c", "r4": "c", "r5": "b", "r6": "c"}
-    assert min(house.token("r1"), house.token("r4")) >= counter
+    assert machine.state.nodes["a"].state is NodeState.LEFT
+    assert machine.held() == {"r1": "b", "r2": "b", "r3": "c", "r4": "c", "r5": "b", "r6": "c"}
+    assert min(machine.token("r1"), machine.token("r4")) >= counter
 
 
 @pytest.mark.parametrize("count", [0, 1, 3])
 def test_expiring_another_renewal_than_the_newest_is_stale_and_changes_nothing(count: int):
     """Compare and set: if the lease was renewed first, the log's order saves it, and no clock is asked."""
-    house = cluster("a", "b", resources=["r1", "r2"])
-    house.apply(renew("a", count=2))
-    before = house.digest
+    machine = cluster("a", "b", resources=["r1", "r2"])
+    machine.apply(renew("a", count=2))
+    before = machine.digest
 
-    assert refused(house.apply(Expire("a", 1, count))) is Reason.STALE
-    assert house.digest == before
+    assert refused(machine.apply(Expire("a", 1, count))) is Reason.STALE
+    assert machine.digest == before
 
 
 def test_a_second_expiry_of_the_same_lease_is_refused():
     """Several voters may propose it; one of them does it."""
-    house = cluster("a", "b", resources=["r1"])
-    house.expire("a")
-    before = house.digest
+    machine = cluster("a", "b", resources=["r1"])
+    machine.expire("a")
+    before = machine.digest
 
-    assert refused(house.apply(Expire("a", 1, 0))) is Reason.EXPIRED
-    assert house.digest == before
+    assert refused(machine.apply(Expire("a", 1, 0))) is Reason.EXPIRED
+    assert machine.digest == before
 
 
 def test_an_expiry_of_a_former_incarnation_does_not_touch_its_successor():
     """A late Expire names an incarnation that is over anyway."""
-    house = cluster("a", "b", resources=["r1"])
-    house.restart("a")
-    before = house.digest
+    machine = cluster("a", "b", resources=["r1"])
+    machine.restart("a")
+    before = machine.digest
 
-    assert refused(house.apply(Expire("a", 1, 0))) is Reason.SUPERSEDED
-    assert house.digest == before
+    assert refused(machine.apply(Expire("a", 1, 0))) is Reason.SUPERSEDED
+    assert machine.digest == before
 
 
 def test_when_the_last_node_expires_everything_waits_and_the_next_to_join_gets_it():
     """Nothing is lost with the last holder."""
-    house = cluster("a", resources=["r1", "r2"])
-    house.expire("a")
-    assert {house.phase("r1"), house.phase("r2")} == {Phase.WAITING}
+    machine = cluster("a", resources=["r1", "r2"])
+    machine.expire("a")
+    assert {machine.phase("r1"), machine.phase("r2")} == {Phase.WAITING}
 
-    house.join("b")
+    machine.join("b")
 
-    assert house.held() == {"r1": "b", "r2": "b"}
+    assert machine.held() == {"r1": "b", "r2": "b"}
 
 
 # --- Drain -----------------------------------------------------------------------------------------------------------
@@ -332,14 +332,14 @@ def test_when_the_last_node_expires_everything_waits_and_the_next_to_join_gets_i
 
 def test_a_draining_node_is_asked_to_close_everything_and_gets_nothing_new():
     """It keeps each resource until it reports that it is closed."""
-    house = cluster("a", "b", resources=["r1", "r2", "r3", "r4"])
+    machine = cluster("a", "b", resources=["r1", "r2", "r3", "r4"])
 
-    answer = house.drain("a").answer
-    house.apply(add("r5", "r6", "r7"))
+    answer = machine.drain("a").answer
+    machine.apply(add("r5", "r6", "r7"))
 
     assert answer == Done()
-    assert (house.phase("r1"), house.phase("r3")) == (Phase.RELEASING, Phase.RELEASING)
-    assert {name: house.holder(name) for name in ("r1", "r3", "r5", "r6", "r7")} == {
+    assert (machine.phase("r1"), machine.phase("r3")) == (Phase.RELEASING, Phase.RELEASING)
+    assert {name: machine.holder(name) for name in ("r1", "r3", "r5", "r6", "r7")} == {
         "r1": "a",
         "r3": "a",
         "r5": "b",
@@ -350,23 +350,23 @@ def test_a_draining_node_is_asked_to_close_everything_and_gets_nothing_new():
 
 def test_draining_twice_is_done_and_changes_nothing():
     """A second SIGTERM is not a second handover."""
-    house = cluster("a", "b", resources=["r1", "r2"])
-    house.drain("a")
-    before = house.digest
+    machine = cluster("a", "b", resources=["r1", "r2"])
+    machine.drain("a")
+    before = machine.digest
 
-    assert house.drain("a") == Outcome(Done(), ())
-    assert house.digest == before
+    assert machine.drain("a") == Outcome(Done(), ())
+    assert machine.digest == before
 
 
 def test_only_the_current_and_living_incarnation_is_drained():
     """A late Drain does not drain the process that came after."""
-    house = cluster("a", "b", resources=["r1", "r2"])
-    house.restart("a")
-    house.expire("b")
+    machine = cluster("a", "b", resources=["r1", "r2"])
+    machine.restart("a")
+    machine.expire("b")
 
-    assert refused(house.apply(Drain("a", 1))) is Reason.SUPERSEDED
-    assert refused(house.apply(Drain("b", 2))) is Reason.EXPIRED
-    assert refused(house.apply(Drain("c", 0))) is Reason.SUPERSEDED
+    assert refused(machine.apply(Drain("a", 1))) is Reason.SUPERSEDED
+    assert refused(machine.apply(Drain("b", 2))) is Reason.EXPIRED
+    assert refused(machine.apply(Drain("c", 0))) is Reason.SUPERSEDED
 
 
 # --- Resign ----------------------------------------------------------------------------------------------------------
@@ -374,40 +374,40 @@ def test_only_the_current_and_living_incarnation_is_drained():
 
 def test_a_node_that_resigns_ends_its_own_lease_at_once():
     """A clean stop needs no expiry; whatever it still had goes to others in the same step."""
-    house = cluster("a", "b", resources=["r1", "r2"])
+    machine = cluster("a", "b", resources=["r1", "r2"])
 
-    answer = house.resign("a").answer
+    answer = machine.resign("a").answer
 
     assert answer == Done()
-    assert house.state.nodes["a"].state is NodeState.LEFT
-    assert house.held() == {"r1": "b", "r2": "b"}
+    assert machine.state.nodes["a"].state is NodeState.LEFT
+    assert machine.held() == {"r1": "b", "r2": "b"}
 
 
 def test_resigning_twice_is_refused_and_changes_nothing():
     """The incarnation is dead; its second word does not count."""
-    house = cluster("a", "b", resources=["r1"])
-    house.resign("a")
-    before = house.digest
+    machine = cluster("a", "b", resources=["r1"])
+    machine.resign("a")
+    before = machine.digest
 
-    assert refused(house.resign("a")) is Reason.EXPIRED
-    assert house.digest == before
+    assert refused(machine.resign("a")) is Reason.EXPIRED
+    assert machine.digest == before
 
 
 def test_a_former_process_cannot_resign_its_successors_lease():
     """A Resign that was delayed names an incarnation that is over."""
-    house = cluster("a", "b", resources=["r1"])
-    house.restart("a")
+    machine = cluster("a", "b", resources=["r1"])
+    machine.restart("a")
 
-    assert refused(house.apply(Resign("a", 1))) is Reason.SUPERSEDED
+    assert refused(machine.apply(Resign("a", 1))) is Reason.SUPERSEDED
 
 
 def test_a_resign_leaves_no_session_behind():
     """The answers to a dead incarnation are of no use."""
-    house = cluster("a", "b")
-    house.do(add("r1"), RequestId("a", 1, sequence=1, floor=1))
+    machine = cluster("a", "b")
+    machine.do(add("r1"), RequestId("a", 1, sequence=1, floor=1))
 
-    outcome = house.apply(Resign("a", 1), RequestId("a", 1, sequence=2, floor=1))
+    outcome = machine.apply(Resign("a", 1), RequestId("a", 1, sequence=2, floor=1))
 
     assert outcome.answer == Done()
-    assert house.state.sessions.clients() == []
-    assert len(house.state.sessions.answers) == 0
+    assert machine.state.sessions.clients() == []
+    assert len(machine.state.sessions.answers) == 0

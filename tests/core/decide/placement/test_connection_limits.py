@@ -16,16 +16,16 @@ from pydrm.core.state.answers import Done
 from pydrm.core.state.records.resource import Resource
 from pydrm.core.tables.queue import Queue
 from tests.core.build import add, numbered, through_bytes
-from tests.core.house import House, house
+from tests.core.timed_cluster import TimedCluster, timed_cluster
 
 
-def limited(nodes: int, per_node: int) -> House:
-    built = house(nodes)
+def limited(nodes: int, per_node: int) -> TimedCluster:
+    built = timed_cluster(nodes)
     assert built.do(SetBudget("g", connections_per_node=per_node)) == Done(updated=1)
     return built
 
 
-def at(built: House, ids: list[str]) -> list[int]:
+def at(built: TimedCluster, ids: list[str]) -> list[int]:
     """How many of *ids* each node has."""
     held = [built.holder(id) for id in ids]
     return [held.count(name) for name in "abc"]
@@ -136,7 +136,7 @@ def test_the_limit_is_in_a_snapshot_and_ends_with_the_budget():
 
 
 def test_before_protocol_2_it_is_passed_over_as_older_nodes_do():
-    built = house(1, protocol=1)
+    built = timed_cluster(1, protocol=1)
 
     assert built.do(SetBudget("g", connections=5, connections_per_node=2)) == Done(updated=1)
 

@@ -8,28 +8,28 @@ from pydrm.core.commands.resources import EndQuarantine
 from pydrm.core.decide.parking import ROUND_S
 from pydrm.core.state.answers import Done, Reason
 from tests.core.build import add, begun, refused, through_bytes
-from tests.core.house import House, house
+from tests.core.timed_cluster import TimedCluster, timed_cluster
 
 
-def assess(built: House, node: str, reason: str = "", trial: str = "") -> Assess:
+def assess(built: TimedCluster, node: str, reason: str = "", trial: str = "") -> Assess:
     return Assess(node, built.incarnation(node), "r0001", reason, 3, trial)
 
 
-def give_up_all(built: House, node: str) -> None:
+def give_up_all(built: TimedCluster, node: str) -> None:
     names = [name for name, holder in built.held().items() if holder == node]
     for name in names:
         built.give_up(name)
     built.release(*names)
 
 
-def with_b_impaired() -> House:
-    built = house(resources=9)
+def with_b_impaired() -> TimedCluster:
+    built = timed_cluster(resources=9)
     give_up_all(built, "b")
     assert built.do(assess(built, "b", "no route")) == Done()
     return built
 
 
-def fail_for(built: House, resource: str, seconds: int) -> str:
+def fail_for(built: TimedCluster, resource: str, seconds: int) -> str:
     """The holder gives *resource* up because it has been failing for so long; returns the next holder."""
     claim = built.claim(resource)
     built.do(GiveUp(claim.node, claim.incarnation, (Failure(resource, 0, claim.token, "down", seconds),), 60_000))
@@ -38,7 +38,7 @@ def fail_for(built: House, resource: str, seconds: int) -> str:
 
 
 def test_nothing_is_moved_to_a_node_that_gave_resources_up_until_it_reports_that_it_is_healthy() -> None:
-    built = house(resources=9)
+    built = timed_cluster(resources=9)
 
     give_up_all(built, "b")
     assert begun(built) == []
@@ -49,7 +49,7 @@ def test_nothing_is_moved_to_a_node_that_gave_resources_up_until_it_reports_that
 
 
 def test_under_protocol_2_nothing_changes() -> None:
-    built = house(resources=9, protocol=2)
+    built = timed_cluster(resources=9, protocol=2)
 
     give_up_all(built, "b")
 
@@ -104,7 +104,7 @@ def test_an_impaired_node_neither_quarantines_a_resource_nor_gets_it_after_a_qua
 
 
 def test_a_resource_that_fails_for_long_stays_with_the_last_node_until_the_next_round() -> None:
-    built = house()
+    built = timed_cluster()
     built.apply(add("hook"))
 
     assert [fail_for(built, "hook", 20) for _ in range(4)] == ["b", "c", "c", "c"]

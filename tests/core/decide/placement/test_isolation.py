@@ -11,10 +11,10 @@ from pydrm.core.decide.placement.rebalance_delay import passed_over
 from pydrm.core.state.records.rebalancing import Evenness
 from pydrm.manager.views.unassigned import Unassigned
 from tests.core.build import LEASE_TTL_MS, VOTERS, add
-from tests.core.house import House, house
+from tests.core.timed_cluster import TimedCluster, timed_cluster
 
 
-def crash_holders(built: House, resource: str, times: int, *, after_ms: int = 1000) -> list[str]:
+def crash_holders(built: TimedCluster, resource: str, times: int, *, after_ms: int = 1000) -> list[str]:
     """End the holder of *resource* again and again, and start it anew. Return their names."""
     ended = []
     for _ in range(times):
@@ -24,9 +24,9 @@ def crash_holders(built: House, resource: str, times: int, *, after_ms: int = 10
     return ended
 
 
-def long_held(nodes: int = 3) -> House:
+def long_held(nodes: int = 3) -> TimedCluster:
     """A cluster of voters whose resources have been held for a minute."""
-    built = house(nodes, resources=3 * nodes)
+    built = timed_cluster(nodes, resources=3 * nodes)
     assert built.state.settings is not None
     built.state.set_settings(replace(built.state.settings, voters=VOTERS[:nodes]))
     built.wall_ms += 60_000
@@ -138,7 +138,7 @@ def test_a_later_move_does_not_bring_a_suspicion_back():
 
 
 def test_protocol_1_knows_nothing_of_it():
-    built = house(resources=9, protocol=1)
+    built = timed_cluster(resources=9, protocol=1)
     built.apply(add("deadly"))
 
     crash_holders(built, "deadly", 4)

@@ -34,34 +34,34 @@ WAITS = [(Phase.WAITING, Cause.ADDED)]
 
 def test_a_new_resource_is_held_from_its_first_change_on():
     """Written once, not first as waiting and then as held."""
-    house = cluster("a", "b")
+    machine = cluster("a", "b")
 
-    outcome = house.apply(add("r1", "r2"))
+    outcome = machine.apply(add("r1", "r2"))
 
     assert (way(outcome, "r1"), way(outcome, "r2")) == (HELD_AT_ONCE, HELD_AT_ONCE)
-    assert house.held() == {"r1": "a", "r2": "b"}
+    assert machine.held() == {"r1": "a", "r2": "b"}
 
 
 def test_a_resource_that_exists_is_no_newcomer():
     """It keeps its holder, and the new ones in the same command still get theirs at once."""
-    house = cluster("a", "b", resources=["r1"])
-    token = house.token("r1")
+    machine = cluster("a", "b", resources=["r1"])
+    token = machine.token("r1")
 
-    outcome = house.apply(add("r1", "r2"))
+    outcome = machine.apply(add("r1", "r2"))
 
     assert (way(outcome, "r1"), way(outcome, "r2")) == ([], HELD_AT_ONCE)
-    assert house.token("r1") == token
+    assert machine.token("r1") == token
 
 
 def test_a_resource_that_is_added_during_its_removal_is_held_when_the_old_one_is_gone():
     """Its holder has to close the old handle first."""
-    house = cluster("a", resources=["r1"])
-    house.apply(remove("r1"))
+    machine = cluster("a", resources=["r1"])
+    machine.apply(remove("r1"))
 
-    outcome = house.apply(add("r1", "r2", url="ws://two"))
+    outcome = machine.apply(add("r1", "r2", url="ws://two"))
 
     assert (way(outcome, "r1"), way(outcome, "r2")) == ([], HELD_AT_ONCE)
-    assert house.phase("r1") is Phase.REMOVING
+    assert machine.phase("r1") is Phase.REMOVING
 
 
 # --- when it waits ---------------------------------------------------------------------------------------------------
@@ -70,59 +70,59 @@ def test_a_resource_that_is_added_during_its_removal_is_held_when_the_old_one_is
 def test_a_newcomer_does_not_overtake_waiting_resources(monkeypatch: pytest.MonkeyPatch):
     """The first to wait is the first to get a holder, however many steps that takes."""
     monkeypatch.setattr(placement, "STEP_ASSIGNMENTS_MAX", 2)
-    house = cluster("a", "b", resources=["r1", "r2", "r3", "r4", "r5"])
+    machine = cluster("a", "b", resources=["r1", "r2", "r3", "r4", "r5"])
 
-    outcome = house.apply(add("r6"))
+    outcome = machine.apply(add("r6"))
 
     assert way(outcome, "r6") == WAITS
-    assert sorted(house.held()) == ["r1", "r2", "r3", "r4"]
+    assert sorted(machine.held()) == ["r1", "r2", "r3", "r4"]
 
 
 def test_behind_what_fits_nowhere_it_is_created_waiting_and_placed_in_the_same_step():
     """Placement finds out whether the waiting resource has a candidate; adding does not."""
-    house = cluster("a", resources=["r1"])
-    house.force("r1")
+    machine = cluster("a", resources=["r1"])
+    machine.force("r1")
 
-    assert way(house.apply(add("r2")), "r2") == PLACED_AFTERWARDS
+    assert way(machine.apply(add("r2")), "r2") == PLACED_AFTERWARDS
 
 
 def test_more_than_one_step_places_are_all_created_waiting(monkeypatch: pytest.MonkeyPatch):
     """The limit of a step is one for the whole command."""
     monkeypatch.setattr(placement, "STEP_ASSIGNMENTS_MAX", 2)
-    house = cluster("a")
+    machine = cluster("a")
 
-    outcome = house.apply(add("r1", "r2", "r3"))
+    outcome = machine.apply(add("r1", "r2", "r3"))
 
     assert [way(outcome, name) for name in ("r1", "r2", "r3")] == [PLACED_AFTERWARDS, PLACED_AFTERWARDS, WAITS]
 
 
 def test_a_newcomer_waits_if_no_node_is_alive():
     """And has a holder as soon as one joins."""
-    house = cluster("a")
-    house.drain("a")
+    machine = cluster("a")
+    machine.drain("a")
 
-    assert way(house.apply(add("r1")), "r1") == WAITS
-    house.join("b")
-    assert house.holder("r1") == "b"
+    assert way(machine.apply(add("r1")), "r1") == WAITS
+    machine.join("b")
+    assert machine.holder("r1") == "b"
 
 
 def test_a_newcomer_waits_while_the_resources_of_a_dead_node_are_being_placed(monkeypatch: pytest.MonkeyPatch):
     """Taking over is the first thing that a step does; only then is it known how much everybody has."""
-    house = cluster("a", "b", resources=["r1", "r2", "r3", "r4", "r5", "r6"])
+    machine = cluster("a", "b", resources=["r1", "r2", "r3", "r4", "r5", "r6"])
     monkeypatch.setattr(placement, "STEP_ASSIGNMENTS_MAX", 1)
-    house.expire("a")
-    assert house.state.index.dead
+    machine.expire("a")
+    assert machine.state.index.dead
 
-    assert way(house.apply(add("r7")), "r7") == PLACED_AFTERWARDS
+    assert way(machine.apply(add("r7")), "r7") == PLACED_AFTERWARDS
 
 
 def test_a_resource_that_the_same_command_updates_is_placed_before_newcomers():
     """Node a is about to close r1; so it has less than b, and takes the new one."""
-    house = cluster("a", "b", resources=["r1", "r2"], url="ws://one")
+    machine = cluster("a", "b", resources=["r1", "r2"], url="ws://one")
     command = AddResources((define("r3"), define("r1", "ws://two")))
 
-    assert way(house.apply(command), "r3") == PLACED_AFTERWARDS
-    assert house.holder("r3") == "a"
+    assert way(machine.apply(command), "r3") == PLACED_AFTERWARDS
+    assert machine.holder("r3") == "a"
 
 
 # --- either way the same ---------------------------------------------------------------------------------------------

@@ -31,57 +31,57 @@ from tests.core.random_log import RandomLog
 
 def test_a_resource_without_a_holder_goes_to_the_least_loaded_node_and_of_equals_to_the_first_by_name():
     """The same on every node, whatever order the nodes joined in."""
-    house = cluster("c", "a", "b")
+    machine = cluster("c", "a", "b")
 
-    house.apply(add("r1", "r2", "r3", "r4"))
+    machine.apply(add("r1", "r2", "r3", "r4"))
 
-    assert house.held() == {"r1": "a", "r2": "b", "r3": "c", "r4": "a"}
+    assert machine.held() == {"r1": "a", "r2": "b", "r3": "c", "r4": "a"}
 
 
 def test_of_equals_the_one_that_held_it_last_gets_it_back():
     """A connection that has to be opened anew is opened where its neighbours are."""
-    house = cluster("a", "b", "c", resources=["r1", "r2", "r3"], url="ws://one")
+    machine = cluster("a", "b", "c", resources=["r1", "r2", "r3"], url="ws://one")
 
-    house.apply(add("r3", url="ws://two"))
-    house.release("r3")
+    machine.apply(add("r3", url="ws://two"))
+    machine.release("r3")
 
-    assert house.holder("r3") == "c"
+    assert machine.holder("r3") == "c"
 
 
 def test_the_one_that_held_it_last_does_not_get_it_if_it_is_more_loaded():
     """Even load comes first. Otherwise an update would undo earlier placement."""
-    house = cluster("a", resources=["r1", "r2", "r3"], url="ws://one")
-    house.apply(add("r3", url="ws://two"))
+    machine = cluster("a", resources=["r1", "r2", "r3"], url="ws://one")
+    machine.apply(add("r3", url="ws://two"))
 
-    house.join("b")
-    house.release("r3")
+    machine.join("b")
+    machine.release("r3")
 
-    assert house.holder("r3") == "b"
+    assert machine.holder("r3") == "b"
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 3, 7, 100, 101])
 @pytest.mark.parametrize("names", ["a", "abc", "abcde"])
 def test_an_add_leaves_the_load_even_at_once(names: str, count: int):
     """Most and least loaded are one apart at the most, without a move."""
-    house = cluster(*names)
+    machine = cluster(*names)
 
-    house.apply(add(*numbered(count)))
+    machine.apply(add(*numbered(count)))
 
-    counts = house.counts()
+    counts = machine.counts()
     assert sum(counts) == count
     assert counts[0] - counts[-1] <= 1
-    assert begun(house) == []
+    assert begun(machine) == []
 
 
 def test_removals_are_evened_out():
     """The load is even again after the least number of moves."""
-    house = cluster("a", "b", "c", resources=numbered(9))
-    gone = [name for name, node in house.held().items() if node == "a"]
+    machine = cluster("a", "b", "c", resources=numbered(9))
+    gone = [name for name, node in machine.held().items() if node == "a"]
 
-    house.apply(remove(*gone))
-    moved = set(house.settle()) - set(gone)
+    machine.apply(remove(*gone))
+    moved = set(machine.settle()) - set(gone)
 
-    assert house.counts() == [2, 2, 2]
+    assert machine.counts() == [2, 2, 2]
     assert len(moved) == 2
 
 
@@ -92,99 +92,99 @@ def test_removals_are_evened_out():
 @pytest.mark.parametrize("names", ["a", "ab", "abc", "abcd"])
 def test_a_node_that_joins_gets_its_share_by_the_least_number_of_moves(names: str, count: int):
     """Its share, rounded down, has to move. Nothing moves between the others."""
-    house = cluster(*names, resources=numbered(count))
-    before = house.held()
+    machine = cluster(*names, resources=numbered(count))
+    before = machine.held()
 
-    house.join("e")
-    moved = house.settle()
+    machine.join("e")
+    moved = machine.settle()
 
-    after = house.held()
+    after = machine.held()
     assert len(moved) == count // (len(names) + 1)
     assert {name for name in before if after[name] != before[name]} == set(moved)
     assert {after[name] for name in moved} <= {"e"}
-    assert house.counts()[0] - house.counts()[-1] <= 1
+    assert machine.counts()[0] - machine.counts()[-1] <= 1
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 3, 5, 12, 30, 31, 32, 33, 100])
 @pytest.mark.parametrize("names", ["ab", "abc", "abcd"])
 def test_when_a_node_dies_only_what_it_held_changes_hands(names: str, count: int):
     """The other nodes' connections are not touched, and the load is even in the same step."""
-    house = cluster(*names, resources=numbered(count))
-    before = house.held()
-    tokens = {name: house.token(name) for name in before}
+    machine = cluster(*names, resources=numbered(count))
+    before = machine.held()
+    tokens = {name: machine.token(name) for name in before}
 
-    house.expire("b")
+    machine.expire("b")
 
-    after = house.held()
-    assert {name for name in before if house.token(name) != tokens[name]} == {
+    after = machine.held()
+    assert {name for name in before if machine.token(name) != tokens[name]} == {
         name for name, node in before.items() if node == "b"
     }
     assert all(after[name] == node for name, node in before.items() if node != "b")
-    assert begun(house) == []
-    assert house.counts()[0] - house.counts()[-1] <= 1
+    assert begun(machine) == []
+    assert machine.counts()[0] - machine.counts()[-1] <= 1
 
 
 def test_a_node_that_comes_back_takes_its_share_and_no_more():
     """Gone and back again: as many moves as its share, twice, and everything else stays."""
-    house = cluster("a", "b", "c", "d", resources=numbered(40))
-    house.expire("d")
+    machine = cluster("a", "b", "c", "d", resources=numbered(40))
+    machine.expire("d")
 
-    house.join("d")
-    moved = house.settle()
+    machine.join("d")
+    moved = machine.settle()
 
     assert len(moved) == 10
-    assert house.counts() == [10, 10, 10, 10]
+    assert machine.counts() == [10, 10, 10, 10]
 
 
 def test_two_nodes_that_join_at_once_get_their_shares_by_the_least_number_of_moves():
     """Moves that are under way count already, so the second join begins only the missing ones."""
-    house = cluster("a", "b", resources=numbered(40))
+    machine = cluster("a", "b", resources=numbered(40))
 
-    house.join("c")
-    house.join("d")
-    moved = house.settle()
+    machine.join("c")
+    machine.join("d")
+    moved = machine.settle()
 
-    assert house.counts() == [10, 10, 10, 10]
+    assert machine.counts() == [10, 10, 10, 10]
     assert len(moved) == 20
 
 
 def test_a_join_in_the_middle_of_the_moves_of_another_counts_what_is_on_its_way():
     """Half of it has arrived, the rest has not, and the sum is still the least."""
-    house = cluster("a", "b", resources=numbered(30))
-    house.join("c")
-    first = begun(house)
-    house.release(*first[:5])
+    machine = cluster("a", "b", resources=numbered(30))
+    machine.join("c")
+    first = begun(machine)
+    machine.release(*first[:5])
 
-    house.join("d")
-    moved = house.settle()
+    machine.join("d")
+    moved = machine.settle()
 
-    assert house.counts()[0] - house.counts()[-1] <= 1
+    assert machine.counts()[0] - machine.counts()[-1] <= 1
     assert len(first[:5]) + len(moved) <= 17
 
 
 def test_a_node_that_leaves_in_the_middle_of_its_moves_leaves_the_load_even():
     """Resources that were on their way to it go to the least loaded node."""
-    house = cluster("a", "b", resources=numbered(30))
-    house.join("c")
-    house.release(*begun(house)[:4])
+    machine = cluster("a", "b", resources=numbered(30))
+    machine.join("c")
+    machine.release(*begun(machine)[:4])
 
-    house.expire("c")
-    house.settle()
+    machine.expire("c")
+    machine.settle()
 
-    assert house.counts() == [15, 15]
+    assert machine.counts() == [15, 15]
 
 
 def test_a_resource_that_is_being_released_counts_as_placed_so_an_add_begins_no_further_moves():
     """Commands that come during a move do not make it larger."""
-    house = cluster("a", "b", resources=numbered(20))
-    house.join("c")
-    first = begun(house)
+    machine = cluster("a", "b", resources=numbered(20))
+    machine.join("c")
+    first = begun(machine)
 
-    house.apply(add("more"))
-    house.apply(Place())
-    house.renew("a")
+    machine.apply(add("more"))
+    machine.apply(Place())
+    machine.renew("a")
 
-    assert begun(house) == first
+    assert begun(machine) == first
 
 
 # --- nothing moves without a cause -----------------------------------------------------------------------------------
@@ -192,8 +192,8 @@ def test_a_resource_that_is_being_released_counts_as_placed_so_an_add_begins_no_
 
 def test_nothing_moves_in_a_settled_cluster_whatever_is_said():
     """Renewals, reports, repetitions, refusals and `Place` itself leave every assignment as it is."""
-    house = cluster("a", "b", "c", resources=numbered(10))
-    token = house.token("r0000")
+    machine = cluster("a", "b", "c", resources=numbered(10))
+    token = machine.token("r0000")
     commands = [
         renew("a", count=1),
         renew("b", incarnation=7),
@@ -205,19 +205,19 @@ def test_nothing_moves_in_a_settled_cluster_whatever_is_said():
         Report("a", 1, (HandleReport("r0000", 0, token, Condition.OPEN),)),
         Place(),
     ]
-    held = {name: (house.holder(name), house.token(name)) for name in numbered(10)}
+    held = {name: (machine.holder(name), machine.token(name)) for name in numbered(10)}
 
     for command in commands:
-        house.apply(command)
-        assert {name: (house.holder(name), house.token(name)) for name in numbered(10)} == held
-        assert not unfinished(house.state)
+        machine.apply(command)
+        assert {name: (machine.holder(name), machine.token(name)) for name in numbered(10)} == held
+        assert not unfinished(machine.state)
 
 
 def test_every_change_of_an_assignment_names_its_cause():
     """After a join, the changes name balancing."""
-    house = cluster("a", resources=["r1", "r2"])
+    machine = cluster("a", resources=["r1", "r2"])
 
-    changes = house.join("b").changes
+    changes = machine.join("b").changes
 
     assert [(c.assignment.resource, c.cause) for c in changes if isinstance(c, AssignmentChanged)] == [
         ("r2", Cause.BALANCED)
@@ -226,9 +226,9 @@ def test_every_change_of_an_assignment_names_its_cause():
 
 def test_the_newest_is_moved_first():
     """It has been there the shortest."""
-    house = cluster("a", resources=numbered(9))
+    machine = cluster("a", resources=numbered(9))
 
-    assert changed_by(house.join("b")) == ["r0008", "r0007", "r0006", "r0005"]
+    assert changed_by(machine.join("b")) == ["r0008", "r0007", "r0006", "r0005"]
 
 
 # --- weights ---------------------------------------------------------------------------------------------------------
@@ -236,52 +236,52 @@ def test_the_newest_is_moved_first():
 
 def test_the_load_is_the_sum_of_weights():
     """One heavy resource counts as many light ones."""
-    house = cluster("a", "b")
+    machine = cluster("a", "b")
 
-    house.apply(add("heavy", weight=10))
-    house.apply(add(*numbered(10)))
+    machine.apply(add("heavy", weight=10))
+    machine.apply(add(*numbered(10)))
 
-    assert house.loads() == {"a": 10, "b": 10}
+    assert machine.loads() == {"a": 10, "b": 10}
 
 
 def test_a_move_is_begun_only_if_it_makes_the_load_more_even():
     """A single heavy resource stays where it is, however empty the other node."""
-    house = cluster("a", resources=["heavy"], weight=10)
+    machine = cluster("a", resources=["heavy"], weight=10)
 
-    house.join("b")
+    machine.join("b")
 
-    assert begun(house) == []
+    assert begun(machine) == []
 
 
 def test_a_heavy_resource_moves_if_that_is_less_uneven():
     """Eight and five on one node: five goes to the other, for eight is nearer to five than thirteen to none."""
-    house = cluster("a")
-    house.apply(add("eight", weight=8))
-    house.apply(add("five", weight=5))
+    machine = cluster("a")
+    machine.apply(add("eight", weight=8))
+    machine.apply(add("five", weight=5))
 
-    house.join("b")
-    house.settle()
+    machine.join("b")
+    machine.settle()
 
-    assert house.held() == {"eight": "a", "five": "b"}
+    assert machine.held() == {"eight": "a", "five": "b"}
 
 
 def test_a_move_that_takes_long_makes_no_other_resource_come_and_go():
     """A heavy resource takes its time to close; a light one may not be moved out of its future place and back."""
-    house = cluster("a", "b")
-    house.apply(add("heavy", url="ws://one", weight=10))
-    house.apply(add("light", "lighter"))
-    house.apply(add("heavy", url="ws://two", weight=10))
-    house.apply(add("new"))
+    machine = cluster("a", "b")
+    machine.apply(add("heavy", url="ws://one", weight=10))
+    machine.apply(add("light", "lighter"))
+    machine.apply(add("heavy", url="ws://two", weight=10))
+    machine.apply(add("new"))
 
     moves = 0
     for _ in range(20):
-        if closing := [name for name in begun(house) if name != "heavy"]:
+        if closing := [name for name in begun(machine) if name != "heavy"]:
             moves += 1
-            house.release(*closing)
+            machine.release(*closing)
 
     assert moves <= 1
-    house.settle()
-    assert house.loads() == {"a": 10, "b": 3}
+    machine.settle()
+    assert machine.loads() == {"a": 10, "b": 3}
 
 
 @given(
@@ -291,16 +291,16 @@ def test_a_move_that_takes_long_makes_no_other_resource_come_and_go():
 )
 def test_when_all_has_settled_no_single_move_would_make_the_load_more_even(weights, joining, leaving):
     """With any weights, joins and leaves: rule 2 has nothing more to do."""
-    house = cluster("a")
+    machine = cluster("a")
     for number, weight in enumerate(weights):
-        house.apply(add(f"r{number}", weight=weight))
-    house.join(*joining)
-    if house.incarnation(leaving):
-        house.expire(leaving)
-    house.settle()
+        machine.apply(add(f"r{number}", weight=weight))
+    machine.join(*joining)
+    if machine.incarnation(leaving):
+        machine.expire(leaving)
+    machine.settle()
 
-    loads = house.loads()
-    for assignment in house.state.assignments.values():
+    loads = machine.loads()
+    for assignment in machine.state.assignments.values():
         if assignment.holder is not None:
             assert assignment.weight >= loads[assignment.holder.node] - min(loads.values())
 
@@ -328,51 +328,51 @@ def test_distributing_many_at_once_is_placing_them_one_by_one(loads, weight, cou
 
 def test_a_draining_node_gives_everything_away_and_the_others_give_nothing():
     """As many moves as it holds, and the load of those that stay is even."""
-    house = cluster("a", "b", "c", resources=numbered(30))
-    mine = {name for name, node in house.held().items() if node == "b"}
+    machine = cluster("a", "b", "c", resources=numbered(30))
+    mine = {name for name, node in machine.held().items() if node == "b"}
 
-    house.drain("b")
-    moved = house.settle()
+    machine.drain("b")
+    moved = machine.settle()
 
     assert set(moved) == mine
     assert len(moved) == 10
-    assert house.loads() == {"a": 15, "b": 0, "c": 15}
+    assert machine.loads() == {"a": 15, "b": 0, "c": 15}
 
 
 def test_a_node_that_joins_while_another_drains_takes_what_that_one_gives():
     """No move between those that stay, if the one that leaves gives enough."""
-    house = cluster("a", "b", "c", resources=numbered(30))
-    house.drain("c")
+    machine = cluster("a", "b", "c", resources=numbered(30))
+    machine.drain("c")
 
-    house.join("d")
-    moved = house.settle()
+    machine.join("d")
+    moved = machine.settle()
 
     assert len(moved) == 10
-    assert house.loads() == {"a": 10, "b": 10, "c": 0, "d": 10}
+    assert machine.loads() == {"a": 10, "b": 10, "c": 0, "d": 10}
 
 
 def test_two_nodes_that_drain_at_once_give_nothing_to_each_other():
     """Each resource is handed over only once."""
-    house = cluster("a", "b", "c", resources=numbered(30))
+    machine = cluster("a", "b", "c", resources=numbered(30))
 
-    house.drain("a")
-    house.drain("b")
-    moved = house.settle()
+    machine.drain("a")
+    machine.drain("b")
+    moved = machine.settle()
 
     assert len(moved) == 20
-    assert house.loads() == {"a": 0, "b": 0, "c": 30}
+    assert machine.loads() == {"a": 0, "b": 0, "c": 30}
 
 
 def test_a_restart_ends_the_draining():
     """The new process has not been asked to leave."""
-    house = cluster("a", "b", resources=numbered(10))
-    house.drain("a")
-    house.settle()
+    machine = cluster("a", "b", resources=numbered(10))
+    machine.drain("a")
+    machine.settle()
 
-    house.restart("a")
-    house.settle()
+    machine.restart("a")
+    machine.settle()
 
-    assert house.loads() == {"a": 5, "b": 5}
+    assert machine.loads() == {"a": 5, "b": 5}
 
 
 # --- what no other node can hold -------------------------------------------------------------------------------------
@@ -380,12 +380,12 @@ def test_a_restart_ends_the_draining():
 
 def test_a_command_does_not_look_through_what_cannot_move(monkeypatch: pytest.MonkeyPatch):
     """A node gave up everything that is held, and another has nothing. Each command would look at all of it."""
-    house = cluster("c", resources=numbered(100))
+    machine = cluster("c", resources=numbered(100))
     for resource in numbered(100):
-        house.give_up(resource)
-        house.release(resource)
-        house.apply(EndQuarantine(resource, house.state.quarantined[resource]))
-    house.join("b")
+        machine.give_up(resource)
+        machine.release(resource)
+        machine.apply(EndQuarantine(resource, machine.state.quarantined[resource]))
+    machine.join("b")
     looked_at = []
     newest_first = Queue.newest_first
 
@@ -395,9 +395,9 @@ def test_a_command_does_not_look_through_what_cannot_move(monkeypatch: pytest.Mo
             yield assignment
 
     monkeypatch.setattr(Queue, "newest_first", counted)
-    house.apply(PauseResources(("there is none",)))
+    machine.apply(PauseResources(("there is none",)))
 
-    assert house.loads() == {"b": 0, "c": 100}
+    assert machine.loads() == {"b": 0, "c": 100}
     assert looked_at == []
 
 

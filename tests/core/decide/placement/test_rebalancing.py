@@ -17,7 +17,7 @@ from pydrm.core.state.records.nodes import Node
 from pydrm.core.state.records.rebalancing import Unstable
 from pydrm.core.state.state import State
 from tests.core.build import VOTERS, add, numbered, refused
-from tests.core.house import house
+from tests.core.timed_cluster import timed_cluster
 
 MINUTE_MS = 60_000
 
@@ -28,7 +28,7 @@ MINUTE_MS = 60_000
 @pytest.mark.parametrize(("nodes", "protocol"), [(3, PROTOCOL), (5, PROTOCOL), (3, 1)])
 def test_a_rolling_restart_moves_as_little_as_can_be(nodes: int, protocol: int):
     """R (1 + 2/N) moves, and none more than two: there is no better way. Before protocol 2 each moves twice."""
-    built = house(nodes, resources=60 * nodes, protocol=protocol)
+    built = timed_cluster(nodes, resources=60 * nodes, protocol=protocol)
     moves = dict.fromkeys(numbered(60 * nodes), 0)
     tokens = {name: built.token(name) for name in moves}
 
@@ -55,7 +55,7 @@ def test_a_rolling_restart_moves_as_little_as_can_be(nodes: int, protocol: int):
 
 
 def test_what_has_no_holder_does_not_wait():
-    built = house(resources=9)
+    built = timed_cluster(resources=9)
     built.restart("c")
 
     built.apply(add("new"))
@@ -65,7 +65,7 @@ def test_what_has_no_holder_does_not_wait():
 
 
 def test_it_is_too_early_if_a_node_has_joined_since():
-    built = house(resources=9)
+    built = timed_cluster(resources=9)
     asked = Even(built.state.next_incarnation - 1)
     built.restart("c")
 
@@ -75,7 +75,7 @@ def test_it_is_too_early_if_a_node_has_joined_since():
 
 def test_after_an_outage_nobody_waits():
     """All are down; each gets its share when it comes back."""
-    built = house(resources=9)
+    built = timed_cluster(resources=9)
     for name in "abc":
         built.expire(name)
 
@@ -92,7 +92,7 @@ def test_after_an_outage_nobody_waits():
 
 
 def test_a_node_that_crashes_for_the_third_time_gets_nothing_that_others_can_hold():
-    built = house(resources=9)
+    built = timed_cluster(resources=9)
     shares = []
     for _ in range(3):
         built.crash("c", after_ms=MINUTE_MS)
@@ -111,7 +111,7 @@ def test_a_node_that_crashes_for_the_third_time_gets_nothing_that_others_can_hol
 
 def test_a_crash_that_is_over_within_the_lease_counts_too():
     """The next process takes the place of the old one, and no lease expires."""
-    built = house(resources=9)
+    built = timed_cluster(resources=9)
 
     for _ in range(3):
         built.start("c")
@@ -120,7 +120,7 @@ def test_a_crash_that_is_over_within_the_lease_counts_too():
 
 
 def test_three_losses_in_more_than_ten_minutes_are_none_too_many():
-    built = house(resources=9)
+    built = timed_cluster(resources=9)
 
     for _ in range(3):
         built.crash("c", after_ms=5 * MINUTE_MS + 1000)
@@ -130,7 +130,7 @@ def test_three_losses_in_more_than_ten_minutes_are_none_too_many():
 
 
 def test_a_node_that_stops_in_good_order_is_never_passed_over():
-    built = house(resources=9)
+    built = timed_cluster(resources=9)
 
     for _ in range(5):
         built.restart("c")
@@ -140,7 +140,7 @@ def test_a_node_that_stops_in_good_order_is_never_passed_over():
 
 def test_nobody_is_passed_over_for_what_happens_to_all():
     """Three power cuts, or three deploys of an app that does not heed SIGTERM."""
-    built = house(resources=9)
+    built = timed_cluster(resources=9)
 
     for _ in range(4):
         for name in "abc":
@@ -155,7 +155,7 @@ def test_nobody_is_passed_over_for_what_happens_to_all():
 )
 def test_less_than_half_of_the_nodes_are_passed_over(nodes: int, crashing: str, expected: str):
     """Otherwise the rest would have to hold everything, and might crash for that."""
-    built = house(nodes, resources=9)
+    built = timed_cluster(nodes, resources=9)
 
     for _ in range(4):
         for name in crashing:
@@ -167,7 +167,7 @@ def test_less_than_half_of_the_nodes_are_passed_over(nodes: int, crashing: str, 
 
 def test_a_third_loss_does_not_count_if_most_others_had_two():
     """As in a storm of power cuts."""
-    built = house(5, resources=10)
+    built = timed_cluster(5, resources=10)
 
     built.start(*"abcde", *"abcde", *"de")
 
@@ -175,7 +175,7 @@ def test_a_third_loss_does_not_count_if_most_others_had_two():
 
 
 def test_nobody_is_passed_over_once_so_many_others_are_gone_that_it_would_be_half():
-    built = house(5, resources=10)
+    built = timed_cluster(5, resources=10)
     built.start(*"de", *"de", *"de")
     before = passed_over(built.state)
 
@@ -186,7 +186,7 @@ def test_nobody_is_passed_over_once_so_many_others_are_gone_that_it_would_be_hal
 
 
 def test_a_node_that_is_passed_over_holds_what_no_other_node_can_hold():
-    built = house(resources=9)
+    built = timed_cluster(resources=9)
     for _ in range(3):
         built.start("c")
     for name in "ab":
@@ -196,7 +196,7 @@ def test_a_node_that_is_passed_over_holds_what_no_other_node_can_hold():
 
 
 def test_trust_comes_too_late_if_the_node_has_crashed_again():
-    built = house(resources=9)
+    built = timed_cluster(resources=9)
     for _ in range(3):
         built.start("c")
     asked = Trust("c", built.state.evenness.unstable[0].number)
@@ -214,7 +214,7 @@ def test_the_app_may_ask_while_a_node_joins_and_a_limit_is_set(
     ask: Callable[[State], object], monkeypatch: pytest.MonkeyPatch
 ):
     """Another thread writes the state then, here in the middle of the answer."""
-    state = house(3).state
+    state = timed_cluster(3).state
     state.evenness = replace(state.evenness, unstable=(Unstable("a", (), passed_over=True, number=1),))
     state.per_node.update({"g1": 1, "g2": 1})
     writes = itertools.count()

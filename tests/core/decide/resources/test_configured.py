@@ -12,36 +12,36 @@ from tests.core.build import LEASE_TTL_MS, VOTERS, Cluster, add, define, join
 
 
 def running(*configs: str, protocol: int = 3) -> Cluster:
-    house = Cluster(checked=False)
-    house.apply(Form("orders", VOTERS[:3], LEASE_TTL_MS))
+    machine = Cluster(checked=False)
+    machine.apply(Form("orders", VOTERS[:3], LEASE_TTL_MS))
     for name in "abc":
-        house.apply(replace(join(name, nonce=name, directory=name), protocol=3))
-    house.apply(RaiseProtocol(protocol))
+        machine.apply(replace(join(name, nonce=name, directory=name), protocol=3))
+    machine.apply(RaiseProtocol(protocol))
     for number, (name, config) in enumerate(zip("abc", configs, strict=False), 1):
-        house.do(Describe(name, number, ("websocket",), config=config))
-    return house
+        machine.do(Describe(name, number, ("websocket",), config=config))
+    return machine
 
 
 def test_a_configuration_applies_once_and_can_be_repeated() -> None:
-    house = running("new", "new", "")
+    machine = running("new", "new", "")
 
-    answers = [house.do(AddConfigured("new", (define("r1"),))) for _ in range(2)]
+    answers = [machine.do(AddConfigured("new", (define("r1"),))) for _ in range(2)]
 
     assert answers == [Done(created=1), Done(unchanged=1)]
 
 
 def test_it_is_rejected_while_a_node_has_another_or_has_not_reported() -> None:
-    for house in (running("new", "new", "old"), running("new", "new")):
+    for machine in (running("new", "new", "old"), running("new", "new")):
         for command in (AddConfigured("new", (define("r1"),)), RemoveConfigured("new", ("r1",))):
-            assert house.do(command) == Refused(Reason.STALE, "c has another configuration")
+            assert machine.do(command) == Refused(Reason.STALE, "c has another configuration")
 
 
 def test_a_resource_that_the_app_has_added_meanwhile_is_not_removed() -> None:
-    house = running("new", "new", "new")
-    house.do(add("r1", "r2", if_absent=True))
-    house.do(add("r2"))
+    machine = running("new", "new", "new")
+    machine.do(add("r1", "r2", if_absent=True))
+    machine.do(add("r2"))
 
-    assert house.do(RemoveConfigured("new", ("r1", "r2"))) == Done(removed=1)
+    assert machine.do(RemoveConfigured("new", ("r1", "r2"))) == Done(removed=1)
 
 
 def test_no_digest_is_stored_before_protocol_3() -> None:

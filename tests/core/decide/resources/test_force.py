@@ -15,169 +15,169 @@ from tests.core.build import add, changed_by, cluster, opening_at_b, refused, re
 
 def test_force_takes_it_from_the_holder_at_once_and_leaves_an_audit_entry():
     """The exception has to be asked for by name, and the reason can be read afterwards."""
-    house = cluster("a", "b", resources=["r1", "r2"])
-    claim = house.claim("r1")
+    machine = cluster("a", "b", resources=["r1", "r2"])
+    claim = machine.claim("r1")
 
-    outcome = house.force("r1", "it is stuck")
+    outcome = machine.force("r1", "it is stuck")
 
     entry = AuditEntry(1, "r1", 0, "a", claim.token, "it is stuck")
     assert outcome.answer == Done()
     assert Audited(entry) in outcome.changes
-    assert dict(house.state.audit) == {1: entry}
-    assert house.holder("r1") == "b"
-    assert house.token("r1") > claim.token
-    assert house.assignment("r1").excluded == (claim,)
+    assert dict(machine.state.audit) == {1: entry}
+    assert machine.holder("r1") == "b"
+    assert machine.token("r1") > claim.token
+    assert machine.assignment("r1").excluded == (claim,)
 
 
 def test_force_that_names_another_token_is_stale():
     """The app saw another holder. So a repeated command does not hit the next one."""
-    house = cluster("a", "b", "c", resources=["r1"])
-    token = house.token("r1")
-    house.force("r1")
-    before = house.digest
+    machine = cluster("a", "b", "c", resources=["r1"])
+    token = machine.token("r1")
+    machine.force("r1")
+    before = machine.digest
 
-    assert refused(house.apply(ForceRelease("r1", 0, token, "again"))) is Reason.STALE
-    assert house.digest == before
+    assert refused(machine.apply(ForceRelease("r1", 0, token, "again"))) is Reason.STALE
+    assert machine.digest == before
 
 
 def test_force_on_a_resource_that_is_missing_or_not_held_is_refused():
     """There is no holder to take it from."""
-    house = cluster()
-    house.apply(add("r1"))
+    machine = cluster()
+    machine.apply(add("r1"))
 
-    assert refused(house.apply(ForceRelease("nothing", 0, 1, "why"))) is Reason.NOT_FOUND
-    assert refused(house.apply(ForceRelease("r1", 1, 1, "why"))) is Reason.NOT_FOUND
-    assert refused(house.apply(ForceRelease("r1", 0, 0, "why"))) is Reason.STALE
+    assert refused(machine.apply(ForceRelease("nothing", 0, 1, "why"))) is Reason.NOT_FOUND
+    assert refused(machine.apply(ForceRelease("r1", 1, 1, "why"))) is Reason.NOT_FOUND
+    assert refused(machine.apply(ForceRelease("r1", 0, 0, "why"))) is Reason.STALE
 
 
 def test_the_node_it_was_taken_from_is_excluded_until_it_reports_the_handle_gone():
     """It is the only node, and the resource waits all the same: the node may still have the old handle."""
-    house = cluster("a", resources=["r1"])
-    claim = house.claim("r1")
-    house.force("r1")
-    assert house.assignment("r1").excluded == (claim,)
-    assert house.phase("r1") is Phase.WAITING
+    machine = cluster("a", resources=["r1"])
+    claim = machine.claim("r1")
+    machine.force("r1")
+    assert machine.assignment("r1").excluded == (claim,)
+    assert machine.phase("r1") is Phase.WAITING
 
-    house.apply(release("a", 1, ("r1", claim.token)))
+    machine.apply(release("a", 1, ("r1", claim.token)))
 
-    assert house.assignment("r1").excluded == ()
-    assert house.holder("r1") == "a"
-    assert house.token("r1") > claim.token
+    assert machine.assignment("r1").excluded == ()
+    assert machine.holder("r1") == "a"
+    assert machine.token("r1") > claim.token
 
 
 def test_the_end_of_the_incarnation_ends_the_exclusion():
     """A dead process has no handle; its successor may hold the resource."""
-    house = cluster("a", resources=["r1"])
-    house.force("r1")
+    machine = cluster("a", resources=["r1"])
+    machine.force("r1")
 
-    house.restart("a")
+    machine.restart("a")
 
-    assert house.assignment("r1").excluded == ()
-    assert (house.holder("r1"), house.claim("r1").incarnation) == ("a", 2)
+    assert machine.assignment("r1").excluded == ()
+    assert (machine.holder("r1"), machine.claim("r1").incarnation) == ("a", 2)
 
 
 def test_the_expiry_of_the_excluded_incarnation_ends_the_exclusion_where_it_is_now():
     """Another node holds the resource, and keeps it."""
-    house = cluster("a", "b", resources=["r1"])
-    house.force("r1")
-    held = house.claim("r1")
+    machine = cluster("a", "b", resources=["r1"])
+    machine.force("r1")
+    held = machine.claim("r1")
 
-    house.expire("a")
+    machine.expire("a")
 
-    assert house.assignment("r1") == Assignment("r1", 0, Phase.HELD, holder=held)
+    assert machine.assignment("r1") == Assignment("r1", 0, Phase.HELD, holder=held)
 
 
 def test_a_release_under_another_token_does_not_end_the_exclusion():
     """It is for another handle."""
-    house = cluster("a", resources=["r1"])
-    token = house.token("r1")
-    house.force("r1")
+    machine = cluster("a", resources=["r1"])
+    token = machine.token("r1")
+    machine.force("r1")
 
-    house.apply(release("a", 1, ("r1", token + 1), ("r1", token - 1)))
+    machine.apply(release("a", 1, ("r1", token + 1), ("r1", token - 1)))
 
-    assert house.phase("r1") is Phase.WAITING
+    assert machine.phase("r1") is Phase.WAITING
 
 
 def test_force_twice_excludes_both():
     """Each of them may still have a handle."""
-    house = cluster("a", "b", "c", resources=["r1"])
-    first = house.claim("r1")
-    house.force("r1")
-    second = house.claim("r1")
-    house.force("r1")
+    machine = cluster("a", "b", "c", resources=["r1"])
+    first = machine.claim("r1")
+    machine.force("r1")
+    second = machine.claim("r1")
+    machine.force("r1")
 
-    assert house.holder("r1") == "c"
-    assert house.assignment("r1").excluded == (first, second)
+    assert machine.holder("r1") == "c"
+    assert machine.assignment("r1").excluded == (first, second)
 
 
 @pytest.mark.parametrize("excluded", ["r0", "r1"])
 def test_a_resource_is_never_moved_to_a_node_that_is_excluded_for_it(excluded: str):
     """The node could not keep it, so the resource would move for ever. Another one moves, or none."""
-    house = cluster("a", "b", resources=["r0", "r1", "r2", "r3"])
+    machine = cluster("a", "b", resources=["r0", "r1", "r2", "r3"])
 
-    house.force(excluded)
-    house.settle()
+    machine.force(excluded)
+    machine.settle()
 
-    assert house.counts() == [2, 2]
-    before = house.digest
-    assert house.settle() == []
-    assert house.digest == before
+    assert machine.counts() == [2, 2]
+    before = machine.digest
+    assert machine.settle() == []
+    assert machine.digest == before
 
 
 def test_nothing_moves_if_all_that_could_even_the_load_is_excluded():
     """The load stays uneven for as long as the exclusion lasts, and evens out afterwards."""
-    house = cluster("a", "b", resources=["r0", "r1"])
-    token = house.token("r1")
-    house.force("r1")
-    house.apply(remove("r0"))
-    house.settle()
-    house.apply(add("r2"))
-    house.force("r2")
-    assert house.settle() == []
-    assert house.held() == {"r1": "a", "r2": "a"}
+    machine = cluster("a", "b", resources=["r0", "r1"])
+    token = machine.token("r1")
+    machine.force("r1")
+    machine.apply(remove("r0"))
+    machine.settle()
+    machine.apply(add("r2"))
+    machine.force("r2")
+    assert machine.settle() == []
+    assert machine.held() == {"r1": "a", "r2": "a"}
 
-    house.apply(release("b", 2, ("r1", token)))
+    machine.apply(release("b", 2, ("r1", token)))
 
-    house.settle()
-    assert house.counts() == [1, 1]
+    machine.settle()
+    assert machine.counts() == [1, 1]
 
 
 def test_a_resource_that_is_being_removed_can_be_taken_by_force_and_is_gone():
     """The app does not want to wait for a handle that cannot be closed."""
-    house = cluster("a", resources=["r1"])
-    house.apply(remove("r1"))
+    machine = cluster("a", resources=["r1"])
+    machine.apply(remove("r1"))
 
-    answer = house.force("r1").answer
+    answer = machine.force("r1").answer
 
     assert answer == Done()
-    assert "r1" not in house.state.records
-    assert len(house.state.audit) == 1
+    assert "r1" not in machine.state.records
+    assert len(machine.state.audit) == 1
 
 
 def test_with_overlap_force_makes_the_target_the_holder():
     """The target has the resource open, or will have it. No other node needs to be found."""
-    house = opening_at_b()
-    holder, target = house.claim("r2"), house.target("r2")
+    machine = opening_at_b()
+    holder, target = machine.claim("r2"), machine.target("r2")
 
-    house.force("r2")
+    machine.force("r2")
 
-    assert house.assignment("r2") == Assignment("r2", 0, Phase.HELD, holder=target, excluded=(holder,))
+    assert machine.assignment("r2") == Assignment("r2", 0, Phase.HELD, holder=target, excluded=(holder,))
 
 
 def test_the_audit_keeps_the_newest_entries_and_goes_on_counting():
     """The audit is in the state of every node, so it has a bound."""
-    house = cluster("a", "b", resources=["r1"], checked=False)
+    machine = cluster("a", "b", resources=["r1"], checked=False)
 
     for _ in range(AUDIT_ENTRIES_MAX + 5):
-        claim = house.claim("r1")
-        house.force("r1")
-        house.apply(release(claim.node, claim.incarnation, ("r1", claim.token)))
+        claim = machine.claim("r1")
+        machine.force("r1")
+        machine.apply(release(claim.node, claim.incarnation, ("r1", claim.token)))
 
-    assert list(house.state.audit) == list(range(6, AUDIT_ENTRIES_MAX + 6))
+    assert list(machine.state.audit) == list(range(6, AUDIT_ENTRIES_MAX + 6))
 
 
 def test_force_touches_nothing_else():
     """One resource, one change of hands."""
-    house = cluster("a", "b", "c", resources=["r1", "r2", "r3", "r4", "r5", "r6", "r7"])
+    machine = cluster("a", "b", "c", resources=["r1", "r2", "r3", "r4", "r5", "r6", "r7"])
 
-    assert changed_by(house.force("r1")) == ["r1"]
+    assert changed_by(machine.force("r1")) == ["r1"]

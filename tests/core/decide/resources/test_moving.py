@@ -12,18 +12,18 @@ from pydrm.core.state.history import Happened
 from pydrm.core.state.indexes.assignments import is_movable
 from pydrm.core.state.records.assignments import Phase
 from tests.core.build import add, through_bytes
-from tests.core.house import House, house
+from tests.core.timed_cluster import TimedCluster, timed_cluster
 
 
-def moved(resource: str = "r0000", node: str = "b", *, resources: int = 9) -> House:
+def moved(resource: str = "r0000", node: str = "b", *, resources: int = 9) -> TimedCluster:
     """r0000 is at a before."""
-    built = house(resources=resources)
+    built = timed_cluster(resources=resources)
     assert built.holder("r0000") == "a"
     assert built.do(Move(resource, node)) == Done(updated=1)
     return built
 
 
-def why_not(built: House, resource: str, node: str) -> tuple[Reason, str]:
+def why_not(built: TimedCluster, resource: str, node: str) -> tuple[Reason, str]:
     answer = built.do(Move(resource, node))
     assert isinstance(answer, Refused)
     return answer.reason, answer.detail
@@ -55,7 +55,7 @@ def test_evening_out_leaves_it_there_and_moves_another_one():
 
 
 def test_a_resource_with_overlap_is_moved_like_any_other_once_it_has_had_another_holder():
-    built = house()
+    built = timed_cluster()
     built.apply(add("r1", overlap=True))
     built.apply(Move("r1", "b"))
     built.settle()
@@ -68,7 +68,7 @@ def test_a_resource_with_overlap_is_moved_like_any_other_once_it_has_had_another
 
 
 def test_a_node_may_have_more_than_its_share_by_hand():
-    built = house(resources=6)
+    built = timed_cluster(resources=6)
     for resource in list(built.held()):
         built.apply(Move(resource, "b"))
         built.settle()
@@ -100,7 +100,7 @@ def test_it_stays_where_it_is_if_the_named_node_dies():
 
 
 def test_the_refusal_says_why_not():
-    built = house(nodes=3, resources=9)
+    built = timed_cluster(nodes=3, resources=9)
     built.apply(Cordon("c"))
     built.apply(PauseResources(("r0001",)))
     built.force("r0002")
@@ -125,7 +125,7 @@ def test_a_resource_on_its_way_cannot_be_moved_again(phase: str):
 
 
 def test_what_is_there_already_stays_there_too():
-    built = house(resources=3)
+    built = timed_cluster(resources=3)
     mine = built.holder("r0000")
 
     assert built.do(Move("r0000", mine)) == Done(unchanged=1)

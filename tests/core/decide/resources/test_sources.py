@@ -20,22 +20,22 @@ FEED = Definition("feed", "source.http", b"")
 
 
 def with_feed(*nodes: str, checked: bool = True) -> Cluster:
-    house = cluster(*(nodes or ("a", "b")), checked=checked)
-    house.do(AddResources((FEED,)))
-    return house
+    machine = cluster(*(nodes or ("a", "b")), checked=checked)
+    machine.do(AddResources((FEED,)))
+    return machine
 
 
-def handle(house: Cluster, source: str = "feed") -> HandleRef:
-    return HandleRef(source, 0, house.token(source))
+def handle(machine: Cluster, source: str = "feed") -> HandleRef:
+    return HandleRef(source, 0, machine.token(source))
 
 
-def bring(house: Cluster, *ids: str, source: str = "feed", url: str = "", weight: int = 1) -> Answer:
+def bring(machine: Cluster, *ids: str, source: str = "feed", url: str = "", weight: int = 1) -> Answer:
     definitions = tuple(define(id, url, weight=weight) for id in ids)
-    return house.do(AddResources(definitions, source=handle(house, source)))
+    return machine.do(AddResources(definitions, source=handle(machine, source)))
 
 
-def owner(house: Cluster, resource: str) -> str:
-    return house.record(resource).owner
+def owner(machine: Cluster, resource: str) -> str:
+    return machine.record(resource).owner
 
 
 # --- who may write what ----------------------------------------------------------------------------------------------
@@ -43,140 +43,140 @@ def owner(house: Cluster, resource: str) -> str:
 
 def test_a_source_owns_the_resources_that_it_adds():
     """The cluster records the owner, whatever the definition says."""
-    house = with_feed()
+    machine = with_feed()
     forged = replace(define("r1"), source="somebody")
 
-    assert house.do(AddResources((forged,), source=handle(house))) == Done(created=1)
+    assert machine.do(AddResources((forged,), source=handle(machine))) == Done(created=1)
 
-    assert owner(house, "r1") == "feed"
-    assert house.state.ownership.owned_by("feed") == ["r1"]
+    assert owner(machine, "r1") == "feed"
+    assert machine.state.ownership.owned_by("feed") == ["r1"]
 
 
 def test_the_app_cannot_add_in_the_name_of_a_source():
     """Only the holder of the source can."""
-    house = with_feed()
+    machine = with_feed()
 
-    house.do(AddResources((replace(define("r1"), source="feed"),)))
+    machine.do(AddResources((replace(define("r1"), source="feed"),)))
 
-    assert owner(house, "r1") == ""
+    assert owner(machine, "r1") == ""
 
 
 def test_under_a_token_that_is_over_nothing_is_written():
     """The old holder was frozen while the source went to another node. Its list is old."""
-    house = with_feed()
-    bring(house, "r1")
-    old = handle(house)
-    house.force("feed")
-    assert house.token("feed") > old.token
+    machine = with_feed()
+    bring(machine, "r1")
+    old = handle(machine)
+    machine.force("feed")
+    assert machine.token("feed") > old.token
 
-    added = house.do(AddResources((define("r2"),), source=old))
-    removed = house.do(RemoveResources(("r1",), old))
+    added = machine.do(AddResources((define("r2"),), source=old))
+    removed = machine.do(RemoveResources(("r1",), old))
 
     stale = Refused(Reason.STALE, f"feed is not held under token {old.token}")
     assert (added, removed) == (stale, stale)
-    assert house.state.ownership.owned_by("feed") == ["r1"]
+    assert machine.state.ownership.owned_by("feed") == ["r1"]
 
 
 def test_under_the_token_of_a_dead_holder_nothing_is_written():
     """That holds even before another node has taken the source over."""
-    house = with_feed("a")
-    old = handle(house)
+    machine = with_feed("a")
+    old = handle(machine)
 
-    house.expire("a")
+    machine.expire("a")
 
-    assert house.do(AddResources((define("r1"),), source=old)) == Refused(
+    assert machine.do(AddResources((define("r1"),), source=old)) == Refused(
         Reason.STALE, f"feed is not held under token {old.token}"
     )
 
 
 def test_a_source_that_is_being_removed_writes_nothing_more():
     """Its resources would have to be removed at once."""
-    house = with_feed()
-    house.do(remove("feed"))
+    machine = with_feed()
+    machine.do(remove("feed"))
 
-    assert isinstance(bring(house, "r1"), Refused)
+    assert isinstance(bring(machine, "r1"), Refused)
 
 
 def test_only_a_source_can_own_resources():
     """A websocket's token does not let it remove its neighbours."""
-    house = cluster("a", resources=["r1", "r2"])
-    token = HandleRef("r1", 0, house.token("r1"))
+    machine = cluster("a", resources=["r1", "r2"])
+    token = HandleRef("r1", 0, machine.token("r1"))
 
-    assert house.do(RemoveResources(("r2",), token)) == Refused(Reason.INVALID, "r1 is no source")
+    assert machine.do(RemoveResources(("r2",), token)) == Refused(Reason.INVALID, "r1 is no source")
 
 
 def test_resources_of_the_app_are_left_alone_and_named():
     """Neither replaced nor removed; the rest of the command takes effect."""
-    house = with_feed()
-    house.do(add("mine", url="ws://mine"))
+    machine = with_feed()
+    machine.do(add("mine", url="ws://mine"))
 
-    assert bring(house, "mine", "r1", url="ws://theirs") == Done(created=1, foreign=("mine",))
-    assert house.do(RemoveResources(("mine", "r1", "r9"), handle(house))) == Done(
+    assert bring(machine, "mine", "r1", url="ws://theirs") == Done(created=1, foreign=("mine",))
+    assert machine.do(RemoveResources(("mine", "r1", "r9"), handle(machine))) == Done(
         removed=1, missing=("r9",), foreign=("mine",)
     )
-    assert house.record("mine").definition == define("mine", "ws://mine")
+    assert machine.record("mine").definition == define("mine", "ws://mine")
 
 
 def test_resources_of_another_source_are_left_alone_and_named():
     """The first that brings an id has it."""
-    house = with_feed()
-    house.do(AddResources((replace(FEED, id="other"),)))
-    bring(house, "r1")
+    machine = with_feed()
+    machine.do(AddResources((replace(FEED, id="other"),)))
+    bring(machine, "r1")
 
-    assert bring(house, "r1", source="other") == Done(foreign=("r1",))
-    assert owner(house, "r1") == "feed"
+    assert bring(machine, "r1", source="other") == Done(foreign=("r1",))
+    assert owner(machine, "r1") == "feed"
 
 
 def test_the_app_owns_a_resource_of_a_source_once_it_has_added_it():
     """The definition of the app counts. The answer to the source names the resource as foreign."""
-    house = with_feed()
-    bring(house, "r1")
-    claim = house.claim("r1")
+    machine = with_feed()
+    bring(machine, "r1")
+    claim = machine.claim("r1")
 
-    assert house.do(add("r1")) == Done(updated=1)
+    assert machine.do(add("r1")) == Done(updated=1)
 
-    assert (owner(house, "r1"), house.claim("r1")) == ("", claim)
-    assert bring(house, "r1", url="ws://two") == Done(foreign=("r1",))
+    assert (owner(machine, "r1"), machine.claim("r1")) == ("", claim)
+    assert bring(machine, "r1", url="ws://two") == Done(foreign=("r1",))
 
 
 def test_an_add_if_absent_leaves_the_resource_of_a_source_as_it_is():
-    house = with_feed()
-    bring(house, "r1")
+    machine = with_feed()
+    bring(machine, "r1")
 
-    assert house.do(add("r1", url="ws://two", if_absent=True)) == Done(unchanged=1)
-    assert owner(house, "r1") == "feed"
+    assert machine.do(add("r1", url="ws://two", if_absent=True)) == Done(unchanged=1)
+    assert owner(machine, "r1") == "feed"
 
 
 def test_the_app_removes_a_resource_of_a_source_and_the_source_may_add_it_again():
     """Also while its holder has not let go yet."""
-    house = with_feed()
-    bring(house, "r1")
-    house.do(remove("r1"))
+    machine = with_feed()
+    bring(machine, "r1")
+    machine.do(remove("r1"))
 
-    assert house.phase("r1") is Phase.REMOVING
-    assert bring(house, "r1", url="ws://two") == Done(created=1)
-    house.settle()
-    assert house.record("r1").definition == replace(define("r1", "ws://two"), source="feed")
+    assert machine.phase("r1") is Phase.REMOVING
+    assert bring(machine, "r1", url="ws://two") == Done(created=1)
+    machine.settle()
+    assert machine.record("r1").definition == replace(define("r1", "ws://two"), source="feed")
 
 
 def test_a_source_may_add_a_resource_that_the_app_has_removed_for_good():
     """It has no owner any more, though it is not gone yet."""
-    house = with_feed()
-    house.do(add("r1"))
-    house.do(remove("r1"))
+    machine = with_feed()
+    machine.do(add("r1"))
+    machine.do(remove("r1"))
 
-    assert bring(house, "r1") == Done(created=1)
-    assert owner(house, "r1") == "feed"
+    assert bring(machine, "r1") == Done(created=1)
+    assert owner(machine, "r1") == "feed"
 
 
 def test_the_app_owns_a_resource_that_it_added_again_during_its_removal():
-    house = with_feed()
-    bring(house, "r1")
-    house.do(remove("r1"))
-    house.do(add("r1"))
+    machine = with_feed()
+    bring(machine, "r1")
+    machine.do(remove("r1"))
+    machine.do(add("r1"))
 
-    assert bring(house, "r1") == Done(foreign=("r1",))
-    assert house.state.ownership.owned_by("feed") == []
+    assert bring(machine, "r1") == Done(foreign=("r1",))
+    assert machine.state.ownership.owned_by("feed") == []
 
 
 # --- updates ---------------------------------------------------------------------------------------------------------
@@ -184,137 +184,137 @@ def test_the_app_owns_a_resource_that_it_added_again_during_its_removal():
 
 def test_an_entry_that_did_not_change_is_not_touched():
     """Nothing of it is written."""
-    house = with_feed()
-    bring(house, "r1")
-    outcome = house.apply(AddResources((define("r1"),), source=handle(house)))
+    machine = with_feed()
+    bring(machine, "r1")
+    outcome = machine.apply(AddResources((define("r1"),), source=handle(machine)))
 
     assert outcome.answer == Done(unchanged=1)
     assert outcome.changes == ()
 
 
 def test_an_entry_whose_weight_changed_keeps_its_handle():
-    house = with_feed("a")
-    bring(house, "r1")
-    claim = house.claim("r1")
+    machine = with_feed("a")
+    bring(machine, "r1")
+    claim = machine.claim("r1")
 
-    assert bring(house, "r1", weight=4) == Done(updated=1)
-    assert (house.claim("r1"), house.assignment("r1").weight) == (claim, 4)
+    assert bring(machine, "r1", weight=4) == Done(updated=1)
+    assert (machine.claim("r1"), machine.assignment("r1").weight) == (claim, 4)
 
 
 def test_an_entry_whose_fields_changed_is_handed_over():
     """By the way of every new definition."""
-    house = with_feed("a")
-    bring(house, "r1")
+    machine = with_feed("a")
+    bring(machine, "r1")
 
-    assert bring(house, "r1", url="ws://two") == Done(updated=1)
-    assert house.phase("r1") is Phase.RELEASING
+    assert bring(machine, "r1", url="ws://two") == Done(updated=1)
+    assert machine.phase("r1") is Phase.RELEASING
 
 
 # --- when the source goes --------------------------------------------------------------------------------------------
 
 
 def test_when_a_source_is_gone_what_it_brought_goes_and_nothing_else():
-    house = with_feed()
-    bring(house, "r1", "r2")
-    house.do(add("mine"))
-    house.do(remove("feed"))
+    machine = with_feed()
+    bring(machine, "r1", "r2")
+    machine.do(add("mine"))
+    machine.do(remove("feed"))
 
-    house.settle()
+    machine.settle()
 
-    assert sorted(house.state.records) == ["mine"]
-    assert house.state.ownership.gone == {}
+    assert sorted(machine.state.records) == ["mine"]
+    assert machine.state.ownership.gone == {}
 
 
 def test_the_resources_of_a_source_stay_until_its_holder_has_released_the_source():
     """The holder might still fetch the list and add them again."""
-    house = with_feed()
-    bring(house, "r1")
+    machine = with_feed()
+    bring(machine, "r1")
 
-    house.do(remove("feed"))
-    assert house.phase("r1") is Phase.HELD
-    house.release("feed")
+    machine.do(remove("feed"))
+    assert machine.phase("r1") is Phase.HELD
+    machine.release("feed")
 
-    assert house.phase("r1") is Phase.REMOVING
+    assert machine.phase("r1") is Phase.REMOVING
 
 
 def test_a_source_that_is_added_again_before_it_is_gone_keeps_what_it_brought():
     """Removing it and adding it is how an app gives it another definition."""
-    house = with_feed()
-    bring(house, "r1")
-    house.do(remove("feed"))
-    house.do(AddResources((replace(FEED, fields=b"new"),)))
+    machine = with_feed()
+    bring(machine, "r1")
+    machine.do(remove("feed"))
+    machine.do(AddResources((replace(FEED, fields=b"new"),)))
 
-    house.settle()
+    machine.settle()
 
-    assert house.state.ownership.owned_by("feed") == ["r1"]
-    assert house.phase("r1") is Phase.HELD
+    assert machine.state.ownership.owned_by("feed") == ["r1"]
+    assert machine.phase("r1") is Phase.HELD
 
 
 def test_a_source_that_becomes_something_else_owns_nothing_any_more():
     """The kind of its definition changed to one that fetches nothing."""
-    house = with_feed()
-    bring(house, "r1")
-    house.do(add("feed"))
+    machine = with_feed()
+    bring(machine, "r1")
+    machine.do(add("feed"))
 
-    house.settle()
+    machine.settle()
 
-    assert sorted(house.state.records) == ["feed"]
+    assert sorted(machine.state.records) == ["feed"]
 
 
 def test_a_resource_that_is_to_follow_its_removal_does_not_if_its_source_is_gone():
     """It is being removed already, and its following definition is dropped."""
-    house = with_feed()
-    house.do(add("r1"))
-    house.do(remove("r1"))
-    bring(house, "r1")
-    house.do(remove("feed"))
+    machine = with_feed()
+    machine.do(add("r1"))
+    machine.do(remove("r1"))
+    bring(machine, "r1")
+    machine.do(remove("feed"))
 
-    house.release("feed")
-    assert (house.phase("r1"), house.record("r1").following) == (Phase.REMOVING, None)
-    house.settle()
+    machine.release("feed")
+    assert (machine.phase("r1"), machine.record("r1").following) == (Phase.REMOVING, None)
+    machine.settle()
 
-    assert dict(house.state.records.items()) == {}
+    assert dict(machine.state.records.items()) == {}
 
 
 def test_ten_thousand_go_some_hundred_at_a_time_and_place_goes_on():
     """One step of the log stays short; until the last of them is gone the leader has something to propose."""
-    house = with_feed(checked=False)
+    machine = with_feed(checked=False)
     for start in range(0, 10_000, 500):
-        bring(house, *numbered(10_000)[start : start + 500])
-    house.do(remove("feed"))
+        bring(machine, *numbered(10_000)[start : start + 500])
+    machine.do(remove("feed"))
     steps = 0
 
-    outcome = house.release("feed")
-    while unfinished(house.state):
+    outcome = machine.release("feed")
+    while unfinished(machine.state):
         assert len(outcome.changes) <= 3 * placement.STEP_ASSIGNMENTS_MAX
-        outcome = house.apply(Place())
+        outcome = machine.apply(Place())
         steps += 1
 
     assert steps == 20
-    assert {a.phase for a in house.state.assignments.values()} == {Phase.REMOVING}
-    assert check(house.state) == []
+    assert {a.phase for a in machine.state.assignments.values()} == {Phase.REMOVING}
+    assert check(machine.state) == []
 
 
 def test_a_source_that_comes_back_in_the_middle_owns_the_resources_that_are_left():
     """Those that are being removed come back when the source adds them again."""
-    house = with_feed(checked=False)
+    machine = with_feed(checked=False)
     names = numbered(600)
-    bring(house, *names[:300])
-    bring(house, *names[300:])
-    house.do(remove("feed"))
-    house.release("feed")
-    left = house.state.ownership.owned_by("feed")
+    bring(machine, *names[:300])
+    bring(machine, *names[300:])
+    machine.do(remove("feed"))
+    machine.release("feed")
+    left = machine.state.ownership.owned_by("feed")
     assert 0 < len(left) < 600
 
-    house.do(AddResources((FEED,)))
+    machine.do(AddResources((FEED,)))
 
-    assert house.state.ownership.gone == {}
-    assert house.state.ownership.owned_by("feed") == left
-    bring(house, *names[:300])
-    bring(house, *names[300:])
-    house.settle()
-    assert house.state.ownership.count("feed") == 600
-    assert check(house.state) == []
+    assert machine.state.ownership.gone == {}
+    assert machine.state.ownership.owned_by("feed") == left
+    bring(machine, *names[:300])
+    bring(machine, *names[300:])
+    machine.settle()
+    assert machine.state.ownership.count("feed") == 600
+    assert check(machine.state) == []
 
 
 # --- replicas --------------------------------------------------------------------------------------------------------
@@ -322,19 +322,19 @@ def test_a_source_that_comes_back_in_the_middle_owns_the_resources_that_are_left
 
 def test_ownership_follows_from_a_picture():
     """Also of a source that is gone, in the middle of its going; and both go on alike."""
-    house = with_feed(checked=False)
-    bring(house, *numbered(400))
-    house.do(remove("feed"))
-    house.release("feed")
-    assert house.state.ownership.gone == {"feed": None}
+    machine = with_feed(checked=False)
+    bring(machine, *numbered(400))
+    machine.do(remove("feed"))
+    machine.release("feed")
+    assert machine.state.ownership.gone == {"feed": None}
 
-    read = through_bytes(house.state)
+    read = through_bytes(machine.state)
 
     assert check(read) == []
-    assert read.digest == house.state.digest
+    assert read.digest == machine.state.digest
     other = Cluster()
     other.state = read
-    assert other.apply(Place()).changes == house.apply(Place()).changes
+    assert other.apply(Place()).changes == machine.apply(Place()).changes
 
 
 def test_random_logs_reach_every_corner_of_sources(monkeypatch: pytest.MonkeyPatch):

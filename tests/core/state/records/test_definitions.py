@@ -16,17 +16,17 @@ from tests.core.build import opening_at_b
 
 def one_of_each() -> list[Struct]:
     """A record of each kind, with something in every place that can hold something."""
-    house = opening_at_b()
-    house.force("r1")
-    state = house.state
+    machine = opening_at_b()
+    machine.force("r1")
+    state = machine.state
     assert state.settings is not None
     return [
         state.settings,
-        house.record("r2").definition,
-        house.record("r2"),
-        house.assignment("r2"),
-        house.assignment("r1"),
-        house.claim("r2"),
+        machine.record("r2").definition,
+        machine.record("r2"),
+        machine.assignment("r2"),
+        machine.assignment("r1"),
+        machine.claim("r2"),
         state.nodes["a"],
         state.audit[1],
         Floor(("a", 1), 7),

@@ -27,10 +27,10 @@ from tests.waiting import PATIENCE_S, until
 each_transport = pytest.mark.usefixtures("each_transport")
 
 
-def play(scene: Callable[[], Awaitable[None]]) -> None:
+def run_scenario(scenario: Callable[[], Awaitable[None]]) -> None:
     async def limited() -> None:
         async with asyncio.timeout(PATIENCE_S):
-            await scene()
+            await scenario()
 
     asyncio.run(limited())
 
@@ -79,7 +79,7 @@ def resource(url: str, **fields: Any) -> Resource:
 
 @each_transport
 def test_the_fence_alone_cuts_a_connection_with_tls_too(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         own = SelfSigned(tmp_path / "own")
         async with Server().run(ssl=own.context()) as server:
             held = Held(kind(), resource(server.url, tls_ca=str(own.certificate)))
@@ -92,7 +92,7 @@ def test_the_fence_alone_cuts_a_connection_with_tls_too(tmp_path: Path) -> None:
             await asyncio.wait({held.task})
             assert len(server.asked) == 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @each_transport
@@ -100,7 +100,7 @@ def test_the_fence_alone_cuts_a_connection_with_tls_too(tmp_path: Path) -> None:
 def test_one_that_is_not_being_read_is_left_all_the_same(politely: bool) -> None:
     """The callback does not return, so reading has stopped, and the close frame waits behind unread messages."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async def flood(connection: ServerConnection) -> None:
             with contextlib.suppress(Exception):
                 while True:
@@ -123,7 +123,7 @@ def test_one_that_is_not_being_read_is_left_all_the_same(politely: bool) -> None
             assert Condition.STUCK not in held.conditions
             await until(lambda: server.gone == 1)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- messages --------------------------------------------------------------------------------------------------------
@@ -131,7 +131,7 @@ def test_one_that_is_not_being_read_is_left_all_the_same(politely: bool) -> None
 
 @each_transport
 def test_messages_are_sent_with_tls_although_the_server_answers_none(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         own, got = SelfSigned(tmp_path / "own"), []
 
         async def listen(connection: ServerConnection) -> None:
@@ -148,7 +148,7 @@ def test_messages_are_sent_with_tls_although_the_server_answers_none(tmp_path: P
 
         assert (got, len(server.asked)) == ([*"abcdef"], 1)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @each_transport
@@ -156,7 +156,7 @@ def test_messages_are_sent_with_tls_although_the_server_answers_none(tmp_path: P
 def test_bursts_arrive_whole_both_ways_while_each_side_stops_reading(tmp_path: Path, tls: bool) -> None:
     """They are larger than all buffers. Pings go on meanwhile, and the close is polite."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         own, callbacks, reads = SelfSigned(tmp_path / "own"), Callbacks(), asyncio.Event()
         burst, got, codes = [bytes([number]) * 500_000 for number in range(80)], [], []
 
@@ -187,7 +187,7 @@ def test_bursts_arrive_whole_both_ways_while_each_side_stops_reading(tmp_path: P
 
         assert (got == burst, codes) == (True, [1000])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @each_transport
@@ -202,7 +202,7 @@ def test_bursts_arrive_whole_both_ways_while_each_side_stops_reading(tmp_path: P
     ids=["a letter in fragments around a ping", "no UTF-8", "fragments above max_size", "a fragment of nothing"],
 )
 def test_messages_are_delivered_up_to_the_frame_that_ends_the_connection(frames, delivered, code) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         got, codes, callbacks = [], [], Callbacks()
 
         async def note(message: Message) -> None:
@@ -223,7 +223,7 @@ def test_messages_are_delivered_up_to_the_frame_that_ends_the_connection(frames,
 
         assert (got, codes) == (delivered, [code])
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- the handshake ---------------------------------------------------------------------------------------------------
@@ -231,7 +231,7 @@ def test_messages_are_delivered_up_to_the_frame_that_ends_the_connection(frames,
 
 @each_transport
 def test_a_certificate_for_another_name_is_refused(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         own = SelfSigned(tmp_path / "own")
         async with Server().run(ssl=own.context()) as server:
             url = server.url.replace("127.0.0.1", "localhost")
@@ -242,12 +242,12 @@ def test_a_certificate_for_another_name_is_refused(tmp_path: Path) -> None:
             assert server.asked == []
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @each_transport
 def test_one_that_is_lost_before_there_was_an_answer_cannot_be_connected() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await reader.readuntil(b"\r\n\r\n")
             writer.close()
@@ -260,13 +260,13 @@ def test_one_that_is_lost_before_there_was_an_answer_cannot_be_connected() -> No
             assert held.handle.detail.startswith("cannot connect: ")
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @each_transport
 @pytest.mark.parametrize("answer", ["Sec-WebSocket-Protocol: v9", "Sec-WebSocket-Extensions: permessage-deflate"])
 def test_a_server_that_chooses_what_it_was_not_offered_is_refused(answer: str) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async def choose(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             from websockets.utils import accept_key
 
@@ -286,12 +286,12 @@ def test_a_server_that_chooses_what_it_was_not_offered_is_refused(answer: str) -
             assert held.handle.detail.startswith("cannot connect: ")
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @each_transport
 def test_a_name_and_a_password_in_the_url_are_sent_in_a_header_and_a_user_agent_of_its_own_once() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with Server().run() as server:
             url = server.url.replace("ws://", "ws://me:p%40ss@")
             held = Held(kind(), resource(url, headers={"user-agent": "mine"}))
@@ -303,7 +303,7 @@ def test_a_name_and_a_password_in_the_url_are_sent_in_a_header_and_a_user_agent_
             assert asked.get_all("User-Agent") == ["mine"]
             assert asked.get_all("Host") == [server.url.removeprefix("ws://").rstrip("/")]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- which one it is -------------------------------------------------------------------------------------------------
@@ -317,7 +317,7 @@ def test_a_node_with_picows_makes_its_connections_with_it_but_for_those_that_it_
 ) -> None:
     pytest.importorskip("picows")
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with (
             Server().run() as server,
             ResourceManager(cluster="orders", node="a", websocket_transport="picows") as drm,
@@ -327,7 +327,7 @@ def test_a_node_with_picows_makes_its_connections_with_it_but_for_those_that_it_
 
         assert server.asked[0]["User-Agent"].startswith(made_by)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_what_is_not_installed_is_named_with_how_to_install_it(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -45,14 +45,14 @@ def test_an_unusual_answer_is_taken(answer: bytes) -> None:
         await reader.read()
         writer.close()
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with await asyncio.start_server(grant, "127.0.0.1", 0) as server:
             url = f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
             held = Held(WebsocketKind(Callbacks()), Resource("r1", kind="websocket", url=url))
             await held.until_open()
             await held.release()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("url", ["ws://example.com", "wss://me:p%40ss@example.com:443/a?b=c", "ws://[::1]:81/%C3%A4"])

@@ -49,7 +49,7 @@ class Addresses(dict[str, str]):
         return self[name]
 
 
-class Stranger:
+class RawPeer:
     """Whoever connects, and sends what the test says."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -58,7 +58,7 @@ class Stranger:
 
     @classmethod
     @asynccontextmanager
-    async def dial(cls, address: str) -> AsyncIterator[Stranger]:
+    async def dial(cls, address: str) -> AsyncIterator[RawPeer]:
         host, _, port = address.partition(":")
         reader, writer = await asyncio.open_connection(host, int(port))
         try:

@@ -1,9 +1,9 @@
 """
-A stage for the tests of the agent: a real state machine, agents of several nodes, and virtual time.
+Fixtures for the agent's tests: a real state machine, the agents of several nodes, and virtual time.
 
-No test waits for real: when no callback is ready, the loop's clock jumps to the next timer. A `Company` applies what
-the agents propose a few milliseconds later, as a cluster would, and names the changed assignments to every agent.
-`Actor` is a kind whose handlers follow the test's script.
+When no callback is ready, the loop's clock jumps to the next timer. An `AgentCluster` applies the agents' proposals a
+few milliseconds later, as a cluster would, and notifies every agent of the changed assignments. `Actor` is a kind whose
+handlers follow the test's script.
 """
 
 from __future__ import annotations
@@ -86,10 +86,10 @@ class LoopClock:
         await asyncio.sleep(seconds)
 
 
-def play(scene: Callable[[], Awaitable[None]]) -> None:
-    """Run *scene* in virtual time."""
+def run_scenario(scenario: Callable[[], Awaitable[None]]) -> None:
+    """Run *scenario* in virtual time."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
-        runner.run(scene())
+        runner.run(scenario())
 
 
 async def until(condition: Callable[[], bool], timeout_s: float = 60) -> None:
@@ -103,7 +103,7 @@ async def until(condition: Callable[[], bool], timeout_s: float = 60) -> None:
 
 def refusing(kind: type) -> Callable[[Command], bool]:
     """
-    Return a function for `Company.refuse` with which the engine refuses commands of *kind* before they are proposed.
+    Return a function for `AgentCluster.refuse` that rejects commands of *kind* before they are proposed.
     """
 
     def refuse(command: Command) -> bool:
@@ -163,7 +163,7 @@ class Actor:
             self.opening -= 1
 
 
-class NodeOnStage:
+class AgentNode:
     """
     A node's agent and the objects that it shares with the engine's thread, without that thread.
 
@@ -173,7 +173,7 @@ class NodeOnStage:
         asked: How many commands its agent has proposed.
     """
 
-    def __init__(self, company: Company, name: str, actor: Actor, **options: Any) -> None:
+    def __init__(self, cluster: AgentCluster, name: str, actor: Actor, **options: Any) -> None:
         self.name = name
         self.actor = actor
         self.lease = Lease()
@@ -184,7 +184,7 @@ class NodeOnStage:
         self.failure: DrmError | None = None
         kinds = Kinds(options.pop("find", lambda name: None))
         kinds.register("actor", actor)
-        self._company = company
+        self._cluster = cluster
         clock = LoopClock()
         dice = random.Random(f"7{name}")
         deliveries = Deliveries(
@@ -208,7 +208,7 @@ class NodeOnStage:
 
     @property
     def state(self) -> State:
-        return self._company.state
+        return self._cluster.state
 
     async def propose(self, command: Command, *, timeout: float) -> Answer:
         self.asked += 1
@@ -220,12 +220,12 @@ class NodeOnStage:
         await asyncio.sleep(LATENCY_S)
         if len(encode_command(command)) > REQUEST_BYTES_MAX:
             raise ClusterRefused("it is too long", reason="too-large")
-        return self._company.do(command)
+        return self._cluster.do(command)
 
     def join(self) -> int:
         former = self.state.nodes.get(self.name)
         replaces = former.incarnation if former else 0
-        answer = self._company.do(Join(self.name, f"boot-{replaces}", replaces, 2000, f"disk-{self.name}"))
+        answer = self._cluster.do(Join(self.name, f"boot-{replaces}", replaces, 2000, f"disk-{self.name}"))
         self.lease.deadline = float("inf")
         self.lease.incarnation = answer.number
         self.agent.joined(answer.number)
@@ -234,7 +234,7 @@ class NodeOnStage:
     def expire(self) -> None:
         """End the node's lease in the cluster, and have its agent fenced."""
         node = self.state.nodes[self.name]
-        self._company.do(Expire(self.name, node.incarnation, node.count))
+        self._cluster.do(Expire(self.name, node.incarnation, node.count))
         self.lease.deadline = float("-inf")
         self.lease.incarnation = 0
         self.agent.fenced()
@@ -248,7 +248,7 @@ class NodeOnStage:
         self.agent.unfenced()
 
 
-class Company:
+class AgentCluster:
     """
     The nodes of one cluster.
 
@@ -261,13 +261,13 @@ class Company:
         self.state = State()
         self.commands: list[Command] = []
         self.refuse: Callable[[Command], bool] = lambda command: False
-        self.nodes: dict[str, NodeOnStage] = {}
+        self.nodes: dict[str, AgentNode] = {}
         self._budgets = BudgetWatch()
         self._quarantines = QuarantineWatch()
         self.do(Form("orders", tuple(Voter(name, f"replica-{name}") for name in "abc"), 2000))
 
-    def add_node(self, name: str, actor: Actor | None = None, **options: Any) -> NodeOnStage:
-        node = self.nodes[name] = NodeOnStage(self, name, actor or Actor(), **options)
+    def add_node(self, name: str, actor: Actor | None = None, **options: Any) -> AgentNode:
+        node = self.nodes[name] = AgentNode(self, name, actor or Actor(), **options)
         node.shares.restored(self.state, asyncio.get_running_loop().time())
         node.join()
         return node

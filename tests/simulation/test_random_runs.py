@@ -18,7 +18,7 @@ from tests.simulation.plants import PLANTS, Plant, expire_waits_in_a_queue
 FIRST, LAST = (int(seed) for seed in os.environ.get("PYDRM_SEEDS", "0-0").split("-"))
 
 # The profile that brings each planted fault to light the soonest.
-HUNTED_IN = {
+SEARCH_PROFILES = {
     "lease_from_the_time_of_apply": "laggards",
     "lease_from_the_time_of_the_retry": "laggards",
     "expire_without_compare": "mutes",
@@ -57,7 +57,7 @@ HUNTED_IN = {
     "broken_watch_counts_as_an_exit": "takeover",
 }
 # The seed at which to begin, for those that few lives bring to light.
-HUNT_FROM = {
+FIRST_SEED = {
     "acknowledgement_overtakes_the_disk": 17,
     "checkpoint_is_acknowledged_too_early": 5,
     "core_stands_by_its_own_timer": 23,
@@ -85,39 +85,39 @@ FOUND_AS = {
     "links_outlive_a_snapshot": "with the votes of",
     "pre_votes_tell_no_commit": "elected no leader",
 }
-HUNT_SEEDS = 120
+SEARCH_SEEDS = 120
 IN_TOX = {"everything", "growth", "sources", "webhooks"}  # `tox -e simulation` has these
 
 
 @pytest.mark.parametrize("seed", range(FIRST, LAST + 1))
 def test_three_nodes_keep_their_promises_through_everything(seed: int):
-    life = live(seed)
+    run = live(seed)
 
-    assert life.violations == [], replay(seed, 3, "everything")
+    assert run.violations == [], replay(seed, 3, "everything")
 
 
 @pytest.mark.parametrize("seed", range(FIRST, LAST + 1, 3))
 def test_five_nodes_keep_their_promises_through_everything(seed: int):
-    life = live(seed, nodes=5)
+    run = live(seed, nodes=5)
 
-    assert life.violations == [], replay(seed, 5, "everything")
+    assert run.violations == [], replay(seed, 5, "everything")
 
 
 @pytest.mark.parametrize("profile", sorted(PROFILES.keys() - IN_TOX))
 def test_every_other_profile_is_survived(profile: str):
-    """One life each: as many are enough for most planted faults."""
-    life = live(0, profile=profile)
+    """One run each: as many are enough for most planted faults."""
+    run = live(0, profile=profile)
 
-    assert life.violations == [], replay(0, 3, profile)
+    assert run.violations == [], replay(0, 3, profile)
 
 
 @pytest.mark.parametrize("plant", PLANTS, ids=lambda plant: plant.__name__)
 def test_a_planted_fault_is_found(plant: Plant, monkeypatch: pytest.MonkeyPatch):
     plant(monkeypatch)
 
-    profile, first = HUNTED_IN[plant.__name__], HUNT_FROM.get(plant.__name__, 0)
-    lives = (live(seed, profile=profile) for seed in range(first, first + HUNT_SEEDS))
-    found = next((life for life in lives if life.violations), None)
+    profile, first = SEARCH_PROFILES[plant.__name__], FIRST_SEED.get(plant.__name__, 0)
+    lives = (live(seed, profile=profile) for seed in range(first, first + SEARCH_SEEDS))
+    found = next((run for run in lives if run.violations), None)
 
     assert found is not None
     # A plant that no longer fits the code would be found, too.
@@ -129,10 +129,10 @@ def test_a_delay_before_an_expire_is_harmless_as_long_as_it_is_compared(monkeypa
     """So what finds `expire_without_compare` is the lack of the compare, not the delay it is planted with."""
     expire_waits_in_a_queue(monkeypatch)
 
-    for seed in range(HUNT_FROM["expire_without_compare"] + 1):
-        life = live(seed, profile="mutes")
+    for seed in range(FIRST_SEED["expire_without_compare"] + 1):
+        run = live(seed, profile="mutes")
 
-        assert life.violations == [], replay(seed, 3, "mutes")
+        assert run.violations == [], replay(seed, 3, "mutes")
 
 
 def replay(seed: int, nodes: int, profile: str) -> str:

@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from pydrm.engine.raft import guards, raft
-from tests.engine.raft_world import World, random_life
+from tests.engine.raft_world import World, random_run
 
 
 def seeds() -> range:
@@ -33,20 +33,20 @@ def test_every_member_applies_the_same_and_nothing_applied_is_lost(names: str, s
     The entry that one member has applied at an index is applied there by every other, whichever members crashed
     meanwhile.
     """
-    random_life(World(names, seed=seed), steps=2000)
+    random_run(World(names, seed=seed), steps=2000)
 
 
 @pytest.mark.parametrize("seed", seeds())
 def test_the_same_while_voters_come_and_go(seed: int):
     """Each change is one voter more or one less; who has no vote follows all the same."""
-    random_life(World("abcde", seed=seed, voters="abc"), steps=2000)
+    random_run(World("abcde", seed=seed, voters="abc"), steps=2000)
 
 
-def some_life_goes_wrong(*, disks_are_honest: bool = True) -> bool:
+def some_run_fails(*, disks_are_honest: bool = True) -> bool:
     """Whether one of many lives does. It begins where few are in vain."""
     for seed in range(110, 410):
         try:
-            random_life(World("abc", seed=seed, disks_are_honest=disks_are_honest), steps=1000)
+            random_run(World("abc", seed=seed, disks_are_honest=disks_are_honest), steps=1000)
         except Exception:  # noqa: BLE001 (in a world without its guards anything may happen)
             return True
     return False
@@ -54,11 +54,11 @@ def some_life_goes_wrong(*, disks_are_honest: bool = True) -> bool:
 
 def test_these_lives_would_find_a_message_that_leaves_before_the_disk_has_it():
     """The test of the test: with a disk that is not waited for, acknowledged entries are lost."""
-    assert some_life_goes_wrong(disks_are_honest=False)
+    assert some_run_fails(disks_are_honest=False)
 
 
 def test_these_lives_would_find_a_log_that_is_cut_without_a_conflict(monkeypatch: pytest.MonkeyPatch):
     """The test of the test: without guard S1 acknowledged entries are lost."""
     monkeypatch.setattr(guards, "only_news", lambda log, message, commit_index: (message, None))
 
-    assert some_life_goes_wrong()
+    assert some_run_fails()

@@ -1,4 +1,4 @@
-"""`House`: a cluster of nodes of this version, whose clocks say what a test says; `house` builds one."""
+"""`TimedCluster`: a cluster of nodes of this version, whose clocks say what a test says; `timed_cluster` builds one."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from pydrm.core.machine import Outcome
 from pydrm.core.state.answers import Done
 from tests.core.build import LEASE_TTL_MS, VOTERS, Cluster, add, cluster, join, numbered
 
-__all__ = ["House", "house"]
+__all__ = ["TimedCluster", "timed_cluster"]
 
 
 # Long enough that no node ends right after it was given a resource: see `decide.isolation`.
 A_WHILE_MS = 20_000
 
 
-class House(Cluster):
+class TimedCluster(Cluster):
     wall_ms = 1_000_000
 
     def start(self, *names: str, after_ms: int = A_WHILE_MS) -> None:
@@ -56,9 +56,9 @@ class House(Cluster):
         self.settle()
 
 
-def house(nodes: int = 3, *, resources: int = 0, protocol: int = PROTOCOL) -> House:
+def timed_cluster(nodes: int = 3, *, resources: int = 0, protocol: int = PROTOCOL) -> TimedCluster:
     """Every node has its share."""
-    built = House()
+    built = TimedCluster()
     built.state = cluster().state
     names = [voter.name for voter in VOTERS]
     built.start(*names)

@@ -13,7 +13,7 @@ from pydrm.client.client import Client
 from pydrm.core.state.records.resource import Resource
 from pydrm.testing.processes import ProcessCluster
 from tests.acceptance.quotes import Asked, Quotes
-from tests.acceptance.scene import LEASE_TTL_S
+from tests.acceptance.scenario import LEASE_TTL_S
 from tests.waiting import PATIENCE_S, wait_until
 
 RETRY_AFTER_S = 4
@@ -22,7 +22,7 @@ NODES = "abc"
 
 
 @attrs.frozen
-class Stage:
+class Scenario:
     cluster: ProcessCluster
     quotes: Quotes
 
@@ -47,50 +47,50 @@ class Stage:
 
 
 @contextlib.contextmanager
-def on_stage(directory: Path) -> Iterator[Stage]:
+def make_scenario(directory: Path) -> Iterator[Scenario]:
     with Quotes() as quotes, ProcessCluster(NODES, lease_ttl_s=LEASE_TTL_S, directory=directory) as cluster:
         cluster.start()
         cluster.wait_ready()
-        yield Stage(cluster, quotes)
+        yield Scenario(cluster, quotes)
 
 
 def test_a_429_to_one_nodes_poller_holds_back_the_pollers_of_all_nodes_and_then_they_go_on(tmp_path: Path) -> None:
     """Also those of another budget. Those of another host are polled all the while."""
-    with on_stage(tmp_path) as stage:
+    with make_scenario(tmp_path) as scenario:
         mine, others = [f"r{number}" for number in range(15)], [f"other{number}" for number in range(6)]
         slow = [f"slow{number}" for number in range(15)]
-        url = f"http{stage.quotes.url}"
-        stage.add(others, kind="http_poll", url=url.replace("127.0.0.1", "localhost"), interval=0.5)
-        stage.until_all_ask(others)
-        stage.add(mine, kind="http_poll", url=url, interval=0.5, budget="mine")
+        url = f"http{scenario.quotes.url}"
+        scenario.add(others, kind="http_poll", url=url.replace("127.0.0.1", "localhost"), interval=0.5)
+        scenario.until_all_ask(others)
+        scenario.add(mine, kind="http_poll", url=url, interval=0.5, budget="mine")
         # Their next due times are saved before each request.
-        stage.add(slow, kind="http_poll", url=url, interval=5.0)
-        stage.until_all_ask(mine)
-        stage.until_all_ask(slow)
+        scenario.add(slow, kind="http_poll", url=url, interval=5.0)
+        scenario.until_all_ask(mine)
+        scenario.until_all_ask(slow)
 
-        stage.quotes.refuse_one(mine, retry_after_s=RETRY_AFTER_S)
-        refused_s = stage.until_one_is_refused()
+        scenario.quotes.refuse_one(mine, retry_after_s=RETRY_AFTER_S)
+        refused_s = scenario.until_one_is_refused()
         over_s = refused_s + RETRY_AFTER_S
-        stage.until(lambda: time.monotonic() > over_s)
-        assert stage.asked([*mine, *slow], refused_s + HEARD_S, over_s) == []
-        stage.until_all_ask([*mine, *slow], since_s=over_s)
+        scenario.until(lambda: time.monotonic() > over_s)
+        assert scenario.asked([*mine, *slow], refused_s + HEARD_S, over_s) == []
+        scenario.until_all_ask([*mine, *slow], since_s=over_s)
 
-        assert {one.resource for one in stage.asked(others, refused_s + HEARD_S, over_s)} == set(others)
-        assert len(stage.quotes.refused) == 1
+        assert {one.resource for one in scenario.asked(others, refused_s + HEARD_S, over_s)} == set(others)
+        assert len(scenario.quotes.refused) == 1
 
 
 def test_a_429_to_one_nodes_websocket_keeps_all_nodes_from_opening_any_and_then_they_do(tmp_path: Path) -> None:
-    with on_stage(tmp_path) as stage:
-        url = f"ws{stage.quotes.url}"
-        stage.quotes.refuse_one(["first"], retry_after_s=RETRY_AFTER_S)
-        stage.add(["first"], kind="websocket", url=url)
-        refused_s = stage.until_one_is_refused()
+    with make_scenario(tmp_path) as scenario:
+        url = f"ws{scenario.quotes.url}"
+        scenario.quotes.refuse_one(["first"], retry_after_s=RETRY_AFTER_S)
+        scenario.add(["first"], kind="websocket", url=url)
+        refused_s = scenario.until_one_is_refused()
         rest = [f"r{number}" for number in range(15)]
         time.sleep(HEARD_S)
-        stage.add(rest, kind="websocket", url=url)
+        scenario.add(rest, kind="websocket", url=url)
         over_s = refused_s + RETRY_AFTER_S
-        stage.until(lambda: time.monotonic() > over_s)
-        assert stage.asked(rest, until_s=over_s) == []
+        scenario.until(lambda: time.monotonic() > over_s)
+        assert scenario.asked(rest, until_s=over_s) == []
 
-        stage.until_all_ask(["first", *rest], since_s=over_s)
-        assert len(stage.asked(["first"])) == 2
+        scenario.until_all_ask(["first", *rest], since_s=over_s)
+        assert len(scenario.asked(["first"])) == 2

@@ -32,8 +32,8 @@ __all__ = [
     "LONG_TTL_S",
     "MANY",
     "PATIENCE_S",
-    "Scene",
-    "on_stage",
+    "Scenario",
+    "make_scenario",
     "with_app",
 ]
 
@@ -47,7 +47,7 @@ ROOT = Path(__file__).parent.parent.parent
 
 
 @attrs.frozen
-class Scene:
+class Scenario:
     cluster: ProcessCluster
     witness: Witness
     ids: Sequence[str]
@@ -116,7 +116,7 @@ class Scene:
         return self.cluster[at].cli("add", "-", "--timeout", str(timeout_s), stdin="\n".join(lines))
 
     def verify(self) -> None:
-        """Check the promises that hold for every scene, whatever happened in it."""
+        """Check the promises that hold for every scenario, whatever happened in it."""
         diary = self.diary
         assert [str(overlap) for overlap in diary.overlaps()] == []
         assert diary.tokens_out_of_order() == []
@@ -136,7 +136,7 @@ def with_app(app: str) -> Sequence[str]:
 
 
 @contextlib.contextmanager
-def on_stage(
+def make_scenario(
     directory: Path,
     names: Sequence[str] = "abc",
     *,
@@ -147,9 +147,9 @@ def on_stage(
     data_dirs: Mapping[str, Path] | None = None,
     program: Sequence[str] = PROGRAM,
     even_after_s: float | None = 0.0,
-) -> Iterator[Scene]:
+) -> Iterator[Scenario]:
     """
-    A scene in which nothing has been started but the third party.
+    A scenario in which nothing has been started but the third party.
 
     Args:
         listed: Whether each node's configuration file lists the resources; otherwise somebody must add them.
@@ -170,7 +170,7 @@ def on_stage(
         )
         with cluster:
             try:
-                yield Scene(cluster, witness, [str(definition["id"]) for definition in definitions])
+                yield Scenario(cluster, witness, [str(definition["id"]) for definition in definitions])
             except BaseException as error:
                 error.add_note(f"at {time.monotonic():.2f}\n{cluster.log_tails()}")
                 raise

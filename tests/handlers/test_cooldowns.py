@@ -32,8 +32,8 @@ from tests.handlers.http_server import Site, says, site
 from tests.waiting import until
 
 
-def play(scene: Callable[[], Awaitable[None]]) -> None:
-    asyncio.run(scene())
+def run_scenario(scenario: Callable[[], Awaitable[None]]) -> None:
+    asyncio.run(scenario())
 
 
 class Budget:
@@ -88,7 +88,7 @@ def polled(at: Site, id: str = "r1", **fields: object) -> Resource:
 
 
 def test_a_429_that_a_poller_gets_holds_its_group_back() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"no", 429, Retry_After="30")
             budget = Budget()
@@ -98,11 +98,11 @@ def test_a_429_that_a_poller_gets_holds_its_group_back() -> None:
 
             assert budget.said == [30.0]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_an_ordinary_failure_holds_nobody_back() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"no", 500)
             budget = Budget()
@@ -112,11 +112,11 @@ def test_an_ordinary_failure_holds_nobody_back() -> None:
 
             assert budget.said == []
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_poller_asks_before_each_request() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             budget = Budget()
             budget.open.clear()
@@ -129,13 +129,13 @@ def test_a_poller_asks_before_each_request() -> None:
             assert budget.asked >= len(at.asked)
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_poller_that_is_held_back_while_it_saves_its_next_due_time_does_not_send() -> None:
     """It undoes the claim too, so this or the next holder sends the poll later."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             budget = Budget()
             held = Held(poller(), polled(at, interval=60), budget=budget, saves=False)
@@ -153,7 +153,7 @@ def test_a_poller_that_is_held_back_while_it_saves_its_next_due_time_does_not_se
 
             assert len(at.asked) == 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_poller_that_may_have_to_wait_for_its_budget_does_not_go_by_the_watermark(
@@ -163,7 +163,7 @@ def test_a_poller_that_may_have_to_wait_for_its_budget_does_not_go_by_the_waterm
     monkeypatch.setattr(poller_module, "CLAIMED_FROM_S", 0.3)
     monkeypatch.setattr(poller_module, "LATE_PART", 0.8)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at:
             budget = Budget()
             budget.limits = False
@@ -182,7 +182,7 @@ def test_a_poller_that_may_have_to_wait_for_its_budget_does_not_go_by_the_waterm
             assert len(held.raised) == 1
             await held.release()
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.usefixtures("each_transport")
@@ -192,7 +192,7 @@ def test_a_429_that_a_websocket_gets_holds_its_group_back() -> None:
         response.headers["Retry-After"] = "30"
         return response
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with serve(lambda connection: connection.wait_closed(), "127.0.0.1", 0, process_request=refuse) as server:
             url = f"ws://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
             budget = Budget()
@@ -203,7 +203,7 @@ def test_a_429_that_a_websocket_gets_holds_its_group_back() -> None:
 
             assert [30 <= seconds <= 33 for seconds in budget.said] == [True]
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.parametrize("of_second", [{}, {"budget": "another"}, {"budget": ""}])
@@ -212,7 +212,7 @@ def test_a_resource_without_a_group_of_its_own_makes_all_wait_that_talk_to_its_t
 ) -> None:
     """Through the whole node, and whichever groups their budgets name."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at, site() as other, ResourceManager(cluster="orders", node="a") as drm:
             at.answer = says(b"no", 429, Retry_After="10")
             await drm.add(polled(at, "first"))
@@ -223,13 +223,13 @@ def test_a_resource_without_a_group_of_its_own_makes_all_wait_that_talk_to_its_t
 
             assert len(at.asked) == 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_group_that_resources_name_waits_as_a_whole_whatever_its_hosts() -> None:
     """It may be one account at several hosts of a third party."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at, site() as other, ResourceManager(cluster="orders", node="a") as drm:
             at.answer = says(b"no", 429, Retry_After="10")
             await drm.add(polled(at, "first", budget="account"))
@@ -240,13 +240,13 @@ def test_a_group_that_resources_name_waits_as_a_whole_whatever_its_hosts() -> No
 
             assert {row["id"]: row["state"] for row in drm.resources()}["second"] == "opening"
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_resources_whose_url_is_the_same_secret_wait_together(monkeypatch: pytest.MonkeyPatch) -> None:
     """Under the name of the reference, because the state of the cluster must not have the secret."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at, ResourceManager(cluster="orders", node="a") as drm:
             monkeypatch.setenv("FEED_URL", at.url)
             at.answer = says(b"no", 429, Retry_After="10")
@@ -258,13 +258,13 @@ def test_resources_whose_url_is_the_same_secret_wait_together(monkeypatch: pytes
 
             assert len(at.asked) == 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_an_operator_can_end_a_holdback() -> None:
     """A day is long if the third party has named it by mistake."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with site() as at, ResourceManager(cluster="orders", node="a") as drm:
             name = urlsplit(at.url).netloc
             at.answer = says(b"no", 503, Retry_After="86400")
@@ -280,7 +280,7 @@ def test_an_operator_can_end_a_holdback() -> None:
             await until(lambda: drm.resources()[1]["state"] == "open")
             assert not await drm.budgets.resume(name)
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def held_back(drm: ResourceManager) -> set[str]:
@@ -346,7 +346,7 @@ def websockets(at: Exchange, count: int) -> list[Resource]:
 def test_many_websockets_that_are_told_not_now_do_not_storm_their_third_party(refusal: dict[str, Any]) -> None:
     """Each is refused once at most. After that one at a time asks, at growing intervals, until it is let in."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with exchange() as at, ResourceManager(cluster="orders", node="a") as drm:
             for name, value in refusal.items():
                 setattr(at, name, value)
@@ -357,13 +357,13 @@ def test_many_websockets_that_are_told_not_now_do_not_storm_their_third_party(re
             at.status = at.code = 0
             await until(lambda: all(row["state"] == "open" for row in drm.resources()))
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_whoever_is_refused_everything_that_talks_to_the_third_party_waits() -> None:
     """Another port is another third party."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with exchange() as at, exchange() as other, ResourceManager(cluster="orders", node="a") as drm:
             at.status = 429
             await drm.add(*websockets(at, 1))
@@ -383,11 +383,11 @@ def test_whoever_is_refused_everything_that_talks_to_the_third_party_waits() -> 
 
             await until(lambda: {"/here-poll", "/here-source", "/here-hook", "/0"} <= set(at.asked[1:]))
 
-    play(scene)
+    run_scenario(scenario)
 
 
 def test_a_503_does_not_hold_back_a_service_that_works_behind_the_same_gateway() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with exchange() as at, ResourceManager(cluster="orders", node="a") as drm:
             at.status = 503
             await drm.add(Resource("well", kind="http_poll", url=f"http://{at.url}/well", interval=0.1))
@@ -399,7 +399,7 @@ def test_a_503_does_not_hold_back_a_service_that_works_behind_the_same_gateway()
 
             assert not any(row["held_back"] for row in drm.budgets.list())
 
-    play(scene)
+    run_scenario(scenario)
 
 
 # --- lost connections -------------------------------------------------------------------------------------------------
@@ -411,7 +411,7 @@ def test_a_service_that_works_is_asked_before_others_behind_the_same_gateway_are
     """While nothing is open there, a 503 holds back the whole host, for up to a minute before each that asks."""
     monkeypatch.setattr(holdbacks, "DEFAULT_BACKOFF_FIRST_S", 0.5)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         async with exchange() as at, ResourceManager(cluster="orders", node="a") as drm:
             at.status = 503
             await drm.add(*websockets(at, 5))
@@ -423,7 +423,7 @@ def test_a_service_that_works_is_asked_before_others_behind_the_same_gateway_are
 
             assert at.asked.index("/well") <= asked + 1
 
-    play(scene)
+    run_scenario(scenario)
 
 
 @pytest.mark.usefixtures("each_transport")
@@ -434,7 +434,7 @@ def test_connections_that_are_lost_together_come_back_over_some_seconds_and_a_si
     """So with an endless time to spread them over, a single one comes back, and a hundred are opened at the start."""
     monkeypatch.setattr(losses, "SPREAD_S", 1e6)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         connections: dict[ServerConnection, float] = {}
 
         async def stay(connection: ServerConnection) -> None:
@@ -455,4 +455,4 @@ def test_connections_that_are_lost_together_come_back_over_some_seconds_and_a_si
 
             assert count == 1 or back[count // 2] > 1
 
-    play(scene)
+    run_scenario(scenario)

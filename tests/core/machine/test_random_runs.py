@@ -47,7 +47,7 @@ adds = st.builds(
 )
 
 
-class Lives(RuleBasedStateMachine):
+class RandomRuns(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.world = World()
@@ -334,4 +334,4 @@ class Lives(RuleBasedStateMachine):
         assert all(weight >= load[node] - min(load.values()) for node, weight in held), load
 
 
-TestRandomLives: Any = Lives.TestCase
+TestRandomLives: Any = RandomRuns.TestCase

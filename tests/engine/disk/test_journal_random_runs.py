@@ -73,7 +73,7 @@ class StateSnapshot:
         return StateSnapshot(((NO_OP, *base), *after), max(self.term, term), voted_for, committed)
 
 
-class Life:
+class Run:
     """
     Attributes:
         now: What is noted.
@@ -182,12 +182,12 @@ def test_after_any_life_all_that_was_synced_is_there_in_line_with_the_newest_sna
     steps: list[tuple[str, Any]], segment_bytes: int
 ):
     """And nothing else, whatever was torn, cut off, compacted, replaced and deleted meanwhile."""
-    life = Life(segment_bytes)
+    run = Run(segment_bytes)
 
-    life.live(steps)
-    life.reopen(None)
+    run.live(steps)
+    run.reopen(None)
 
-    life.check(life.journal, life.now)
+    run.check(run.journal, run.now)
 
 
 def flipped(data: bytes, share: float) -> tuple[bytes, int]:
@@ -204,21 +204,21 @@ def test_a_changed_byte_is_found_or_is_in_the_last_batch_which_is_cut_off(
     steps: list[tuple[str, Any]], which: float, where: float
 ):
     """Whatever segment it is in, its header included. What is in the last batch may have been torn by a crash."""
-    life = Life(100)
-    life.live(steps)
-    life.sync(None)
-    _, read = read_journal(DATA, life.disk)
+    run = Run(100)
+    run.live(steps)
+    run.sync(None)
+    _, read = read_journal(DATA, run.disk)
     changed = read[round(which * (len(read) - 1))]
-    life.disk.files[changed.path], offset = flipped(life.disk.files[changed.path], where)
+    run.disk.files[changed.path], offset = flipped(run.disk.files[changed.path], where)
     torn = changed is read[-1] and offset >= changed.last_batch_at
 
     if torn:
-        del life.synced[len(life.synced) - 1]
-        life.reopen(None)
-        life.check(life.journal, life.now)
+        del run.synced[len(run.synced) - 1]
+        run.reopen(None)
+        run.check(run.journal, run.now)
     else:
         with pytest.raises(ConfigurationError, match=str(changed.path)):
-            life.reopen(None)
+            run.reopen(None)
 
 
 @settings(derandomize=True, deadline=None, max_examples=300)
@@ -227,21 +227,21 @@ def test_a_missing_segment_is_found_or_the_newest_snapshot_has_all_that_was_in_i
     steps: list[tuple[str, Any]], which: float
 ):
     """It could have been removed as well."""
-    life = Life(1)
-    life.live([(ADD, b"one"), (SYNC, None), (ADD, b"two"), (SYNC, None), *steps, (ADD, b"last"), (SYNC, None)])
-    numbers = segments(life.disk)
+    run = Run(1)
+    run.live([(ADD, b"one"), (SYNC, None), (ADD, b"two"), (SYNC, None), *steps, (ADD, b"last"), (SYNC, None)])
+    numbers = segments(run.disk)
     assume(len(numbers) > 1)
     missing = round(which * (len(numbers) - 2))
-    del life.disk.files[segment(numbers[missing])]
+    del run.disk.files[segment(numbers[missing])]
 
     refusal = None
     try:
-        life.reopen(None)
+        run.reopen(None)
     except ConfigurationError as error:
         refusal = str(error)
 
     if refusal is None:
         assert missing == 0
-        life.check(life.journal, life.now)
+        run.check(run.journal, run.now)
     else:
         assert str(segment(numbers[missing + 1])) in refusal

@@ -20,8 +20,8 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.testing.ports import Ports
 from tests.acceptance.editor import Editor
 from tests.acceptance.quotes import Quotes
-from tests.acceptance.scene import LEASE_TTL_S, Scene, on_stage, with_app
-from tests.counterparts import redis_server
+from tests.acceptance.scenario import LEASE_TTL_S, Scenario, make_scenario, with_app
+from tests.servers import redis_server
 from tests.waiting import PATIENCE_S, wait_until
 
 PROGRAM = with_app("tests.acceptance.ordinary_app:set_up")
@@ -36,17 +36,17 @@ def test_a_blocked_event_loop_costs_the_lease_and_nothing_else(
     file.touch()
     monkeypatch.setenv("ORDINARY_LOOP", loop)
     monkeypatch.setenv("ORDINARY_BLOCKED", str(file))
-    with on_stage(tmp_path, resources=30, program=PROGRAM) as scene:
-        scene.start_all()
-        blocked = scene.cluster["b"]
+    with make_scenario(tmp_path, resources=30, program=PROGRAM) as scenario:
+        scenario.start_all()
+        blocked = scenario.cluster["b"]
 
         os.kill(blocked.pid, signal.SIGUSR1)
-        scene.settle("ac", time.monotonic())
+        scenario.settle("ac", time.monotonic())
 
         file.unlink()
-        scene.settle("abc", time.monotonic())
+        scenario.settle("abc", time.monotonic())
         assert blocked.running
-        scene.verify()
+        scenario.verify()
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
@@ -54,21 +54,21 @@ def test_an_event_loop_that_never_rests_costs_nothing(tmp_path: Path, monkeypatc
     """An app that gets more messages than it can work on. Its many system calls keep other threads from running."""
     monkeypatch.setenv("ORDINARY_LOOP", loop)
     monkeypatch.setenv("ORDINARY_TURN", "0.002")
-    with on_stage(tmp_path, resources=30, program=PROGRAM) as scene:
-        scene.start_all()
+    with make_scenario(tmp_path, resources=30, program=PROGRAM) as scenario:
+        scenario.start_all()
         began_s = time.monotonic()
-        busy = scene.cluster.leader()
-        client = Client(scene.cluster[scene.others(busy)[0]].admin, timeout=PATIENCE_S)
+        busy = scenario.cluster.leader()
+        client = Client(scenario.cluster[scenario.others(busy)[0]].admin, timeout=PATIENCE_S)
         # No node has this label. The engine has some work for each of them, and so loses the lock in between.
-        unheld = {"kind": "websocket", "url": scene.witness.url, "requires": {"region": "none"}}
+        unheld = {"kind": "websocket", "url": scenario.witness.url, "requires": {"region": "none"}}
 
-        os.kill(scene.cluster[busy].pid, signal.SIGUSR1)
+        os.kill(scenario.cluster[busy].pid, signal.SIGUSR1)
         for number in range(20):
             client.add([Resource(f"u{number}-{each}", **unheld) for each in range(50)])
-            scene.witness.watch(LEASE_TTL_S / 10)
+            scenario.witness.watch(LEASE_TTL_S / 10)
 
-        assert scene.diary.gaps(scene.ids, began_s) == []
-        scene.verify()
+        assert scenario.diary.gaps(scenario.ids, began_s) == []
+        scenario.verify()
 
 
 def test_a_debugger_that_stops_all_threads_costs_the_lease_and_nothing_else(
@@ -76,23 +76,23 @@ def test_a_debugger_that_stops_all_threads_costs_the_lease_and_nothing_else(
 ):
     """VS Code and PyCharm do that at a breakpoint. The threads of the node go on, so that it lets go in time."""
     pytest.importorskip("debugpy", reason="debugpy is not installed (pip install debugpy)")
-    with Ports() as ports, on_stage(tmp_path, resources=30, program=PROGRAM) as scene:
+    with Ports() as ports, make_scenario(tmp_path, resources=30, program=PROGRAM) as scenario:
         port = ports.reserve()
         monkeypatch.setenv("ORDINARY_DEBUGGER", str(port))
-        scene.start_all()
-        debugged = scene.cluster["b"]
+        scenario.start_all()
+        debugged = scenario.cluster["b"]
 
         with Editor(port) as editor:
             os.kill(debugged.pid, signal.SIGUSR1)
             stopped = editor.wait_for("stopped")
-            scene.settle("ac", time.monotonic())
+            scenario.settle("ac", time.monotonic())
 
             assert stopped["allThreadsStopped"]
             editor.go_on(stopped["threadId"])
-            scene.settle("abc", time.monotonic())
+            scenario.settle("abc", time.monotonic())
 
         assert debugged.running
-        scene.verify()
+        scenario.verify()
 
 
 @pytest.mark.parametrize(
@@ -107,37 +107,37 @@ def test_a_node_that_stands_still_has_let_go_when_others_hold_what_it_held(
     monkeypatch.setenv("ORDINARY_THREAD", thread)
     monkeypatch.setenv("ORDINARY_LOOP", loop)
     monkeypatch.setenv("ORDINARY_BLOCKED", str(blocked))
-    with one_of_each_kind(tmp_path, {"kind": "source.free"}) as (scene, ports):
-        node = scene.cluster["b"]
-        had = open_on(scene, "b")
+    with one_of_each_kind(tmp_path, {"kind": "source.free"}) as (scenario, ports):
+        node = scenario.cluster["b"]
+        had = open_on(scenario, "b")
         assert connected(node.pid) & ports == ports
 
         os.kill(node.pid, signal.SIGUSR1)
-        wait_until(lambda: had <= open_on(scene, "a") | open_on(scene, "c"))
+        wait_until(lambda: had <= open_on(scenario, "a") | open_on(scenario, "c"))
 
         assert connected(node.pid) & ports == set()
         blocked.unlink()
-        wait_until(lambda: len(open_on(scene, "b")) == len(had))
+        wait_until(lambda: len(open_on(scenario, "b")) == len(had))
         assert node.running
 
 
 def test_a_handler_of_the_app_that_cannot_be_cut_ends_the_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     """The third row."""
     monkeypatch.setenv("ORDINARY_BLOCKED", str(tmp_path))
-    with one_of_each_kind(tmp_path, {"kind": "free"}) as (scene, _):
-        os.kill(scene.cluster["b"].pid, signal.SIGUSR1)
+    with one_of_each_kind(tmp_path, {"kind": "free"}) as (scenario, _):
+        os.kill(scenario.cluster["b"].pid, signal.SIGUSR1)
 
-        assert scene.cluster["b"].wait(timeout_s=PATIENCE_S) == 70
+        assert scenario.cluster["b"].wait(timeout_s=PATIENCE_S) == 70
 
 
 @contextlib.contextmanager
-def one_of_each_kind(directory: Path, *others: dict[str, object]) -> Iterator[tuple[Scene, set[int]]]:
+def one_of_each_kind(directory: Path, *others: dict[str, object]) -> Iterator[tuple[Scenario, set[int]]]:
     """Three nodes that hold one resource of each kind, and of *others*; and the ports of the third parties."""
     with (
         Quotes() as quotes,
         redis_server(directory) as redis,
         socket.create_server(("127.0.0.1", 0)) as listener,  # the kernel lets clients in, also if nobody accepts them
-        on_stage(directory, resources=0, program=PROGRAM) as scene,
+        make_scenario(directory, resources=0, program=PROGRAM) as scenario,
     ):
         port = listener.getsockname()[1]
         quotes.quote = "[]"
@@ -155,17 +155,17 @@ def one_of_each_kind(directory: Path, *others: dict[str, object]) -> Iterator[tu
             {"kind": "guarded", "port": port},
             *others,
         ]
-        scene.cluster.start()
-        scene.cluster.wait_ready()
+        scenario.cluster.start()
+        scenario.cluster.wait_ready()
         # As many of each as there are nodes.
         resources = [Resource(f"r{n}-{node}", **fields) for n, fields in enumerate(definitions) for node in "abc"]
-        Client(scene.cluster["a"].admin, timeout=PATIENCE_S).add(resources)
-        wait_until(lambda: len(open_on(scene, "b")) == len(definitions), lambda: str(scene.resources_at("a")))
-        yield scene, {quotes.port, redis.port, port}
+        Client(scenario.cluster["a"].admin, timeout=PATIENCE_S).add(resources)
+        wait_until(lambda: len(open_on(scenario, "b")) == len(definitions), lambda: str(scenario.resources_at("a")))
+        yield scenario, {quotes.port, redis.port, port}
 
 
-def open_on(scene: Scene, node: str) -> set[str]:
-    return {row["id"] for row in scene.resources_at("a") if row["holder"] == node and row["state"] == "open"}
+def open_on(scenario: Scenario, node: str) -> set[str]:
+    return {row["id"] for row in scenario.resources_at("a") if row["holder"] == node and row["state"] == "open"}
 
 
 def connected(pid: int) -> set[int]:
@@ -182,36 +182,36 @@ def connected(pid: int) -> set[int]:
 def test_a_log_that_nobody_reads_costs_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     """A terminal that was stopped with Ctrl-S, or a pipe whose reader hangs."""
     monkeypatch.setenv("ORDINARY_LOG", "unread")
-    with on_stage(tmp_path, resources=30, program=PROGRAM) as scene:
-        scene.start_all()
+    with make_scenario(tmp_path, resources=30, program=PROGRAM) as scenario:
+        scenario.start_all()
 
         for _ in range(3):
-            victim = scene.cluster.leader()
-            killed_s = scene.cluster[victim].kill()
-            scene.settle(scene.others(victim), killed_s)
-            scene.settle("abc", scene.cluster.start(victim))
+            victim = scenario.cluster.leader()
+            killed_s = scenario.cluster[victim].kill()
+            scenario.settle(scenario.others(victim), killed_s)
+            scenario.settle("abc", scenario.cluster.start(victim))
 
-        scene.verify()
-        stopped = scene.cluster["b"]
+        scenario.verify()
+        stopped = scenario.cluster["b"]
         stopped.terminate()
         assert stopped.wait(timeout_s=PATIENCE_S) == 0
 
 
 def test_a_forked_child_that_outlives_its_node_keeps_nothing_of_it(tmp_path: Path):
     """Neither connections, nor ports, nor the data directory: the node can be started again beside it."""
-    with on_stage(tmp_path, resources=30, program=PROGRAM) as scene:
-        scene.start_all()
-        node = scene.cluster["b"]
+    with make_scenario(tmp_path, resources=30, program=PROGRAM) as scenario:
+        scenario.start_all()
+        node = scenario.cluster["b"]
         os.kill(node.pid, signal.SIGUSR2)
         child = forked(node)
         try:
             killed_s = node.kill()
-            scene.settle("ac", killed_s)
+            scenario.settle("ac", killed_s)
             os.kill(child, 0)  # it lives on
 
-            scene.settle("abc", node.start())
+            scenario.settle("abc", node.start())
 
-            scene.verify()
+            scenario.verify()
         finally:
             os.kill(child, signal.SIGKILL)
 

@@ -9,72 +9,72 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from pydrm.system.address import split_address
-from tests.acceptance.scene import LEASE_TTL_S, Scene, on_stage
+from tests.acceptance.scenario import LEASE_TTL_S, Scenario, make_scenario
 from tests.waiting import PATIENCE_S
 
 GROWTH_BYTES_MAX = 48 * 1024 * 1024
 BARRAGE_S = 6.0
 
 
-def refusals(scene: Scene, name: str, other: str) -> list[str]:
+def refusals(scenario: Scenario, name: str, other: str) -> list[str]:
     """The lines in *name*'s log which say that one of the two refuses the other."""
     return [
         line
-        for line in scene.cluster[name].log().splitlines()
+        for line in scenario.cluster[name].log().splitlines()
         if f"rejected {other!r}" in line or f"{other} rejected this node" in line
     ]
 
 
-def wait_refused(scene: Scene, name: str, others: str) -> None:
+def wait_refused(scenario: Scenario, name: str, others: str) -> None:
     """Until *name* and each of *others* have said so: how soon a process has started is the machine's affair."""
     deadline_s = time.monotonic() + PATIENCE_S
-    while not all(refusals(scene, other, name) and refusals(scene, name, other) for other in others):
+    while not all(refusals(scenario, other, name) and refusals(scenario, name, other) for other in others):
         assert time.monotonic() < deadline_s, f"{name} is not refused after {PATIENCE_S:.0f} s"
         time.sleep(0.05)
 
 
 def test_an_empty_voter_that_comes_back_is_refused_and_counts_for_nothing(tmp_path: Path) -> None:
     """It may have voted before it forgot; with it as a majority, an acknowledged entry could be lost."""
-    with on_stage(tmp_path, resources=300) as scene:
-        scene.start_all()
-        killed_s = scene.cluster["c"].kill()
-        scene.settle("ab", killed_s)
-        scene.cluster["c"].wipe()
+    with make_scenario(tmp_path, resources=300) as scenario:
+        scenario.start_all()
+        killed_s = scenario.cluster["c"].kill()
+        scenario.settle("ab", killed_s)
+        scenario.cluster["c"].wipe()
 
-        returned_s = scene.cluster.start("c")
-        wait_refused(scene, "c", "ab")
-        scene.witness.watch(2 * LEASE_TTL_S)
+        returned_s = scenario.cluster.start("c")
+        wait_refused(scenario, "c", "ab")
+        scenario.witness.watch(2 * LEASE_TTL_S)
 
-        assert scene.diary.stays(since_s=returned_s, nodes="c") == []
-        assert scene.diary.ended(returned_s) == []
+        assert scenario.diary.stays(since_s=returned_s, nodes="c") == []
+        assert scenario.diary.ended(returned_s) == []
         for other in "ab":
-            for [line] in (refusals(scene, other, "c"), refusals(scene, "c", other)):
+            for [line] in (refusals(scenario, other, "c"), refusals(scenario, "c", other)):
                 assert "data directory is not the one that the cluster knows" in line
 
-        scene.cluster["b"].kill()
-        assert scene.witness.wait_until(lambda diary: not diary.held(), timeout_s=PATIENCE_S)
-        scene.witness.watch(LEASE_TTL_S)
-        assert scene.diary.held() == {}
-        assert scene.add(["late"], at="a", timeout_s=2).exit_code == 4
-        scene.verify()
+        scenario.cluster["b"].kill()
+        assert scenario.witness.wait_until(lambda diary: not diary.held(), timeout_s=PATIENCE_S)
+        scenario.witness.watch(LEASE_TTL_S)
+        assert scenario.diary.held() == {}
+        assert scenario.add(["late"], at="a", timeout_s=2).exit_code == 4
+        scenario.verify()
 
 
 def test_a_stranger_is_refused_with_one_clear_line_on_both_sides(tmp_path: Path) -> None:
-    with on_stage(tmp_path, resources=30) as scene:
-        scene.start_all()
-        stranger = scene.cluster.add_stranger("x", cluster="invoices")
+    with make_scenario(tmp_path, resources=30) as scenario:
+        scenario.start_all()
+        stranger = scenario.cluster.add_unknown_node("x", cluster="invoices")
 
         started_s = stranger.start()
-        wait_refused(scene, "x", "abc")
-        scene.witness.watch(2 * LEASE_TTL_S)
+        wait_refused(scenario, "x", "abc")
+        scenario.witness.watch(2 * LEASE_TTL_S)
 
-        assert scene.diary.stays(nodes="x") == []
-        assert scene.diary.ended(started_s) == []
+        assert scenario.diary.stays(nodes="x") == []
+        assert scenario.diary.ended(started_s) == []
         for voter in "abc":
-            [line] = refusals(scene, voter, "x")
+            [line] = refusals(scenario, voter, "x")
             assert "belongs to cluster" in line
-            assert len(refusals(scene, "x", voter)) == 1
-        scene.verify()
+            assert len(refusals(scenario, "x", voter)) == 1
+        scenario.verify()
 
 
 # --- who only wants to do harm ---------------------------------------------------------------------------------------
@@ -170,11 +170,11 @@ def memory_bytes(pid: int) -> int:
 
 def test_who_only_wants_to_do_harm_costs_real_nodes_no_resource_and_little_memory(tmp_path: Path) -> None:
     """Garbage, frames without end, slow ones and half-open ones, ten of each at every node at once, again and again."""
-    with on_stage(tmp_path, resources=60) as scene:
-        scene.start_all()
-        nodes = [scene.cluster[name] for name in "abc"]
+    with make_scenario(tmp_path, resources=60) as scenario:
+        scenario.start_all()
+        nodes = [scenario.cluster[name] for name in "abc"]
         before = [memory_bytes(node.pid) for node in nodes]
-        addresses = [scene.cluster.settings(name)["bind"] for name in "abc"]
+        addresses = [scenario.cluster.settings(name)["bind"] for name in "abc"]
         intruders = [Intruder(address, harm) for address in addresses for harm in HARM for _ in range(10)]
         growth = 0
 
@@ -184,14 +184,14 @@ def test_who_only_wants_to_do_harm_costs_real_nodes_no_resource_and_little_memor
                 intruder.go_on()
             growth = max(growth, *(memory_bytes(node.pid) - was for node, was in zip(nodes, before, strict=True)))
             time.sleep(0.02)  # so that they are as many as they are, and not as fast as this machine lets them be
-        added = scene.add(["meanwhile"], at="b")
+        added = scenario.add(["meanwhile"], at="b")
         for intruder in intruders:
             intruder.leave()
 
         assert added.exit_code == 0, added.stderr
         assert all(node.running for node in nodes)
-        assert scene.diary.ended(begun_s) == []
+        assert scenario.diary.ended(begun_s) == []
         assert growth < GROWTH_BYTES_MAX
         assert sum(intruder.thrown_out for intruder in intruders) > len(intruders)
-        scene.settle("abc", begun_s, [*scene.ids, "meanwhile"])
-        scene.verify()
+        scenario.settle("abc", begun_s, [*scenario.ids, "meanwhile"])
+        scenario.verify()

@@ -22,8 +22,8 @@ from tests.waiting import PATIENCE_S, until
 pytestmark = pytest.mark.usefixtures("each_transport")
 
 
-async def held_at(behave: Callable[[ServerConnection], Awaitable[None]], scene: Any, **fields: Any) -> list[Any]:
-    """Hold a websocket to a server that does *behave*, until *scene* returns; return the messages."""
+async def held_at(behave: Callable[[ServerConnection], Awaitable[None]], scenario: Any, **fields: Any) -> list[Any]:
+    """Hold a websocket to a server that does *behave*, until *scenario* returns; return the messages."""
     callbacks, messages = Callbacks(), []
 
     async def told(message: Message) -> None:
@@ -33,7 +33,7 @@ async def held_at(behave: Callable[[ServerConnection], Awaitable[None]], scene: 
     async with serve(behave, "127.0.0.1", 0) as server:
         url = f"ws://127.0.0.1:{next(iter(server.sockets)).getsockname()[1]}"
         held = Held(WebsocketKind(callbacks), Resource("r1", kind="websocket", url=url, on_message="told", **fields))
-        await scene(held)
+        await scenario(held)
         await held.release()
     return messages
 
@@ -48,10 +48,10 @@ def test_texts_that_keep_a_connection_alive_are_answered_and_are_no_messages() -
         async for message in connection:
             heard.append(message)
 
-    async def scene(held: Held) -> None:
+    async def scenario(held: Held) -> None:
         await until(lambda: heard == ["Pong", "Pong"])
 
-    messages = asyncio.run(held_at(behave, scene, decode="json", text_pongs={"Ping": "Pong", "heartbeat": ""}))
+    messages = asyncio.run(held_at(behave, scenario, decode="json", text_pongs={"Ping": "Pong", "heartbeat": ""}))
 
     assert messages == [{"n": 1}, {"n": 2}]
 
@@ -68,7 +68,7 @@ def test_pings_behind_a_burst_are_answered_while_the_callback_is_slow() -> None:
         closes.append(connection.close_code)
         await connection.wait_closed()
 
-    async def scene() -> None:
+    async def scenario() -> None:
         callbacks, at_work = Callbacks(), asyncio.Event()
 
         async def stay(message: Message) -> None:
@@ -83,7 +83,7 @@ def test_pings_behind_a_burst_are_answered_while_the_callback_is_slow() -> None:
             await until(lambda: closes == [None])
             await held.release()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_a_third_party_that_sends_without_end_is_slowed_down() -> None:
@@ -95,7 +95,7 @@ def test_a_third_party_that_sends_without_end_is_slowed_down() -> None:
             await connection.send(bytes(10_000))
             sent += 1
 
-    async def scene() -> None:
+    async def scenario() -> None:
         callbacks, goes_on = Callbacks(), asyncio.Event()
         got = 0
 
@@ -118,7 +118,7 @@ def test_a_third_party_that_sends_without_end_is_slowed_down() -> None:
             await until(lambda: got > before + 1000)
             await held.release()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_a_text_ping_is_sent_again_and_again() -> None:
@@ -129,11 +129,11 @@ def test_a_text_ping_is_sent_again_and_again() -> None:
             heard.append(message)
             await connection.send("pong")
 
-    async def scene(held: Held) -> None:
+    async def scenario(held: Held) -> None:
         await until(lambda: len(heard) == 3)
 
     fields = {"text_ping": "ping", "text_ping_every": 0.02, "text_pongs": {"pong": ""}}
-    messages = asyncio.run(held_at(behave, scene, **fields))
+    messages = asyncio.run(held_at(behave, scenario, **fields))
 
     assert set(heard) == {"ping"}
     assert messages == []
@@ -149,11 +149,11 @@ def test_texts_that_keep_a_connection_alive_do_not_hide_that_nothing_else_comes(
             await connection.recv()
             await asyncio.sleep(0.02)
 
-    async def scene(held: Held) -> None:
+    async def scenario(held: Held) -> None:
         await until(lambda: len(connects) == 2)
         assert held.told[1][1] == "connection lost: no message for 0.2 s"
 
-    asyncio.run(held_at(behave, scene, idle_timeout=0.2, text_pongs={"Ping": "Pong"}))
+    asyncio.run(held_at(behave, scenario, idle_timeout=0.2, text_pongs={"Ping": "Pong"}))
 
 
 def test_a_connection_is_replaced_before_the_third_party_would_end_it() -> None:
@@ -163,14 +163,14 @@ def test_a_connection_is_replaced_before_the_third_party_would_end_it() -> None:
         await connection.wait_closed()
         closes.append(connection.close_code)
 
-    async def scene(held: Held) -> None:
+    async def scenario(held: Held) -> None:
         await until(lambda: len(closes) == 2)
         assert [detail for _, detail in held.told[:2]] == [
             "",
             "reconnecting: the previous connection was open for 0 s",
         ]
 
-    asyncio.run(held_at(behave, scene, max_age=0.1))
+    asyncio.run(held_at(behave, scenario, max_age=0.1))
 
     assert closes[:2] == [1000, 1000]
 
@@ -205,7 +205,7 @@ def test_a_text_ping_behind_a_backlog_is_answered_after_subscribing() -> None:
                 heard.append(await connection.recv())
         await connection.wait_closed()
 
-    async def scene() -> None:
+    async def scenario() -> None:
         callbacks, done = Callbacks(), asyncio.Event()
 
         async def stay(message: Message) -> None:
@@ -220,7 +220,7 @@ def test_a_text_ping_behind_a_backlog_is_answered_after_subscribing() -> None:
             done.set()
             await held.release()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
     assert heard == ["hello", "Pong", "Pong"]
 
@@ -251,7 +251,7 @@ def test_a_burst_does_not_overflow_the_queue_of_a_fast_callback(when_full: str) 
         await asyncio.create_task(asyncio.sleep(0))
         numbers.append(int(message.data))
 
-    async def scene() -> None:
+    async def scenario() -> None:
         callbacks = Callbacks()
         callbacks.register("fast", fast)
         async with serve(behave, "127.0.0.1", 0) as server:
@@ -261,6 +261,6 @@ def test_a_burst_does_not_overflow_the_queue_of_a_fast_callback(when_full: str) 
             await until(lambda: 499 in numbers)
             await held.release()
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
     assert numbers == list(range(500))

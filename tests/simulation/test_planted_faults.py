@@ -1,5 +1,5 @@
 """
-The guards against what is wrong with PySyncObj, each with a scene that goes wrong without it.
+The guards against what is wrong with PySyncObj, each with a scenario that goes wrong without it.
 
 The defects are numbered as in `pydrm.engine.raft.guards`.
 """
@@ -41,13 +41,13 @@ class Guard:
     """
     Attributes:
         without: Takes it out.
-        scene: What goes wrong in it, in words; nothing as long as the guard is there.
-        needs: A fixture that the scene is written for.
+        scenario: What goes wrong in it, in words; nothing as long as the guard is there.
+        needs: A fixture that the scenario is written for.
     """
 
     defect: str
     without: Callable[[pytest.MonkeyPatch], None]
-    scene: Callable[[], list[str]]
+    scenario: Callable[[], list[str]]
     needs: str = "request"
 
 
@@ -148,10 +148,10 @@ def two_of_five_are_back() -> list[str]:
 def a_process_is_killed_and_asks_again() -> list[str]:
     """Kill the process as soon as its requests are answered. When it is back, it makes others, but not as many."""
     with SimulatedCluster(1) as cluster:
-        for life, count in (("first", 60), ("second", 20)):
+        for run, count in (("first", 60), ("second", 20)):
             cluster.run(2.0)
             for number in range(count):
-                cluster.add(Resource(f"{life}{number}", kind="held"), via="a")
+                cluster.add(Resource(f"{run}{number}", kind="held"), via="a")
             for _ in range(100):
                 cluster.run(0.001)
                 if not cluster.uncertain:
@@ -183,7 +183,7 @@ def test_every_defect_has_its_guard():
 def test_with_its_guard_the_scene_goes_well(guard: Guard, request: pytest.FixtureRequest):
     request.getfixturevalue(guard.needs)
 
-    assert guard.scene() == []
+    assert guard.scenario() == []
 
 
 @pytest.mark.parametrize("guard", GUARDS, ids=lambda guard: guard.defect)
@@ -193,7 +193,7 @@ def test_without_its_guard_the_scene_goes_wrong(
     request.getfixturevalue(guard.needs)
     guard.without(monkeypatch)
 
-    assert guard.scene() != []
+    assert guard.scenario() != []
 
 
 def test_pysyncobj_is_given_no_callbacks_that_a_late_answer_could_reach():
