@@ -18,6 +18,7 @@ from pydrm import ClusterRefused, Outdated, Resource
 from pydrm.core.codec import encode_command
 from pydrm.core.command_table import COMMANDS
 from pydrm.core.commands.settings import RaiseProtocol
+from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.engine.replica import Replica
 from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.cluster import Version
