@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import math
 from collections.abc import Callable, Coroutine, Iterable
 from itertools import islice
 from typing import Any, TypeVar
@@ -69,6 +70,7 @@ class Agent:
         hooks: The application's hooks for the start and the end of each hold.
         staggering: Delays the close of a resource while another one with the same `apart` is moving.
         close_timeout_s: How long a handler may take to close gracefully before it is force-closed.
+        drain_timeout_s: How long a release, or the whole stop of the node, may wait for running hooks.
         give_up_after: The number of consecutive failures after which this node asks the cluster to try another node, or
             0 for never. A resource's own `give_up_after` takes precedence.
         quarantine_s: How long to quarantine a resource that no node could open.
@@ -93,6 +95,7 @@ class Agent:
         shares: Shares,
         readable: SecretPolicy,
         close_timeout_s: float,
+        drain_timeout_s: float = 20.0,
         give_up_after: int,
         quarantine_s: float,
         checkpoint_interval_s: float,
@@ -112,6 +115,8 @@ class Agent:
         self._clock = clock
         self._random = random
         self._close_timeout_s = close_timeout_s
+        self._drain_timeout_s = drain_timeout_s
+        self._stopping_since = math.inf
         self._give_up_after = give_up_after
         self._ledger = ledger
         self._secret_policy = readable
@@ -315,6 +320,7 @@ class Agent:
     def hand_over_by(self, at: float) -> None:
         """Try to finish all handoffs by *at* on this node's clock. Any that remain would be dropped."""
         self._hand_over_by = at
+        self._stopping_since = self._clock.now()
         if self._staggering is not None:
             self._staggering.deadline = at
 
@@ -322,8 +328,10 @@ class Agent:
         """
         Stop opening handles, close all of them concurrently, and return how many haven't exited.
 
-        This takes only slightly longer than the close timeout. Handles that haven't exited stay in the `Fence`.
+        Once running hooks have finished, this takes only slightly longer than the close timeout. Handles that haven't
+        exited stay in the `Fence`.
         """
+        self._stopping_since = min(self._stopping_since, self._clock.now())
         self._closed = True
         self._may_open = False
         handles = [handle for handles in self._handles.values() for handle in handles.values()]
@@ -333,6 +341,9 @@ class Agent:
             # Yield to the loop, so that the first closes finish before tens of thousands of others start. The loop must
             # also respond to the engine, which would otherwise let the lease expire.
             await asyncio.sleep(0)
+        for handle in handles:
+            if handle.hold is not None:
+                await handle.hold.running_call.wait_for_hook(self._hook_timeout_s())
         deadline = self._clock.now() + self._close_timeout_s + 2 * CUT_TIMEOUT_S
         while self._handles and self._clock.now() < deadline:
             await self._clock.sleep(POLL_S)
@@ -503,7 +514,12 @@ class Agent:
         assert self._tasks is not None
         if handle.stage is HandleStage.LIVE:
             self._scheduler.closing(handle.token)
-            self._tasks.create_task(handle.end(self._close_timeout_s), name=f"pydrm close {handle.key[0]}")
+            ending = handle.end(self._close_timeout_s, self._hook_timeout_s())
+            self._tasks.create_task(ending, name=f"pydrm close {handle.key[0]}")
+
+    def _hook_timeout_s(self) -> float:
+        """Return how long a release may wait for a hook from now on."""
+        return self._drain_timeout_s - max(self._clock.now() - self._stopping_since, 0.0)
 
     def _cut_all(self) -> None:
         self._scheduler.unqueue_all()

@@ -163,7 +163,7 @@ class Held:
 
     async def release(self, close_timeout_s: float = 5.0) -> None:
         """Close the handle as the agent does when the resource moves to another node."""
-        await self.handle.end(close_timeout_s)
+        await self.handle.end(close_timeout_s, hook_timeout_s=close_timeout_s)
 
     async def end_lease(self) -> None:
         """Expire the lease as the agent does: pass the deadline, shut down the sockets, then cancel the handler."""

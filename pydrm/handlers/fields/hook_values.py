@@ -7,6 +7,7 @@ server may echo one in its close reason.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -16,6 +17,7 @@ from urllib.parse import unquote, urlsplit
 
 import attrs
 
+from pydrm.agent.handles.running_call import Releasing
 from pydrm.errors import Temporary
 from pydrm.handlers.fields.reader import InvalidField, plain_headers
 from pydrm.handlers.fields.secrets import Secrets
@@ -61,6 +63,7 @@ async def run_connect_hook(
     Let *hook* change *connect*. Always call `hook.leave` afterwards.
 
     Return the result of *apply*, and *secrets* extended by the values that the hook set. The hold redacts them too.
+    During a release, this function only waits to be cancelled.
 
     Raises:
         HandlerError: The hook or *apply* failed, or a cooldown began meanwhile.
@@ -69,7 +72,10 @@ async def run_connect_hook(
     secrets = HookSecrets.of(secrets, "on_connect", lambda: (connect.url, [connect.headers, connect.subscribe]), known)
     connect.hold.redact_with("on_connect", secrets.redact)
     with secrets.redacted():
-        await hook.enter(connect, timeout_s)
+        try:
+            await hook.enter(connect, timeout_s)
+        except Releasing:
+            await asyncio.Event().wait()
         applied = apply(connect)
     hook.check_cooldown()
     return applied, secrets

@@ -109,6 +109,7 @@ class RequestHook:
 
         Raises:
             HandlerError: The hook failed, took longer than *timeout_s*, or set an invalid value.
+            Releasing: The hold is being released. Nothing was sent, except for a request that got 401.
         """
         while True:
             request = OutgoingRequest(url, dict(headers), self._hold)

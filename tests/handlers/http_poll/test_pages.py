@@ -8,9 +8,11 @@ from typing import Any
 import pytest
 from aiohttp import web
 
+from pydrm.core.codec import CHECKPOINT_BYTES_MAX, encode_checkpoint
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.resource import Resource
-from pydrm.handlers.http_poll.position import following, url_of
+from pydrm.handlers.http.conditional import VALIDATOR_BYTES_MAX
+from pydrm.handlers.http_poll.position import DIGESTS_MAX, TARGET_BYTES_MAX, PollPosition, following, url_of
 from pydrm.handlers.http_poll.response import Response
 from pydrm.testing.held import Held
 from tests.handlers.http_poll.test_kind import Inbox, claims_from, noted, run_scenario
@@ -68,20 +70,102 @@ def test_parameters_leave_the_rest_of_the_query_as_it_is() -> None:
     )
 
 
-def test_pages_are_fetched_one_after_the_other_and_once_as_long_as_the_first_does_not_change() -> None:
+def test_each_poll_requests_all_pages_and_reports_the_changed_ones() -> None:
     async def scenario() -> None:
         async with site() as at:
-            Book(at, 3)
+            book = Book(at, 3)
             reader = Reader()
             held = Held(reader.kind, resource(at))
             await until(lambda: len(at.asked) >= 6)
             await held.release()
-
             assert reader.items == [1, 2, 3]
-            assert [asked.query for asked in at.asked[:3]] == ["key=k", "key=k&page=2", "key=k&page=3"]
-            assert {asked.query for asked in at.asked[3:]} == {"key=k"}
+            assert [asked.query for asked in at.asked[:6]] == ["key=k", "key=k&page=2", "key=k&page=3"] * 2
+
+            book.pages = 4
+            held = Held(reader.kind, resource(at), checkpoint=held.checkpoint)
+            await until(lambda: sum(asked.query == "key=k&page=4" for asked in at.asked) >= 2)
+            await held.release()
+            assert reader.items == [1, 2, 3, 3, 4]
 
     run_scenario(scenario)
+
+
+def test_a_checkpoint_from_an_earlier_release_does_not_hide_later_pages() -> None:
+    async def scenario() -> None:
+        async with site() as at:
+            Book(at, 2)
+            reader = Reader()
+            held = Held(reader.kind, resource(at, max_pages=1, interval=3600))
+            await until(lambda: noted(held).get("target") if held.checkpoint else False)
+            await held.release()
+            old, _ = PollPosition(noted(held)["definition"], 0, 0).after({"ETag": '"1/2"'}, b'{"item": 1, "next": 2}')
+
+            held = Held(reader.kind, resource(at), checkpoint=encode_checkpoint(old.to_json()))
+            await until(lambda: 2 in reader.items)
+            await held.release()
+
+            assert reader.items == [1, 2]
+
+    run_scenario(scenario)
+
+
+def test_a_link_header_leads_to_a_new_page_after_an_unchanged_one() -> None:
+    async def scenario() -> None:
+        async with site() as at:
+            reader = Reader()
+
+            async def link(response: Response) -> Any:
+                return "?page=2" if "Link" in response.headers else None
+
+            async def answer(request: web.Request) -> web.StreamResponse:
+                page = int(request.query.get("page", 1))
+                headers = {"Link": '<?page=2>; rel="next"'} if page == 1 and len(at.asked) > 2 else {}
+                return web.json_response({"item": page}, headers=headers)
+
+            at.answer = answer
+            reader.callbacks.register("link", link)
+            held = Held(reader.kind, resource(at, next_request="link"))
+            await until(lambda: len(at.asked) >= 7)
+            await held.release()
+
+            assert reader.items == [1, 2]
+
+    run_scenario(scenario)
+
+
+@pytest.mark.parametrize("with_url", [False, True])
+def test_an_empty_page_keeps_the_cursor_without_storing_the_url(with_url: bool) -> None:
+    async def scenario() -> None:
+        async with site() as at:
+            reader = Reader()
+
+            async def cursor(response: Response) -> Any:
+                if response.data["item"]:
+                    return {"params": {"since": response.data["item"]}, "later": True}
+                return {"url": response.url, "later": True} if with_url else {"later": True}
+
+            async def answer(request: web.Request) -> web.StreamResponse:
+                return web.json_response({"item": None if "since" in request.query else 7})
+
+            at.answer = answer
+            reader.callbacks.register("cursor", cursor)
+            held = Held(reader.kind, resource(at, next_request="cursor"))
+            await until(lambda: len(at.asked) >= 4)
+            await held.release()
+
+            assert reader.items == [7, None]
+            assert "key=k" not in str(noted(held))
+
+    run_scenario(scenario)
+
+
+def test_the_largest_position_fits_into_a_checkpoint() -> None:
+    position = PollPosition("d" * 16, 1e9 + 0.5, 0.5, failures=2**32, interval_s=0.5)
+    for page in range(2 * DIGESTS_MAX):
+        position = position.after({}, b"")[0].turned(str(page).ljust(TARGET_BYTES_MAX))
+    position, _ = position.after(dict.fromkeys(["ETag", "Last-Modified"], "x" * VALIDATOR_BYTES_MAX), b"")
+
+    assert len(encode_checkpoint(position.to_json())) <= CHECKPOINT_BYTES_MAX
 
 
 def test_pages_do_not_wait_for_the_interval() -> None:
@@ -233,11 +317,11 @@ def test_after_pages_the_next_poll_is_saved_by_itself(monkeypatch: pytest.Monkey
             raised = list(held.raised)
             await until(lambda: not noted(held).get("interval_s"))
             asked = len(at.asked)
-            await until(lambda: len(at.asked) == asked + 1)
+            await until(lambda: len(at.asked) >= asked + 2)
 
             assert held.raised == raised
-            assert noted(held)["interval_s"] == 0.5
-            await until(lambda: len(held.raised) == len(raised) + 1)
+            book.pages = 1
+            await until(lambda: len(held.raised) > len(raised))
             await held.release()
 
     run_scenario(scenario)
