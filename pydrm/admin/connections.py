@@ -3,7 +3,8 @@ Limits on the TCP connections of the admin API, so that its clients cannot use u
 
     Rule 1.  At the connection limit, a new connection replaces the one that has been idle longest. Only a connection
              with an authorized request in progress is never replaced.
-    Rule 2.  Such requests may use three quarters of the connections, so that probes always get through.
+    Rule 2.  Such requests may use three quarters of the connections, so that probes always get through. Streams leave a
+             quarter of that free, and read-only tokens another, so that neither can lock out an operator.
     Rule 3.  A connection is closed if it sends no request in time, or stops reading its response.
 
 Connections are accepted here and not by aiohttp, which doesn't see one until its TLS handshake is complete.
@@ -25,6 +26,7 @@ from aiohttp import web
 from pydrm.admin.answers import failure
 from pydrm.admin.bodies import IDLE_TIMEOUT_S
 from pydrm.admin.problem import Problem
+from pydrm.admin.read_only import IS_READ_ONLY
 from pydrm.system.forks import keep_from_children
 from pydrm.system.log import event, get_logger
 
@@ -198,8 +200,10 @@ async def count_request(
         return await handler(request)
     connections = request.app[CONNECTIONS]
     is_counted = request.path.startswith("/v1/")
-    if is_counted and connections.requests >= connections.requests_max:
-        message = f"the admin API is at its limit of {connections.requests_max} concurrent requests; retry later"
+    reserved_quarters = (request.path == "/v1/watch") + IS_READ_ONLY.get()
+    limit = connections.requests_max - connections.requests_max // 4 * reserved_quarters
+    if is_counted and connections.requests >= limit:
+        message = f"the admin API is at its limit of {limit} concurrent requests; retry later"
         return failure(Problem(503, "unsent", message))
     connections.requests += is_counted
     connection.begin_request(is_authorized=is_counted)

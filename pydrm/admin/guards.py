@@ -26,7 +26,15 @@ from pydrm.monitoring.probes import PATHS
 from pydrm.system.forks import keep_from_children
 from pydrm.system.log import event, get_logger
 
-__all__ = ["ACCESS", "BODY_BYTES_MAX", "OWN_HOST", "answer_errors", "keep_connection_from_children", "refuse_web_pages"]
+__all__ = [
+    "ACCESS",
+    "BODY_BYTES_MAX",
+    "OWN_HOST",
+    "answer_errors",
+    "keep_connection_from_children",
+    "refuse_web_pages",
+    "role_of",
+]
 
 logger = get_logger("pydrm.admin.routes")
 
@@ -83,8 +91,7 @@ async def refuse_web_pages(request: web.Request, handler: Handler) -> web.Stream
         # Probes are read-only, and an orchestrator has no token and may use any host name.
         return await handler(request)
     access = request.app[ACCESS]
-    authorization, certificate = request.headers.get("Authorization", ""), request.get_extra_info("peercert")
-    role = access.role_of(authorization, certificate)
+    role = role_of(request)
     if role is None and not _is_public(request):
         response = failure(Problem(401, "unauthorized", "a valid admin token or client certificate is required"))
         response.headers["WWW-Authenticate"] = "Bearer"
@@ -99,6 +106,11 @@ async def refuse_web_pages(request: web.Request, handler: Handler) -> web.Stream
     if request.method == "POST" and request.content_type not in ("application/json", *LINES_TYPES):
         return failure(Problem(415, "wrong-type", "the content type must be application/json or application/x-ndjson"))
     return await handler(request)
+
+
+def role_of(request: web.Request) -> str | None:
+    """Return the access that the credentials of *request* have now. See `Access.role_of`."""
+    return request.app[ACCESS].role_of(request.headers.get("Authorization", ""), request.get_extra_info("peercert"))
 
 
 def _is_public(request: web.Request) -> bool:

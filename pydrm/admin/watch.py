@@ -9,13 +9,14 @@ The response is JSON Lines. Once per second the server takes a snapshot of the s
                              all rows of `GET /v1/budgets` and `GET /v1/webhooks/failed`
 
 The first update contains the full state. For a read-only token, the line with `status` also has `"read_only": true`.
+The stream ends when its token is deleted, or its access changes.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any
 
 import attrs
@@ -23,6 +24,7 @@ import msgspec
 from aiohttp import web
 
 from pydrm.admin.answers import MANAGER, ROWS_MAX
+from pydrm.admin.guards import role_of
 from pydrm.admin.read_only import IS_READ_ONLY, visible
 from pydrm.admin.server import Manager
 from pydrm.errors import DrmError
@@ -77,13 +79,15 @@ class Watch:
                 yield line
             seen = snapshot
 
-    async def send(self, answer: web.StreamResponse) -> None:
-        """Stream updates until the client disconnects or the server stops."""
+    async def send(self, answer: web.StreamResponse, is_allowed: Callable[[], bool]) -> None:
+        """Stream updates until the client disconnects or loses its access, or the server stops."""
         task = asyncio.current_task()
         assert task is not None
         self._streams.add(task)
         try:
             async for line in self.lines():
+                if not is_allowed():
+                    return
                 await answer.write(await asyncio.to_thread(_encoded, line))
         except ConnectionError:
             pass  # the client disconnected
@@ -151,5 +155,6 @@ def add_watch(app: web.Application) -> None:
 async def _watch(request: web.Request) -> web.StreamResponse:
     response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"})
     await response.prepare(request)
-    await request.app[WATCH].send(response)
+    role = "read-only" if IS_READ_ONLY.get() else "full"
+    await request.app[WATCH].send(response, lambda: role_of(request) == role)
     return response

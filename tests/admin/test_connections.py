@@ -191,3 +191,22 @@ def test_unreadable_requests_get_400_and_log_no_error(run: Run) -> None:
                 assert b" 400 " in (await until_closed(connect(raw)))[:20]
 
     run(main)
+
+
+def test_streams_cannot_lock_out_other_requests(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(connections, "CONNECTIONS_MAX", 11)
+    for name in ("admin", "reader"):
+        (tmp_path / name).write_text(name)
+    admin, reader = ({"Authorization": f"Bearer {name}"} for name in ("admin", "reader"))
+
+    async def main() -> None:
+        async with node(token_file=tmp_path / "admin", read_token_file=tmp_path / "reader") as (client, _):
+            streams = [await client.get("/v1/watch", headers=reader) for _ in range(5)]
+            assert (await client.get("/v1/status", headers=reader)).status == 200
+            streams += [await client.get("/v1/watch", headers=admin) for _ in range(3)]
+
+            assert [stream.status for stream in streams] == [200, 200, 200, 200, 503, 200, 200, 503]
+            assert (await client.get("/v1/status", headers=reader)).status == 503
+            assert (await client.get("/v1/status", headers=admin)).status == 200
+
+    run(main)

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import threading
+from pathlib import Path
 from typing import Any
 
 import aiohttp
@@ -128,3 +129,32 @@ def test_resources_are_not_counted_on_the_event_loop(monkeypatch: pytest.MonkeyP
             return await anext(lines)
 
     assert asyncio.run(main())["status"]["thread"] != threading.get_ident()
+
+
+@pytest.mark.parametrize(
+    ("name", "content"), [("admin", "other"), ("reader", "reader\nadmin")], ids=["deleted", "demoted"]
+)
+def test_stream_ends_when_its_token_loses_access(name: str, content: str, tmp_path: Path) -> None:
+    manager = FakeManager()
+    for token in ("admin", "reader"):
+        (tmp_path / token).write_text(token)
+
+    async def main() -> None:
+        files = {"token_file": tmp_path / "admin", "read_token_file": tmp_path / "reader"}
+        async with AdminServer(manager, "127.0.0.1:0", **files) as server, aiohttp.ClientSession(server.url) as session:
+            revoked, kept = [
+                await session.get("/v1/watch", headers={"Authorization": f"Bearer {token}"})
+                for token in ("admin", "reader")
+            ]
+            await look(revoked)
+
+            (tmp_path / "new").write_text(content)
+            (tmp_path / "new").replace(tmp_path / name)
+            manager.kept["later"] = Resource("later", kind="websocket")
+
+            async with asyncio.timeout(PATIENCE_S):
+                assert b"later" not in await revoked.read()
+                while "later" not in [row["id"] for row in (await look(kept))[0]]:
+                    pass
+
+    asyncio.run(main())

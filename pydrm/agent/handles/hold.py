@@ -190,6 +190,15 @@ class Hold:
         """
         self._redactors = {**(self._redactors or {}), key: redactor}
 
+    @property
+    def has_secrets(self) -> bool:
+        """
+        Whether the handler has read a secret, or a hook may have set one.
+
+        :meta private:
+        """
+        return self._redactors is not None
+
     def redact(self, text: str) -> str:
         """
         Return *text* without the secrets that the handler has read.

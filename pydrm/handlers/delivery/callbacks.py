@@ -19,6 +19,7 @@ import attrs
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.message import Message
 from pydrm.agent.handles.running_call import lost_sends
+from pydrm.agent.reports.redaction import loggable, without_secrets
 from pydrm.errors import ClusterRefused, ConfigurationError, Elsewhere, Fenced, Permanent, Reconnect, Unavailable
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.handlers.delivery.log_fields import log_fields
@@ -134,10 +135,10 @@ async def call(
         return await callback(message)
     except let_through:
         raise
-    except Exception:  # noqa: BLE001 (application code may raise anything, which must not close the connection)
+    except Exception as error:  # noqa: BLE001 (application code may raise anything; the connection stays open)
         counts.callback_failures += 1
         hold.meter.errors += 1
-        _log_failure(hold, logger, consequence or f"{describe(message)} is not redelivered ({_HINT})")
+        _log_failure(hold, logger, error, consequence or f"{describe(message)} is not redelivered ({_HINT})")
         raise CallbackFailed from None
     finally:
         _end(hold, counts, begun)
@@ -167,11 +168,11 @@ async def _call_until_done(
                 counts.callback_failures += 1
                 hold.meter.errors += 1
                 if isinstance(error, Permanent):
-                    _log_failure(hold, logger, f"{describe(message)} is skipped, because the error is permanent")
+                    _log_failure(hold, logger, error, f"{describe(message)} is skipped, because the error is permanent")
                     return None
                 if reconnects and any(token == hold.token and _is_caused(error, by) for token, by in lost):
                     # No retry could succeed, because the connection is only replaced after this call.
-                    _log_failure(hold, logger, f"its connection is lost, so {describe(message)} and {_DROPPED}")
+                    _log_failure(hold, logger, error, f"its connection is lost, so {describe(message)} and {_DROPPED}")
                     raise Reconnect("a callback cannot send on a lost connection") from None
                 retries = retries or Retries(callback, hold, describe(message), logger)
                 delay_s = retries.failed(error)
@@ -232,8 +233,13 @@ def _is_caused(error: BaseException, by: Exception) -> bool:
     return False
 
 
-def _log_failure(hold: Hold, logger: logging.Logger, consequence: str) -> None:
-    logger.exception("a callback failed; %s", consequence, extra=event("callback.failed", log_fields(hold)))
+def _log_failure(hold: Hold, logger: logging.Logger, error: BaseException, consequence: str) -> None:
+    logger.error(
+        "a callback failed; %s",
+        without_secrets(hold, consequence),
+        exc_info=loggable(hold, error),
+        extra=event("callback.failed", log_fields(hold)),
+    )
 
 
 def with_policy_of(registered: Callback, wrapper: Callback) -> Callback:

@@ -35,7 +35,14 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.errors import Fenced
 from pydrm.handlers.fields.route import DIRECT, Route
 from pydrm.handlers.http.redirects import Request, follow_redirects, is_redirect
-from pydrm.handlers.http.response import BodyTooLong, Decompressor, HttpResponse, RequestFailed, read_head
+from pydrm.handlers.http.response import (
+    BodyTooLong,
+    Decompressor,
+    HttpResponse,
+    RequestFailed,
+    is_unsupported,
+    read_head,
+)
 from pydrm.handlers.net.abort import expect_close, stop_sending
 from pydrm.handlers.net.connect import (
     ProxyRefused,
@@ -231,7 +238,7 @@ class HttpClient:
                 else:
                     decompress = self._unpacks and not sending.unpacked
                     content = b"" if method == "HEAD" else await _read(response, bytes_max, decompress=decompress)
-                return HttpResponse(response.status, response.headers, content)
+                return HttpResponse(response.status, response.headers, content, url)
         except TimeoutError:
             raise RequestFailed(f"no response within {timeout_s:g} s", sent=sending.begun) from None
         except (aiohttp.ClientError, OSError, ValueError) as error:
@@ -266,6 +273,11 @@ class HttpClient:
             raise RequestFailed(f"no response within {timeout_s:g} s", sent=sending.begun) from None
         except (aiohttp.ClientError, OSError, ValueError) as error:
             raise _failure(error, request.url, request.headers, sent=sending.begun) from error
+        coding = response.headers.get("Content-Encoding", "")
+        if response.status < 300 and not sending.unpacked and is_unsupported(coding):
+            response.close()
+            remedy = "to decode br or zstd, set the header Accept-Encoding"
+            raise RequestFailed(f"the response has the unrequested Content-Encoding {coding:.40}; {remedy}", sent=True)
         streamed = StreamedResponse(response, decompress=not sending.unpacked)
         if is_redirect(streamed):
             streamed.close()

@@ -5,7 +5,7 @@ Content encodings:
 
     gzip, x-gzip   multiple members form one body (RFC 1952, section 2.2)
     deflate        with the zlib header (RFC 9110, section 8.4.1.2) or, as some servers send it, without
-    any other      passed through unchanged
+    any other      passed through unchanged; a stream fails if it is `is_unsupported`
 
 Some servers and caches label an uncompressed body as gzip. Such a body is passed through as well.
 """
@@ -40,11 +40,13 @@ class HttpResponse:
 
     Attributes:
         headers: A case-insensitive mapping.
+        url: The URL of its request, which differs from the original one after a redirect. It may contain a secret.
     """
 
     status: int
     headers: Mapping[str, str]
     body: bytes
+    url: str = attrs.field(default="", repr=False, eq=False)
 
 
 def read_head(head: bytes) -> HttpResponse | None:
@@ -85,8 +87,20 @@ class BodyTooLong(Exception):
     """The body exceeds the size limit. The connection was closed."""
 
 
+_UNSUPPORTED = ("br", "zstd", "compress", "dcb", "dcz")
+
 _GZIP_BEGINS = b"\x1f\x8b"
 _GZIP, _ZLIB, _RAW = zlib.MAX_WBITS | 16, zlib.MAX_WBITS, -zlib.MAX_WBITS
+
+
+def is_unsupported(coding: str) -> bool:
+    """
+    Return whether the Content-Encoding *coding* is a compression that `Decompressor` does not undo.
+
+    Other unknown values don't count, because servers send "none" or "utf-8" with a plain body.
+    """
+    names = [name.strip().removeprefix("x-") for name in coding.lower().split(",")]
+    return any(name in _UNSUPPORTED or (name in ("gzip", "deflate") and len(names) > 1) for name in names)
 
 
 class Decompressor:

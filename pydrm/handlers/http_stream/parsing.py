@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from codecs import BOM_UTF8
 
+from pydrm.handlers.delivery.decoding import json_message
+
 # The data, the event type and the last event ID. The data is None if an event only changes the ID.
 Parsed = tuple[bytes | None, str, str]
 
@@ -40,8 +42,16 @@ class Parser:
         """Return the events that *chunk*, which must not be empty, completes."""
         raise NotImplementedError
 
-    def end(self) -> list[Parsed]:
-        """Return the remaining events after a clean end of the stream."""
+    def end(self, *, is_complete: bool = False) -> list[Parsed]:
+        """
+        Return the remaining events after a clean end of the stream.
+
+        Args:
+            is_complete: Whether the length of the body was known. Otherwise a proxy may have hidden a lost connection.
+
+        Raises:
+            ValueError: The last line may be truncated.
+        """
         return []
 
     def _complete(self, lines: list[bytes], rest: bytes) -> None:
@@ -115,7 +125,7 @@ class SseParser(Parser):
 
 
 class NdjsonParser(Parser):
-    """Parses lines that end with LF or CRLF. Blank lines are keepalives. The last line needs no line break."""
+    """Parses lines that end with LF or CRLF. Blank lines are keepalives."""
 
     def feed(self, chunk: bytes) -> list[Parsed]:
         lines = chunk.split(b"\n")
@@ -130,5 +140,16 @@ class NdjsonParser(Parser):
                 events.append((data, "message", ""))
         return events
 
-    def end(self) -> list[Parsed]:
+    def end(self, *, is_complete: bool = False) -> list[Parsed]:
+        last = bytes(self._partial).removeprefix(BOM_UTF8)
+        if last.strip() and not (is_complete or last.endswith(b"\r") or _is_whole_json(last)):
+            raise ValueError("the stream ended in the middle of a line, which is not delivered")
         return self.feed(b"\n")
+
+
+def _is_whole_json(line: bytes) -> bool:
+    try:
+        # The start of a number is a number too.
+        return not isinstance(json_message(line), int | float)
+    except (ValueError, RecursionError):
+        return False

@@ -99,13 +99,13 @@ class StreamSession(Receiver[Parsed, StreamEvent]):
             raise StreamEnded
         try:
             chunk = await self._response.read()
-        except RequestFailed as error:
+            if not chunk:
+                self._has_ended = True
+                return self.parser.end(is_complete="Content-Length" in self._response.headers)
+        except (RequestFailed, ValueError) as error:
             self.cut(str(error))
             raise StreamEnded from None
-        if chunk:
-            return self.parser.feed(chunk)
-        self._has_ended = True
-        return self.parser.end()
+        return self.parser.feed(chunk)
 
     def _message(self, data: Parsed) -> StreamEvent | None:
         content, event_type, event_id = data

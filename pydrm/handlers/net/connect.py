@@ -94,7 +94,7 @@ def proxy_for(setting: ProxySetting, scheme: str, host: str, port: int) -> Proxy
         return None
     try:
         # `parse_proxy` uses IDNA 2003, which maps some non-ASCII names to a different domain.
-        proxy = parse_proxy(url if url.isascii() else as_sent(url))
+        proxy = parse_proxy(_normalized(url if url.isascii() else as_sent(url)))
         if proxy.scheme.startswith("socks") and urlsplit(url).port is None:
             return dataclasses.replace(proxy, port=_SOCKS_PORT)
     except InvalidProxy as error:
@@ -104,6 +104,16 @@ def proxy_for(setting: ProxySetting, scheme: str, host: str, port: int) -> Proxy
     except ValueError:
         raise OSError("invalid proxy URL") from None
     return proxy
+
+
+def _normalized(url: str) -> str:
+    """Drop the path of a proxy *url*, and give a username an empty password, as curl does."""
+    parts = urlsplit(url)
+    login, at, server = parts.netloc.rpartition("@")
+    # An "@" in the path means that a password contains "/", and that part of the login would be taken for the host.
+    if not parts.netloc or "@" in parts.path + parts.query + parts.fragment:
+        return url
+    return f"{parts.scheme}://{login}{':' if at and ':' not in login else ''}{at}{server}"
 
 
 def proxy_authorization(proxy: Proxy) -> dict[str, str]:

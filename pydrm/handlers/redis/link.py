@@ -8,6 +8,8 @@ parser, but not its retries or subscriptions, because the agent schedules and re
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import re
 from collections.abc import Callable
 from typing import Any
 
@@ -23,14 +25,17 @@ from pydrm.handlers.redis.server import CommandRefused, ConnectionLost, Moved, R
 # Part of the error that a server sends when it has reached `maxclients`.
 _FULL = "max number of clients"
 
+_REPLICATION_ID = re.compile(rb"master_replid:([0-9a-f]{40})")
+
 
 class RedisLink:
-    def __init__(self, connection: GuardedConnection, address: RedisAddress, node: str) -> None:
+    def __init__(self, connection: GuardedConnection, address: RedisAddress, node: str, confirmed_ms: int = 0) -> None:
         self._connection = connection
         self._address = address
         self._node = node
         self._follower: Follower | None = None
         self._aborted = ""
+        self._confirmed_ms = confirmed_ms
 
     @classmethod
     async def open(cls, address: RedisAddress, *, hold: Hold, timeout_s: float, shared: bool = False) -> RedisLink:
@@ -44,14 +49,17 @@ class RedisLink:
             CommandRefused: The server rejected the credentials or the database.
             Fenced: The hold has ended.
         """
+        confirmed_ms = 0
         if address.sentinels is not None:
-            host, port = await find_primary(address, address.sentinels, hold, shared=shared)
+            (host, port), confirmed_ms = await find_primary(address, address.sentinels, hold, shared=shared)
             address = attrs.evolve(address, host=host, port=port)
         timeout_s = address.connect_timeout_s or timeout_s
         connection = GuardedConnection(address, hold, timeout_s=timeout_s, shared=shared)
         try:
             async with asyncio.timeout(timeout_s):
                 await connection.connect()  # type: ignore[no-untyped-call]
+                if address.sentinels is not None and await _is_replica(connection):
+                    raise ConnectionLost(f"the Sentinels name {address.host}:{address.port}, which is not a primary")
         except BaseException as error:
             await connection.abort()
             if isinstance(error, (AuthenticationError, ResponseError)):
@@ -64,7 +72,26 @@ class RedisLink:
                     lost.delay = hold.refused(str(lost))
                 raise lost from error
             raise
-        return cls(connection, address, hold.node)
+        return cls(connection, address, hold.node, confirmed_ms)
+
+    @property
+    def confirmed_ms(self) -> int:
+        """The Unix time at which a majority of the Sentinels last named this server as the primary, or 0."""
+        return max(self._confirmed_ms, self._follower.confirmed_ms if self._follower is not None else 0)
+
+    async def identify_primary(self, timeout_s: float) -> str:
+        """
+        Return a string that changes with each failover, or "" without Sentinel. Raises ConnectionLost.
+
+        It is the replication id, which also reveals a failover and a failback. If INFO is denied, it is the address.
+        """
+        if self._address.sentinels is None:
+            return ""
+        with contextlib.suppress(CommandRefused):
+            info = await self.ask("INFO", "replication", timeout_s=timeout_s)
+            if isinstance(info, bytes) and (found := _REPLICATION_ID.search(info)):
+                return found[1].decode()
+        return f"{self._address.host}:{self._address.port}"[-64:]
 
     def follow_primary(self, current_hold: Callable[[], Hold | None]) -> None:
         """
@@ -124,3 +151,13 @@ class RedisLink:
         self._aborted = why
         assert self._connection.writer is not None
         abort(self._connection.writer.transport)
+
+
+async def _is_replica(connection: GuardedConnection) -> bool:
+    """Return whether the server denies being a primary. An ACL may not allow the query."""
+    await connection.send_command("ROLE")
+    try:
+        role = await connection.read_response()
+    except ResponseError:
+        return False
+    return isinstance(role, list) and role[:1] != [b"master"]

@@ -4,6 +4,10 @@
 For each stream the position has the id of the last entry that was read, and its number: how many entries had ever been
 added up to it. The server counts them too (`entries-added`, since Redis 7). Together they tell how many entries the
 server removed (by MAXLEN) before they were read.
+
+An id is a timestamp, and only orders the entries of one server. A former primary may accept entries after a Sentinel
+failover, and their ids hide older, unread entries of the new primary. So the position also says which primary it is
+from, and is moved back on another one.
 """
 
 from __future__ import annotations
@@ -19,6 +23,7 @@ from pydrm.core.state.records.resource import Json
 NONE = "0-0"
 
 # A server that syncs to disk once per second, or a promoted replica, may lose the last second or more of entries.
+# It is also the margin for a failover that the Sentinels have not announced yet, and for differences between clocks.
 LOST_S = 60.0
 # The same threshold as a fraction of all entries, for low-traffic streams.
 LOST_PART = 0.01
@@ -96,6 +101,23 @@ class StreamInfo:
             return -1
         return max(self.gone - mark.number, 0)
 
+    def rewind(self, mark: Mark, confirmed_ms: int, start: str) -> Mark:
+        """
+        Return a position before all entries that were added here since *mark*'s server stopped being the primary.
+
+        Args:
+            confirmed_ms: A Unix time at which that server still was the primary.
+            start: The id at which reading began. Earlier entries are not wanted.
+        """
+        if self.first and _before(mark.id, self.first):
+            return mark
+        id = f"{max(min(_order(mark.id)[0], confirmed_ms) - round(LOST_S * 1000), 0)}-0"
+        if _before(id, start) and not _before(mark.id, start):
+            id = start
+        if id == mark.id:
+            return mark
+        return Mark(id, 0) if self.first and not _before(id, self.first) else Mark(NONE, self.gone)
+
     def ends_before(self, mark: Mark) -> bool:
         """Return whether the stream ends before *mark*, which suggests that it was replaced."""
         return _before(self.last, mark.id)
@@ -123,10 +145,17 @@ class StreamPosition:
         definition: The digest of the address and the streams. Nodes of 0.1.0 drop the marks if it is not theirs. This
             version keeps them, because an address does not identify the data: `StreamInfo` detects a replaced stream.
         marks: How far each stream was read, by its name.
+        primary: With Sentinel, identifies the server that the marks are from. Nodes of 0.2.0 ignore and drop it, like
+            the next two attributes.
+        confirmed_ms: The Unix time at which a majority of the Sentinels last named that server.
+        starts: The id at which reading began, by stream name.
     """
 
     definition: str
     marks: Mapping[str, Mark]
+    primary: str = ""
+    confirmed_ms: int = 0
+    starts: Mapping[str, str] = attrs.field(factory=dict)
 
     @classmethod
     def read(cls, checkpoint: Any) -> StreamPosition:
@@ -139,13 +168,25 @@ class StreamPosition:
             match mark:
                 case [str(id), int(number)] if is_entry_id(id):
                     marks[stream] = Mark(id, number)
-        return cls(str(checkpoint.get("definition", "")), marks)
+        definition = str(checkpoint.get("definition", ""))
+        match checkpoint.get("sentinel"):
+            case [str(primary), int(confirmed_ms), [*ids]] if len(ids) == len(marks):
+                starts = {
+                    stream: id for stream, id in zip(sorted(marks), map(str, ids), strict=True) if is_entry_id(id)
+                }
+                return cls(definition, marks, primary, confirmed_ms, starts)
+        return cls(definition, marks)
 
     def to_json(self) -> dict[str, Json]:
-        return {
+        saved: dict[str, Json] = {
             "definition": self.definition,
             "marks": {stream: [mark.id, mark.number] for stream, mark in self.marks.items()},
         }
+        if self.primary:
+            # The names would not fit into the checkpoint twice.
+            starts: list[Json] = [self.starts.get(stream, NONE) for stream in sorted(self.marks)]
+            saved["sentinel"] = [self.primary, self.confirmed_ms, starts]
+        return saved
 
 
 def is_entry_id(value: str) -> bool:

@@ -1,8 +1,8 @@
 """
 `find_primary`: asks Redis Sentinel for the current primary of a service. `Follower` reports when it changes.
 
-redis-py sends the query and checks the primary's state, over connections that a hold guards. All Sentinels are asked at
-once, so that an unreachable one causes no delay, and one that has missed a failover is outvoted.
+The query is that of the Sentinel client spec, over connections that a hold guards. All Sentinels are asked at once, so
+that an unreachable one causes no delay, and one that has missed a failover is outvoted.
 """
 
 from __future__ import annotations
@@ -11,17 +11,15 @@ import asyncio
 import contextvars
 from collections import Counter
 from collections.abc import Callable
-from typing import Any
 
 import attrs
-from redis.asyncio import ConnectionPool, Redis
-from redis.asyncio.sentinel import MasterNotFoundError, Sentinel
-from redis.exceptions import RedisError
+from redis.exceptions import AuthenticationError, RedisError
 
 from pydrm.agent.handles.hold import Hold
 from pydrm.errors import Fenced
 from pydrm.handlers.redis.connection import GuardedConnection
 from pydrm.handlers.redis.server import ConnectionLost, RedisAddress, Sentinels
+from pydrm.system.clock import SystemClock
 
 TIMEOUT_S = 3.0
 
@@ -29,14 +27,19 @@ TIMEOUT_S = 3.0
 FOLLOW_S = 5.0
 
 
-async def find_primary(address: RedisAddress, sentinels: Sentinels, hold: Hold, *, shared: bool) -> tuple[str, int]:
+async def find_primary(
+    address: RedisAddress, sentinels: Sentinels, hold: Hold, *, shared: bool
+) -> tuple[tuple[str, int], int]:
     """
-    Return the host and port that most Sentinels name.
+    Return the host and port that most Sentinels name, and the Unix time of the query in milliseconds.
+
+    The time is 0 unless they are a majority, because a minority may be cut off together with a former primary.
 
     Raises:
-        ConnectionLost: No Sentinel named a healthy primary.
+        ConnectionLost: No Sentinel named a primary.
         Fenced: The hold has ended.
     """
+    asked_ms = round(SystemClock().wall() * 1000)
     login = attrs.evolve(address, database=0, username=sentinels.username, password=sentinels.password, sentinels=None)
     queries = [
         asyncio.create_task(_ask(attrs.evolve(login, host=host, port=port), sentinels.service, hold, shared))
@@ -61,7 +64,8 @@ async def find_primary(address: RedisAddress, sentinels: Sentinels, hold: Hold, 
     if not votes:
         raise ConnectionLost(f"no primary of {sentinels.service!r} was found: {'; '.join(sorted(failures))}")
     # A tie must not depend on who replies first, or connections would keep switching.
-    return max(votes, key=lambda primary: (votes[primary], primary))
+    primary = max(votes, key=lambda primary: (votes[primary], primary))
+    return primary, asked_ms if votes[primary] * 2 > len(queries) else 0
 
 
 class Follower:
@@ -72,6 +76,9 @@ class Follower:
 
     Args:
         current_hold: Returns a hold that uses the server, to guard the connections to the Sentinels.
+
+    Attributes:
+        confirmed_ms: The Unix time of the last check in which a majority named this server, or 0.
     """
 
     def __init__(
@@ -82,6 +89,7 @@ class Follower:
         on_change: Callable[[str], None],
     ) -> None:
         self.primary = (address.host, address.port)
+        self.confirmed_ms = 0
         self.current_hold = current_hold
         self.on_change = on_change
         group = attrs.evolve(
@@ -121,7 +129,7 @@ class _Check:
             if hold is None:
                 continue
             try:
-                primary = await find_primary(group, group.sentinels, hold, shared=True)
+                primary, confirmed_ms = await find_primary(group, group.sentinels, hold, shared=True)
             except (ConnectionLost, Fenced):
                 continue  # the primary works without its Sentinels
             finally:
@@ -130,6 +138,8 @@ class _Check:
             for follower in followers & self.followers:
                 if follower.primary != primary:
                     follower.on_change(f"the primary of {group.sentinels.service!r} is now {primary[0]}:{primary[1]}")
+                elif confirmed_ms:
+                    follower.confirmed_ms = confirmed_ms
 
 
 # By event loop, node and Sentinel group. An entry only exists while it has followers.
@@ -141,14 +151,14 @@ async def _ask(sentinel: RedisAddress, service: str, hold: Hold, shared: bool) -
     connection = GuardedConnection(sentinel, hold, timeout_s=timeout_s, shared=shared)
     try:
         async with asyncio.timeout(timeout_s):
-            # Connect first, because `discover_master` hides the cause of a failure.
             await connection.connect()  # type: ignore[no-untyped-call]
-            discovery = Sentinel([])
-            discovery.sentinels = [Redis(connection_pool=_Pool(connection))]
-            host, port = await discovery.discover_master(service)
-            return str(host), int(port)
-    except MasterNotFoundError:
-        problem = "it names no healthy primary for this service"
+            await connection.send_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", service)
+            if (reply := await connection.read_response()) is not None:
+                host, port = reply
+                return host.decode(), int(port)
+        problem = "it does not know this service"
+    except AuthenticationError as error:
+        problem = f"{str(error).rstrip('.')}; check the URL options sentinel_username and sentinel_password"
     except (RedisError, OSError) as error:
         problem = str(error) or "timed out"
     except Fenced:
@@ -158,14 +168,3 @@ async def _ask(sentinel: RedisAddress, service: str, hold: Hold, shared: bool) -
     finally:
         await connection.abort()
     raise ConnectionLost(f"Sentinel {sentinel.host}:{sentinel.port}: {problem}")
-
-
-class _Pool(ConnectionPool):
-    """A pool of one given connection, so that redis-py opens none of its own."""
-
-    def __init__(self, connection: GuardedConnection) -> None:
-        super().__init__(protocol=2)
-        self._connection = connection
-
-    def make_connection(self) -> Any:
-        return self._connection

@@ -385,3 +385,33 @@ def test_an_invalid_field_is_rejected(fields: dict[str, Any], field: str) -> Non
         kind.validate(HttpStream("r", **{"url": "https://feed.example", **fields}))
 
     assert raised.value.field == field
+
+
+@pytest.mark.parametrize("coding", ["zstd", "BR", "gzip, br"])
+@in_loop
+async def test_unsupported_content_encoding_fails(coding: str) -> None:
+    async with serving(streams(b"\x28\xb5\x2f\xfd", Content_Encoding=coding)) as app:
+        app.hold()
+
+        assert f"Content-Encoding {coding};" in (await app.failure())[1]
+        assert Condition.OPEN not in app.held.conditions
+
+
+@in_loop
+async def test_content_encoding_that_is_no_compression_is_ignored() -> None:
+    async with serving(streams(b"data: a\n\n", Content_Encoding="none")) as app:
+        app.hold()
+
+        await until(lambda: app.data == ["a"])
+
+
+@pytest.mark.parametrize("half", [b'{"n": 2', b"12", b"half a li"])
+@in_loop
+async def test_truncated_last_line_is_not_delivered(half: bytes) -> None:
+    ndjson = "application/x-ndjson"
+    truncated, whole = (streams(body, then="ends", content_type=ndjson) for body in (b"1\n" + half, b'{"n": 2}'))
+    async with serving(truncated, whole, says(b"known length", Content_Type=ndjson)) as app:
+        app.hold(format="ndjson", decode="text")
+
+        assert "in the middle of a line" in (await app.failure())[1]
+        await until(lambda: app.data[:3] == ["1", '{"n": 2}', "known length"])

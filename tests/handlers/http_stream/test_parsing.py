@@ -51,7 +51,7 @@ def parsed(parser: Parser, stream: bytes, cuts: Iterable[int] = ()) -> list[tupl
         events += parser.feed(stream[start:end])
         if parser.too_large:
             return events
-    return events + parser.end()
+    return events + parser.end(is_complete=True)
 
 
 @settings(max_examples=400)

@@ -35,3 +35,18 @@ def test_the_environment_chooses_the_proxy(
     proxy = proxy_for(True, scheme, host, 443)
 
     assert (proxy and (proxy.scheme, proxy.host, proxy.port)) == chosen
+
+
+@pytest.mark.parametrize(
+    ("url", "login"),
+    [("http://token@own:2", ("token", "")), ("http://own:2/path?a", None), ("http://me:p%40w@own:2/x", ("me", "p@w"))],
+)
+def test_proxy_url_may_have_a_path_or_no_password(url: str, login: object) -> None:
+    proxy = proxy_for(url, "https", "feed.example", 443)
+
+    assert (proxy.host, proxy.port, proxy.user_info) == ("own", 2, login)
+
+
+def test_slash_in_a_proxy_password_is_rejected() -> None:
+    with pytest.raises(OSError, match="invalid proxy URL"):
+        proxy_for("http://me:12/34@own:2", "https", "feed.example", 443)

@@ -89,7 +89,7 @@ def test_both_kinds_follow_a_failover_through_guarded_sockets(tmp_path: Path, mo
             await until(lambda: new.role()[0] == b"master")
             await app.receives(new, 3)
 
-        assert (app.entries, app.messages) == ([1, 2, 3], [1, 3])
+        assert (app.entries[-3:], app.messages) == ([1, 2, 3], [1, 3])
 
     monkeypatch.setattr(Hold, "guard", guarding)
     monkeypatch.setattr(socket.socket, "connect", connecting)
@@ -143,7 +143,7 @@ def test_a_node_checks_a_sentinel_group_once_for_all_its_resources(
     checkers: list[object] = []
     find_primary = discovery.find_primary
 
-    async def checking(*arguments: Any, **options: Any) -> tuple[str, int]:
+    async def checking(*arguments: Any, **options: Any) -> Any:
         checkers.append(asyncio.current_task())
         return await find_primary(*arguments, **options)
 

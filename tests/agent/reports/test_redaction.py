@@ -1,0 +1,62 @@
+"""Secrets in the log records of a failing callback."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+from aiohttp import web
+
+from pydrm import HttpStream, Message, ResourceManager
+from tests.handlers.http_server import site
+from tests.waiting import until
+
+KEY = "sk_live_4f9Qz81mPa7TnY0c"
+
+
+async def echo_key(request: web.Request) -> web.StreamResponse:
+    key = request.headers.get("X-Key", "public")
+    events = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
+    await events.prepare(request)
+    await events.write(f"id: {key}\ndata: the key {key} has expired\n\n".encode())
+    await asyncio.Event().wait()
+    return events
+
+
+def fail_once(on_error: Any, headers: dict[str, str], caplog: pytest.LogCaptureFixture) -> list[Exception]:
+    drm = ResourceManager(cluster="orders", node="a", lease_ttl=30)
+    raised: list[Exception] = []
+
+    @drm.on_message(on_error=on_error)
+    async def store(message: Message) -> None:
+        raised.append(ValueError(message.data))
+        raise raised[-1]
+
+    async def scenario() -> None:
+        async with site() as server, drm:
+            server.answer = echo_key
+            await drm.add(HttpStream("r", url=server.url, headers=headers, on_message="store"))
+            await until(lambda: "has expired" in caplog.text)
+
+    asyncio.run(scenario())
+    return raised
+
+
+@pytest.mark.parametrize("on_error", ["skip", "retry"])
+@pytest.mark.parametrize("header", ["{env:FEED_KEY}", KEY], ids=["reference", "literal"])
+def test_echoed_secret_is_not_logged(
+    on_error: str, header: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("FEED_KEY", KEY)
+
+    fail_once(on_error, {"X-Key": header}, caplog)
+
+    assert "raise raised[-1]" in caplog.text
+    assert KEY not in caplog.text
+
+
+def test_resource_without_secrets_logs_the_original_exception(caplog: pytest.LogCaptureFixture) -> None:
+    raised = fail_once("skip", {}, caplog)
+
+    assert [record.exc_info[1] for record in caplog.records if record.exc_info] == raised
