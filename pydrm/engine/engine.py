@@ -210,6 +210,10 @@ class Engine:
         """Ask the leader to move this identical replica's vote, and return whether it may exit now. Idempotent."""
         return await self._ask(lambda replica: replica.give_up_vote())
 
+    async def successors(self) -> tuple[str, ...]:
+        """Return the identical replicas that may still be running, and could take this node's vote."""
+        return await self._ask(lambda replica: replica.successors())
+
     async def found(self, command: Callable[[Discovery], Coroutine[Any, Any, Founded]], *, timeout: float) -> Founded:
         """
         Run *command*, an `init` or a `recover` of identical replicas, on the engine's loop.

@@ -222,7 +222,7 @@ def test_a_killed_voter_is_replaced(deployment: Deployment) -> None:
     deployment.start_ready(1)
     deployment.settle()
     if not IS_LONG:
-        # A stopping voter makes the leader remove the silent one without waiting for 30 s.
+        # A stopping voter makes the leader remove the silent one without waiting for its lease.
         deployment.start_ready(1)
         deployment.stop(deployment.running[:1])
 

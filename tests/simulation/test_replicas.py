@@ -275,14 +275,14 @@ def test_one_voter_stops_while_another_is_dead():
     assert (cluster.voting(), cluster.verify()) == (list(cluster.nodes), [])
 
 
-def test_a_silent_voter_is_replaced_late_and_returns_as_a_spare():
+def test_a_silent_voter_is_replaced_after_its_lease_and_returns_as_a_spare():
     cluster = formed(4)
     frozen = followers(cluster)[0]
 
     cluster.pause(frozen)
-    cluster.run(25.0)
+    cluster.run(1.2)
     assert frozen in cluster.voting()
-    until(cluster, lambda: spares(cluster) == [frozen])
+    until(cluster, lambda: spares(cluster) == [frozen], within=2.0)
     cluster.resume(frozen)
     cluster.settle()
 
@@ -321,7 +321,9 @@ def test_the_names_of_former_replicas_are_forgotten():
 def test_all_replicas_stop_without_waiting_for_each_other():
     cluster = formed(4)
 
-    stop_all(cluster, list(cluster.nodes))
+    for name in cluster.nodes:
+        cluster.interrupt(name)
+    until(cluster, lambda: not cluster.nodes, within=5.0)
 
     assert cluster.verify() == []
 

@@ -25,6 +25,7 @@ from pydrm.core.commands.nodes import Expire
 from pydrm.core.commands.request import Command, Request
 from pydrm.core.commands.resources import Place
 from pydrm.core.commands.settings import EndRecovery, Form
+from pydrm.core.decide.placement.isolation import VOTERS_WAIT_S, may_crash_again
 from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.decide.recovery import longest_lease_s
 from pydrm.core.decide.timeline import Ages
@@ -128,8 +129,8 @@ class LeaderDuties:
         if status.leads_since is None:
             return
         yield from self._form(now, state, membership)
-        yield from self._end_recovery(now, status.leads_since, state)
-        yield from self.exits.due(now, state)
+        yield from self._end_recovery(now, status.leads_since, state, membership)
+        yield from self.exits.due(now, state, identical=membership.identical)
         for duty in self._duties:
             for command in duty.due(now, status.leads_since):
                 if isinstance(command, Expire) and not self.exits.include(state.nodes.get(command.node)):
@@ -155,7 +156,7 @@ class LeaderDuties:
             self._form_at = now
             yield Form(membership.cluster_id, membership.voters, self._lease_ttl_ms)
 
-    def _end_recovery(self, now: float, leads_since: float, state: State) -> Iterator[Command]:
+    def _end_recovery(self, now: float, leads_since: float, state: State, membership: Membership) -> Iterator[Command]:
         settings = state.settings
         if settings is None or not settings.recovering:
             return
@@ -163,6 +164,8 @@ class LeaderDuties:
         wait_s = longest_lease_s(state) + _END_RECOVERY_LATER_S
         if now - leads_since >= wait_s and now - self._end_recovery_at >= _END_RECOVERY_AGAIN_S:
             self._end_recovery_at = now
+            if membership.identical and now - leads_since < wait_s + VOTERS_WAIT_S and may_crash_again(state):
+                return
             _log.info(
                 "the leases of any former cluster have expired; cluster %s assigns resources now",
                 settings.cluster_id,

@@ -2,10 +2,12 @@
 Ends the lease of a process that is known to have exited, without waiting for it to expire. Sans I/O.
 
 A resource that crashes its holders must not reach them faster than they restart, or than `isolation` can blame it. So
-the lease expires as usual in two cases:
+the lease expires as usual in these cases:
 
     Rule 1.  The process exited right after the takeover from another one, whose node has not returned yet.
     Rule 2.  The node holds only suspected resources.
+    Rule 3.  Among identical replicas, one more crash would lose the quorum permanently. This ends early, as soon as
+             another replica has the missing vote.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ import math
 from collections.abc import Iterator
 
 from pydrm.core.commands.nodes import Expire
-from pydrm.core.decide.placement.isolation import isolated, suspected
+from pydrm.core.decide.placement.isolation import irreplaceable_voters, isolated, suspected
 from pydrm.core.state.records.nodes import Node
 from pydrm.core.state.state import State
 from pydrm.engine import is_of_process
@@ -58,11 +60,17 @@ class Exits:
         """Return whether the process of this incarnation has exited."""
         return node is not None and any(is_of_process(node, process) for _, process in self._exits)
 
-    def due(self, now: float, state: State) -> Iterator[Expire]:
+    def due(self, now: float, state: State, *, identical: bool = False) -> Iterator[Expire]:
         """Yield an Expire for each exited process that has a lease. Call it on the leader only."""
         for (name, process), (proposed, due_at) in self._exits.items():
             node = state.nodes.get(name)
             if node is not None and node.lives and is_of_process(node, process) and due_at < math.inf:
+                if identical and irreplaceable_voters(state, without=name):
+                    if due_at > -math.inf:
+                        self._exits[name, process] = (proposed, -math.inf)
+                        message = "%s's process exited; waiting until its lease ends or another replica gets a vote"
+                        _log.info(message, name, extra=event("takeover.inactive", other_node=name))
+                    continue
                 # A last renewal may overtake the proposal, which is then repeated with the new count.
                 expire = Expire(name, node.incarnation, node.count)
                 if proposed is None:

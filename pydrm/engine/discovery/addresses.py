@@ -1,12 +1,10 @@
-"""Resolves `discover` to the addresses of the replicas, and determines this replica's own address and host."""
+"""Resolves `discover` to the addresses of the replicas, and determines this replica's own address."""
 
 from __future__ import annotations
 
 import asyncio
 import socket
 from contextlib import suppress
-from hashlib import blake2b
-from pathlib import Path
 
 from pydrm.engine.config import EngineConfig
 from pydrm.engine.runtime.host import Host
@@ -68,15 +66,6 @@ class Addresses:
             async with asyncio.timeout(_LOOKUP_TIMEOUT_S):
                 return await self._host.resolve(*split_address(name))
         return []
-
-
-def machine_id() -> str:
-    """Return a value that is equal for replicas on the same machine. Containers share their kernel's boot id."""
-    try:
-        identity = Path("/proc/sys/kernel/random/boot_id").read_bytes()
-    except OSError:
-        identity = socket.gethostname().encode()
-    return blake2b(identity, digest_size=8).hexdigest()
 
 
 def _local_host(address: Address) -> str:

@@ -13,12 +13,15 @@ import os
 import random
 import resource
 import secrets
+import socket
 import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from hashlib import blake2b
 from itertools import count
+from pathlib import Path
 from typing import Any, Protocol
 
 from pydrm.engine.disk.disk import Disk
@@ -71,6 +74,9 @@ class Host(Protocol):
     def new_id(self) -> str:
         """Return a random id that no other node has."""
 
+    def machine_id(self) -> str:
+        """Return a value that is equal for nodes on the same machine."""
+
     def exit_notices(self) -> ExitNotices:
         """Return the exit notices for one run of a node."""
 
@@ -113,6 +119,13 @@ class SystemHost:
 
     def new_id(self) -> str:
         return secrets.token_hex(8)
+
+    def machine_id(self) -> str:
+        try:
+            identity = Path("/proc/sys/kernel/random/boot_id").read_bytes()  # containers share it with their kernel
+        except OSError:
+            identity = socket.gethostname().encode()
+        return blake2b(identity, digest_size=8).hexdigest()
 
     def exit_notices(self) -> ExitNotices:
         return KernelNotices()

@@ -13,6 +13,7 @@ import os
 import signal
 import threading
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
 from types import FrameType
 from typing import Any
@@ -30,6 +31,19 @@ _DEADLY = (signal.SIGTERM, signal.SIGHUP)
 
 # `timeout` and some process managers signal both the process and its group. Count that as one signal.
 _ONE_SIGNAL_S = 0.05
+
+_received: Counter[int] = Counter()
+
+
+def note_signal(number: int) -> None:
+    """Record a signal for `watch_sigterm`. Safe in a signal handler."""
+    _received[number] += 1
+
+
+def watch_sigterm() -> Callable[[], bool]:
+    """Return a function that tells whether the process has received SIGTERM since this call."""
+    before = _received[signal.SIGTERM]
+    return lambda: _received[signal.SIGTERM] > before
 
 
 @contextlib.asynccontextmanager
@@ -133,6 +147,7 @@ class _SignalListener:
             if time.monotonic() - self._at_s > _ONE_SIGNAL_S:
                 os._exit(128 + number)
             return
+        note_signal(number)
         self.number, self._at_s = number, time.monotonic()
         try:
             self._loop.call_soon_threadsafe(self._begin)

@@ -14,6 +14,7 @@ from heapq import merge
 from itertools import chain
 from operator import itemgetter
 
+from pydrm.core.decide.placement.isolation import VOTERS_WAIT_S, may_crash_again
 from pydrm.core.decide.placement.rebalance_delay import passed_over
 from pydrm.core.decide.recovery import longest_lease_s
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Condition, Holder, Phase
@@ -220,6 +221,8 @@ def recovery_problem(state: State, leader: str | None) -> str:
         return ""
     # The wait starts when the leader was elected, a time that other nodes don't know.
     until = f"{leader or 'a leader'} has led for {longest_lease_s(state):g} s"
+    if may_crash_again(state):
+        until += f", and for up to {VOTERS_WAIT_S:g} s more until there are three voters: a resource may crash them"
     what = "recovered as a new cluster" if settings.voters_revision > 1 else "a new cluster"
     return f"{what}: no resource gets a holder or is moved until {until}; no action is needed"
 

@@ -66,6 +66,7 @@ def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: 
         str(suspicion(state) or ""),
         *(missing_votes(state).values() if has_lease and not node.is_identical else ()),
         too_few_voters(engine),
+        engine.crowded if engine.has_majority else "",
         unmet_constraints(state),
     ]
     status.update(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cached_property
 
 from pydrm.core.decide.placement.candidates import Candidates
-from pydrm.core.decide.placement.isolation import protected_voters, suspected
+from pydrm.core.decide.placement.isolation import protected_voters, suspected, withheld
 from pydrm.core.state.records.requirements import Requirements
 from pydrm.core.state.state import State
 from pydrm.core.suspects import listed
@@ -36,11 +36,14 @@ class Unassigned:
     @cached_property
     def _suspects(self) -> dict[str, str]:
         """The explanation for each resource that is waiting because it is suspected of crashing its holder."""
+        waiting = {*withheld(self._state)}
+        waiting |= {one.resource for one in suspected(self._state) if protected_voters(self._state, one)}
         return {
-            suspect.resource: f"{listed(suspect.nodes)} went down {suspect.times} times right after receiving it. "
+            suspect.resource: f"{listed(suspect.nodes)} went down "
+            f"{f'{suspect.times} times ' if suspect.times > 1 else ''}right after receiving it. "
             "It waits for more voters or for a few minutes, because another crash would lose the quorum"
-            for suspect in suspected(self._state)
-            if protected_voters(self._state, suspect)
+            for suspect in self._state.evenness.suspects
+            if suspect.resource in waiting
         }
 
     def _why(self, needs: Requirements) -> str:

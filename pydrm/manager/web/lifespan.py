@@ -20,6 +20,7 @@ from types import FrameType
 from typing import Any, Protocol
 
 from pydrm.errors import Unavailable
+from pydrm.manager.lifecycle.signals import note_signal
 from pydrm.system.log import event, get_logger
 
 _log = get_logger("pydrm.web.lifespan")
@@ -60,6 +61,7 @@ async def lifespan(
             stops.add(asyncio.create_task(manager.stop(), name="pydrm stop"))
 
     def notice(number: signal.Signals) -> None:
+        note_signal(number)
         on_signal()
         if hand_over_at_signal:
             loop.call_soon_threadsafe(hand_over)

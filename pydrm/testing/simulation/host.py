@@ -29,6 +29,7 @@ class SimHost:
     The `Host` of a simulated node.
 
     Attributes:
+        machine: The id of the machine, which several pods may share.
         rate: The speed of its clock, in seconds per second of true time.
         wall_jump_s: The error of its wall clock.
         alive: Whether the process is running or paused.
@@ -48,7 +49,7 @@ class SimHost:
         random: Random,
         third_party: SimThirdParty | None = None,
     ) -> None:
-        self.name = name
+        self.name = self.machine = name
         self.rate = 1.0
         self.wall_jump_s = 0.0
         self.alive = False
@@ -191,6 +192,9 @@ class SimHost:
 
     def new_id(self) -> str:
         return f"{self.random.getrandbits(64):016x}"
+
+    def machine_id(self) -> str:
+        return self.machine
 
     async def resolve(self, name: str, port: int) -> list[Address]:
         return [(socket.AF_INET, (ip, port)) for ip in self.look_up(name)]

@@ -92,6 +92,12 @@ class SimulatedReplicas(SimulatedCluster):
     def stop(self, name: str) -> None:
         """Send SIGTERM, and SIGKILL after the grace period."""
         self._kill_at.setdefault(name, self.scheduler.now + _GRACE_S)
+        if (running := self.nodes[name]._node) is not None:
+            running.got_sigterm = lambda: True
+        super().stop(name)
+
+    def interrupt(self, name: str) -> None:
+        """Press Ctrl-C."""
         super().stop(name)
 
     def resume(self, name: str) -> None:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from pydrm.engine.discovery.votes import DEAD_S, Demote, Peer, Promote, Transfer, next_step
+from pydrm.engine.discovery.votes import DEAD_S, Demote, Peer, Promote, Transfer, crowded_place, next_step
 
 
 def voter(name: str, **facts: object) -> Peer:
@@ -28,7 +29,7 @@ def steps(*peers: Peer, wanted: int = 3) -> list[str]:
 
 
 A, B, C = voter("a"), voter("b"), voter("c")
-DEAD = {"linked": False, "silent_s": DEAD_S}
+DEAD = {"linked": False, "silent_s": 1.0, "gone": True}
 SILENT = {"linked": False, "silent_s": 1.0}
 
 
@@ -65,7 +66,30 @@ def test_a_dead_voter_is_only_replaced_if_there_is_a_spare():
 
 
 def test_one_spare_replaces_one_dead_voter():
-    assert steps(A, B, C, voter("d", **DEAD), voter("e", **DEAD), Peer("s"), wanted=5) == ["-d", "+s"]
+    assert steps(A, B, C, voter("d", **DEAD), voter("e", **DEAD), Peer("s"), wanted=5) == ["-d", "-e", "+s"]
+
+
+def test_dead_voters_are_removed_without_a_spare_down_to_three():
+    assert steps(A, B, C, voter("d", **DEAD), voter("e", **DEAD), wanted=5) == ["-d", "-e"]
+
+
+def test_a_voter_without_a_lease_keeps_its_vote_while_it_responds():
+    assert steps(A, B, voter("c", gone=True), Peer("s")) == []
+
+
+def test_a_silent_voter_with_a_very_long_lease_is_replaced():
+    assert steps(A, B, voter("c", linked=False, silent_s=DEAD_S), Peer("s")) == ["-c", "+s"]
+
+
+@pytest.mark.parametrize("kind", ["zone", "host"])
+def test_a_vote_moves_to_a_less_crowded_place(kind: str):
+    a, b, c = (voter(name, **{kind: place}) for name, place in zip("abc", "xxy", strict=True))
+    near, far = Peer("near", **{kind: "y"}), Peer("far", **{kind: "z"})
+
+    assert steps(a, b, c, near, far) == ["+far", "-b"]
+    assert crowded_place([a, b, c, near, far]).startswith("the voters a, b share")
+    assert (steps(a, b, c, near), crowded_place([a, b, c, near])) == ([], "")
+    assert steps(a, b, replace(c, **SILENT), far) == []
 
 
 def test_only_a_responsive_replica_that_is_fit_and_stays_is_a_spare():
@@ -89,7 +113,8 @@ def test_a_surplus_voter_is_removed_and_a_silent_one_first():
 
 
 FACTS = st.fixed_dictionaries(
-    {name: st.booleans() for name in ("votes", "stopping", "linked", "fit")}
+    {name: st.booleans() for name in ("votes", "stopping", "linked", "fit", "gone")}
+    | {name: st.sampled_from(["", "x", "y", "z"]) for name in ("zone", "host")}
     | {"silent_s": st.sampled_from([0.0, 2.0, DEAD_S])}
 )
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Sequence
 from copy import copy
 from functools import cached_property
 
-from pydrm.core.decide.placement.isolation import is_confirmed_suspect, isolated, protected_voters, suspected
+from pydrm.core.decide.placement.isolation import is_confirmed_suspect, isolated, protected_voters, suspected, withheld
 from pydrm.core.decide.placement.loads import Loads
 from pydrm.core.decide.placement.rebalance_delay import impaired, passed_over, silent, unsteady
 from pydrm.core.decide.protocol import in_force
@@ -52,6 +52,7 @@ class Candidates:
         self.passed_over = passed_over(state)
         self.suspects = {one.resource: one for one in suspected(state)} if state.evenness.suspects else {}
         self._isolated = isolated(state) if self.suspects else ()
+        self._withheld = withheld(state) if state.evenness.suspects else {}
         self.nodes = {name: node for name, node in sorted(state.nodes.items()) if accepts(node)}
         # A copy, because this also runs on other threads, and a cordon may be removed concurrently.
         cordons = dict(state.cordons)
@@ -70,7 +71,7 @@ class Candidates:
             self.capacities = {name: traits.capacity if traits else CAPACITY_ONE for name, traits in said.items()}
         self.spreads = in_force(state.settings, 2)
         self._accepting = self.nodes
-        self._are_equal = not (self.capacities or self.cordoned or self.passed_over or self.suspects)
+        self._are_equal = not (self.capacities or self.cordoned or self.passed_over or self.suspects or self._withheld)
         self.differ = bool(state.index.companions.counts) or bool(self._silent) or not state.traits.are_alike
 
     def choose(self, loads: Loads, assignment: Assignment, previous: str) -> str | None:
@@ -82,9 +83,11 @@ class Candidates:
         if self._may_go_anywhere(assignment):
             return loads.least(previous)
         barred = self.barred_or_cordoned(assignment) if self.cordoned else self.barred(assignment)
+        protected = self._withheld.get(assignment.resource, ())
+        barred = (*barred, *protected)
         if self.suspects and assignment.resource in self.suspects:
             return self._isolate(loads, assignment, previous, barred)
-        if not assignment.failed and not self.passed_over:
+        if protected or (not assignment.failed and not self.passed_over):
             return self._least(loads, assignment, previous, barred)
         tried = self.barred_or_tried(assignment)
         unwanted = [self._or_passed_over(assignment.group, tried), tried, barred]
@@ -125,7 +128,7 @@ class Candidates:
         """Return the node that takes over from a draining one. `choose` decides again if the holder releases first."""
         if self._may_go_anywhere(assignment):
             return loads.least("")
-        barred = self.barred_or_cordoned(assignment)
+        barred = (*self.barred_or_cordoned(assignment), *self._withheld.get(assignment.resource, ()))
         steady = self._or_passed_over(assignment.group, barred)
         return self._least(loads, assignment, "", steady) or self._least(loads, assignment, "", barred)
 
