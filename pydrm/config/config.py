@@ -90,7 +90,7 @@ class Config:
         websocket_transport: The library for websockets: "websockets", or "picows", which needs the extra "fast".
         peers: The host:port of each voter, by name. This node may be omitted. Empty for a single-node cluster.
         discover: The host:port, or a list of them, at which identical replicas find each other; a DNS name may have
-            many addresses. Replaces `peers` and `data_dir`. `node` is then only a prefix, by default the host name,
+            many addresses. Replaces `peers`. `node` is then only a prefix, by default the host name,
             and `bind` and `advertise` default to the local address that reaches the other replicas.
         voters: How many identical replicas vote: 1, 3, 5 or 7. The leader's value applies.
         resources: Added once the node has joined, unless the cluster has a resource with that id.

@@ -14,13 +14,14 @@ from pydrm.core.state.state import State
 from pydrm.engine.config import EngineConfig
 from pydrm.engine.disk.data_directory import DataDirectory
 from pydrm.engine.disk.restore import restore_newest
+from pydrm.engine.disk.segment_format import JournalDamaged
 from pydrm.engine.disk.slow_disk import SlowDisk
 from pydrm.engine.disk.snapshots import Heading
 from pydrm.engine.links.frames import Frame
 from pydrm.engine.outbox import Outbox
 from pydrm.engine.runtime.host import Host
 from pydrm.engine.snapshots.snapshotter import Snapshotter
-from pydrm.errors import DiskFailed
+from pydrm.errors import DiskFailed, DrmError
 from pydrm.monitoring.instruments import Histogram
 from pydrm.system.debuggers import hide_from_debugger
 
@@ -81,7 +82,12 @@ class Storage:
             DiskFailed: It cannot be read or written.
         """
         base = await restore_newest(self.directory, state)
-        await asyncio.get_running_loop().run_in_executor(self._thread, self.directory.open_journal, base)
+        try:
+            await asyncio.get_running_loop().run_in_executor(self._thread, self.directory.open_journal, base)
+        except JournalDamaged as error:
+            if not self.directory.identity.host:
+                raise
+            raise self.discard(error.damage) from error
         now, slow_disk = self._host.clock.now, SlowDisk(self._path, state)
         self._failed = failed
         self._check_room_at = now()
@@ -145,6 +151,11 @@ class Storage:
             failure = DiskFailed(f"writing to {self._path} failed: {error!r}. This node stops")
         failure.__cause__ = error
         return failure
+
+    def discard(self, why: str) -> DrmError:
+        """Make the next start of this identical replica a fresh one, and return the exception that stops it."""
+        self.directory.mark_obsolete(why)
+        return DrmError(f"{why}. Restart this replica; it will join as a new one")
 
     def silence(self) -> None:
         """Stop sending messages. Idempotent."""

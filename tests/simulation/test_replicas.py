@@ -545,7 +545,7 @@ FOUND_AS = {
     promises_are_not_exclusive: "there are two clusters",
     a_recovery_does_not_wait: "is held by",
     the_survivor_keeps_its_lease: "used token",
-    a_replaced_cluster_continues: "is held by",
+    a_replaced_cluster_continues: "there are two clusters",
 }
 
 

@@ -37,5 +37,6 @@ def print_founded(arguments: argparse.Namespace, founded: Founded) -> Exit:
     print(one_line(f"voters   {', '.join(founded.voters)}"))
     print("It assigns resources after one lease_ttl. New replicas join automatically.")
     if founded.unreachable:
-        print(one_line(f"Make sure that these replicas are stopped: {', '.join(founded.unreachable)}"))
+        names = ", ".join(founded.unreachable)
+        print(one_line(f"Delete these replicas, or stop them and delete their data directories: {names}"))
     return Exit.OK

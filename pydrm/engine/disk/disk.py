@@ -113,6 +113,9 @@ class Disk(Files, Protocol):
     def open(self, file: Path) -> AppendFile:
         """Open *file*, and create it if it is missing."""
 
+    def move(self, file: Path, target: Path) -> None:
+        """Rename *file* to *target* atomically and durably."""
+
 
 class MemoryFiles:
     """In-memory files for a node without a data directory."""

@@ -83,6 +83,11 @@ class LocalDisk:
     def remove(self, file: Path) -> None:
         file.unlink(missing_ok=True)
 
+    def move(self, file: Path, target: Path) -> None:
+        file.rename(target)
+        _sync_directory(target.parent)
+        _sync_directory(file.parent)
+
 
 class _FlockedDirectory:
     def __init__(self, directory: Path) -> None:

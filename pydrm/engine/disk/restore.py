@@ -100,6 +100,11 @@ async def restore_newest(directory: DataDirectory, state: State) -> tuple[int, i
             snapshots.forget(snapshot.index)
             continue
         mine = directory.identity.cluster_id
+        if heading.cluster_id != mine and directory.identity.host:
+            # It is from before a recovery of identical replicas, or from one that was interrupted and is hereby undone.
+            snapshots.forget(snapshot.index)
+            snapshots.remove([snapshot])
+            continue
         if heading.cluster_id != mine:
             message = (
                 f"{snapshot.path} belongs to cluster {heading.cluster_id}, this node to {mine or 'none'}: a recovery "

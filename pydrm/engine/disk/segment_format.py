@@ -46,6 +46,7 @@ class JournalDamaged(ConfigurationError):
             "start the node, and run on another node: pydrm nodes replace NAME",
             field="data_dir",
         )
+        self.damage = f"{path} is damaged at offset {offset}: {what}"
 
 
 def is_segment(name: str) -> bool:

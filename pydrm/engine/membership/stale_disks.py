@@ -18,7 +18,7 @@ quorum, and changes acknowledged to clients would be lost.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 
 from pydrm.core.codec import CodecError, decode_entry
@@ -91,6 +91,8 @@ class StaleDisks:
         if not 0 <= theirs.log_end < confirmed:
             return ""
         name = voter.name
+        if self._me.voters_wanted:
+            return f"{name} runs on an old copy of its data directory, and has to start afresh"
         remedy = (
             f"Stop {name}, empty its directory, start it, and run: pydrm nodes replace {name}"
             if len(settings.voters) > 1
@@ -117,6 +119,12 @@ class StaleDisks:
             return []
         self._checked = settings
         return [peer for peer, hello in hellos.items() if self.rejection_reason(hello)]
+
+
+def is_old_copy(me: Hello, voters: Collection[Voter]) -> bool:
+    """Return whether a peer with the list *voters* rejects the sender of *me* (rules 2 and 4)."""
+    confirmed = (one.confirmed for one in voters if one.replica_id == me.replica_id and one.process != me.nonce)
+    return len(voters) != 2 and me.log_end < max(confirmed, default=0)
 
 
 def diverged(node: str, error: LogDiverged) -> DiskFailed:

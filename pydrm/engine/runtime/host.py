@@ -63,6 +63,10 @@ class RepeatedCalls(Protocol):
 
 class Host(Protocol):
     @property
+    def name(self) -> str:
+        """The host name. A container has its own."""
+
+    @property
     def clock(self) -> Clock: ...
 
     @property
@@ -110,6 +114,7 @@ class SystemHost:
 
     def __init__(self, *, tune_interpreter: bool = True) -> None:
         self._tunes = tune_interpreter
+        self.name = socket.gethostname() or "localhost"
         self.clock: Clock = SystemClock()
         self.random: Random = random.Random()
         self.disk: Disk = LocalDisk()

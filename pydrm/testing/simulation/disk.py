@@ -106,6 +106,9 @@ class SimDisk:
             self._files.pop(file, None)
         self._check_alive()
 
+    def move(self, file: Path, target: Path) -> None:
+        self.put_in_place(file, target, self._content(file))
+
     def open(self, file: Path) -> _File:
         content = self._files.setdefault(file, bytearray())
         return _File(self, content)
