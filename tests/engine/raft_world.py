@@ -24,6 +24,7 @@ from pydrm.engine.links.frames import (
     Frame,
     SnapshotDone,
     SnapshotOffer,
+    TimeoutNow,
     decode_frame,
     encode_frame,
 )
@@ -311,6 +312,15 @@ class World:
         self.isolate(name)
         self.members[name].crash()
 
+    def stand_unheard(self, name: str) -> None:
+        """Make *name* start an election, as if it had won a pre-vote, and isolate it before its requests arrive."""
+        member = self.members[name]
+        member.receive(member.running.leader or "", TimeoutNow(member.running.term))
+        member.tick()
+        member.disk_catches_up()
+        member.disk_catches_up()
+        self.isolate(name)
+
     def stall(self, what: tuple[str, str] | str, seconds: float) -> None:
         """One way of a link, or one member's disk, does nothing for so long; nothing of it is lost."""
         self.stalled[what] = self.clock.seconds + seconds
@@ -411,7 +421,7 @@ class World:
 
 
 def random_run(world: World, *, steps: int) -> None:
-    """Break links, crash, restart, submit and deliver by the world's dice; then heal everything and verify."""
+    """Break links, crash, restart, submit and deliver at random. Then heal, and verify that every member catches up."""
     world.start()
     world.calm(1.0)
     for _ in range(steps):
@@ -419,16 +429,35 @@ def random_run(world: World, *, steps: int) -> None:
             break
         _something_happens(world)
         _some_time_passes(world)
+    _heal(world)
+    _return_after_compaction(world, world.random.choice(world.up))
+    world.verify()
+
+
+def _heal(world: World) -> None:
     for name, member in world.members.items():
         if member.raft is None:
             world.members[name].start()
     for _ in range(15):
         for pair in world.pairs:
             world.link(*pair)
-        world.calm(2.0)
+        world.calm(1.0)
         if len({member.running.applied for member in world.members.values()}) == 1 and world.leaders:
             break
-    world.verify()
+
+
+def _return_after_compaction(world: World, name: str) -> None:
+    """Take *name* away until the others have compacted their logs, sometimes after an election that nobody hears."""
+    if world.random.random() < 0.5:
+        world.stand_unheard(name)
+    world.crash(name)
+    world.calm(1.0)
+    for other in world.up:
+        world.submit(other)
+    world.calm(0.3)
+    for other in world.up:
+        world.members[other].take_snapshot(tail=0)
+    _heal(world)
 
 
 def _something_happens(world: World) -> None:

@@ -235,8 +235,8 @@ class Snapshotter:
 
     def _offered(self, leader: str, offer: SnapshotOffer, raft: Raft) -> None:
         self._postponed = None
-        if offer.term < raft.term:
-            return  # the offer was postponed, and there is another leader now
+        if raft.rejects_term(leader, offer.term):
+            return  # the offer was postponed, and the term has changed since
         if raft.holds(offer.index, offer.index_term):
             self._send(leader, SnapshotDone(raft.term, offer.index))
         elif self._installing is None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 
 from pydrm.engine.disk.journal import Journal
-from pydrm.engine.links.frames import RequestVote, SnapshotOffer, TimeoutNow, Vote, decode_frame
+from pydrm.engine.links.frames import Append, RequestVote, SnapshotOffer, TimeoutNow, Vote, decode_frame
 from pydrm.engine.raft import raft
 from pydrm.engine.raft.messages import heartbeat
 from pydrm.engine.raft.raft import Raft
@@ -480,6 +480,45 @@ def test_a_node_with_a_later_term_than_the_leader_causes_a_new_election():
     world.verify()
 
 
+def test_voter_with_a_later_term_catches_up_after_compaction():
+    """The leader sends it nothing but snapshot offers, whose term it has left behind."""
+    world = led_by_a()
+    world.stand_unheard("c")
+    missed = submit(world, 20)
+    for name in "ab":
+        world.members[name].take_snapshot(tail=0)
+    assert world.members["c"].running.term > world.members["a"].running.term
+
+    world.link("a", "c")
+    world.link("b", "c")
+    world.calm(3.0)
+
+    assert applied(world, "c")[-20:] == missed
+    world.verify()
+
+
+@pytest.mark.parametrize(
+    "request_in",
+    [
+        pytest.param(lambda term: Append(term, 0, 1, 0, ()), id="append"),
+        pytest.param(lambda term: SnapshotOffer(term, 99, term, 0), id="snapshot"),
+        pytest.param(TimeoutNow, id="transfer"),
+        pytest.param(lambda term: RequestVote(term, 99, term), id="vote"),
+    ],
+)
+def test_request_from_an_older_term_makes_its_sender_step_down(request_in):
+    world = led_by_a()
+    a, c = world.members["a"], world.members["c"]
+    world.stand_unheard("c")
+    world.link("a", "c")
+
+    c.receive("a", request_in(a.running.term))
+    c.tick()
+    world.deliver("c", "a")
+
+    assert (a.running.is_leader, a.running.term) == (False, c.running.term)
+
+
 # --- no decision under an outdated list of voters --------------------------------------------------------------------
 
 
@@ -542,6 +581,21 @@ def test_only_the_vote_of_a_listed_replica_counts(voter, impostors, leads):
     b.tick()
 
     b.receive(voter, Vote(b.running.term))
+
+    assert b.running.is_leader is leads
+
+
+@pytest.mark.parametrize(("voters", "leads"), [(None, True), ("abcd", False)])
+def test_candidate_discards_its_votes_when_the_voters_change(voters, leads):
+    """The vote of e was counted under the old list. With it, b and c would look like a quorum of the four."""
+    world = led_by_a("abcde")
+    b = world.members["b"]
+    world.stand_unheard("b")
+    b.running.receive("e", Vote(b.running.term))
+    if voters is not None:
+        b.running.set_voters(list(voters))
+
+    b.running.receive("c", Vote(b.running.term))
 
     assert b.running.is_leader is leads
 
