@@ -21,7 +21,7 @@ import ssl
 from collections.abc import Awaitable, Callable
 from math import inf
 
-from aiohttp import web
+from aiohttp import StreamReader, web
 
 from pydrm.admin.answers import failure
 from pydrm.admin.bodies import IDLE_TIMEOUT_S
@@ -39,6 +39,7 @@ CONNECTIONS_MAX = 1024
 REQUEST_TIMEOUT_S = 10.0
 
 _ACCEPT_RETRY_S = 0.25
+_LAST_REQUESTS_S = 0.5
 _WARNING_INTERVAL_S = 60.0
 _EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
@@ -53,7 +54,7 @@ class Connections:
         self.requests = 0
         # Least recently used first.
         self.open: dict[_Connection, None] = {}
-        self._listeners: list[socket.socket] = []
+        self._listeners: dict[socket.socket, Callable[[], bool]] = {}
         self._handshakes: dict[asyncio.Task[None], _Connection] = {}
         self._loop = asyncio.get_running_loop()
         self._warned_at = -inf
@@ -66,7 +67,7 @@ class Connections:
                 self._loop.add_reader(listener.fileno(), accept)
 
         # Accept one connection per loop iteration, so that requests are read before a flood replaces their connections.
-        def accept() -> None:
+        def accept() -> bool:
             try:
                 sock, _ = listener.accept()
             except OSError as error:
@@ -75,19 +76,38 @@ class Connections:
                     self._close_oldest()
                     self._loop.remove_reader(listener.fileno())
                     self._loop.call_later(_ACCEPT_RETRY_S, resume)
-            else:
-                self._admit(_Connection(self, sock, server), tls)
+                return False
+            self._admit(_Connection(self, sock, server), tls)
+            return True
 
         listener.setblocking(False)
-        self._listeners.append(listener)
+        self._listeners[listener] = accept
         resume()
+
+    async def stop_accepting(self) -> None:
+        """
+        Close the listeners, and wait briefly for the requests of clients that have already connected.
+
+        A client that gets no response cannot know that nothing happened, so it may not try another node.
+        """
+        self._close_listeners()
+        deadline = self._loop.time() + _LAST_REQUESTS_S
+        while self._loop.time() < deadline and any(connection.awaits_request for connection in self.open):  # noqa: ASYNC110 (brief)
+            await asyncio.sleep(0.005)
+
+    def _close_listeners(self) -> None:
+        listeners, self._listeners = self._listeners, {}
+        for listener, accept in listeners.items():
+            self._loop.remove_reader(listener.fileno())
+            # Closing resets the connections in the backlog.
+            for _ in range(self.limit):
+                if not accept():
+                    break
+            listener.close()
 
     async def close(self, app: web.Application) -> None:
         """Close the listeners and abort TLS handshakes. aiohttp closes the other connections."""
-        listeners, self._listeners = self._listeners, []
-        for listener in listeners:
-            self._loop.remove_reader(listener.fileno())
-            listener.close()
+        self._close_listeners()
         for connection in self._handshakes.values():
             connection.close()
         if self._handshakes:
@@ -129,6 +149,7 @@ class _Connection(asyncio.Protocol):
         self._socket = sock
         self._http: asyncio.Protocol = server()
         self._is_handling = False
+        self._body: StreamReader | None = None
         self._timer: asyncio.TimerHandle | None = None
         keep_from_children(sock.fileno())
 
@@ -140,7 +161,13 @@ class _Connection(asyncio.Protocol):
             # The TLS handshake failed, and the loop closes the socket.
             self._forget()
 
-    def begin_request(self, *, is_authorized: bool) -> None:
+    @property
+    def awaits_request(self) -> bool:
+        """Whether no request has arrived yet, or only a part of one."""
+        return self._body is None or not self._body.is_eof()
+
+    def begin_request(self, body: StreamReader, *, is_authorized: bool) -> None:
+        self._body = body
         self._is_handling, self.is_authorized = True, is_authorized
         self._close_after(None)
 
@@ -206,7 +233,7 @@ async def count_request(
         message = f"the admin API is at its limit of {limit} concurrent requests; retry later"
         return failure(Problem(503, "unsent", message))
     connections.requests += is_counted
-    connection.begin_request(is_authorized=is_counted)
+    connection.begin_request(request.content, is_authorized=is_counted)
     try:
         return await handler(request)
     finally:

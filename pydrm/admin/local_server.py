@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 __all__ = ["LocalServer"]
 
 _SHUTDOWN_TIMEOUT_S = 1.0
+_LAST_REQUESTS_S = 0.05
 
 
 class LocalServer:
@@ -63,11 +64,14 @@ class LocalServer:
         if starting is not None:
             starting.cancel()
             await asyncio.wait({starting})
-        runner, self._runner = self._runner, None
-        if runner is not None:
-            await runner.cleanup()
         listener, self._socket = self._socket, None
         if listener is not None:
-            listener.close()
             with contextlib.suppress(OSError):
                 self._path.unlink()
+        runner, self._runner = self._runner, None
+        if runner is not None:
+            # A worker that has just connected needs a response, or it cannot know that it may repeat its call.
+            await asyncio.sleep(_LAST_REQUESTS_S)
+            await runner.cleanup()
+        if listener is not None:
+            listener.close()

@@ -316,6 +316,9 @@ class AdminServer:
         runner, self._runner = self._runner, None
         listener, self._socket = self._socket, None
         if runner is not None:
+            from pydrm.admin.connections import CONNECTIONS  # imports aiohttp, as `start` has done
+
+            await runner.app[CONNECTIONS].stop_accepting()
             await runner.cleanup()
         for opened in (listener, *self._other_sockets):
             if opened is not None:

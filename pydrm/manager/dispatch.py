@@ -4,20 +4,30 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections.abc import Callable, Coroutine
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeVar, cast
 
-from pydrm.errors import Unavailable
+from pydrm.errors import ClusterRefused, Unavailable
 from pydrm.text.timeouts import Timeout, seconds_of
 
 if TYPE_CHECKING:
     from pydrm.manager.web.remote_node import RemoteNode
 
-__all__ = ["RunsElsewhere", "Timeout", "forward_to_node", "on_node_loop", "seconds_of"]
+__all__ = ["NotLoaded", "RunsElsewhere", "Timeout", "forward_to_node", "on_node_loop", "seconds_of"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+# How long a query waits for a web worker to take over. It is synchronous, so it may block an event loop.
+_TAKEOVER_S = 1.0
+_RETRY_S = 0.05
+
+# A stopping node neither rejects these calls nor waits for them.
+_LIFECYCLE = ("stop", "wait_closed")
+# These look for the holder in this node's copy of the state, which is incomplete until the node has joined.
+_RELAYED = ("send", "reconnect", "refresh")
 
 
 class RunsElsewhere(Unavailable):
@@ -28,12 +38,19 @@ class RunsElsewhere(Unavailable):
         self.worker = worker
 
 
+class NotLoaded(Unavailable):
+    """This web worker knows no resources: its node has not joined yet, or it has stopped without running one."""
+
+    unsent = True
+
+
 class HasNode(Protocol):
     # The attribute of `ResourceManager` that holds this object, or "" for the manager itself.
     _part: str
 
-    def _running(self) -> Any:
-        """Return the running node, or raise Unavailable if there is none."""
+    @property
+    def _running(self) -> Callable[..., Any]:
+        """See `ResourceManager._running`."""
 
 
 S = TypeVar("S", bound=HasNode)
@@ -48,13 +65,27 @@ def on_node_loop(
     A threaded app may call `asyncio.run(drm.add(...))`. The node's response would never wake a caller on that loop.
     """
 
+    is_work = method.__name__ not in _LIFECYCLE
+
     async def call_here(self: S, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        node = None
         with contextlib.suppress(Unavailable):
+            node = self._running()
             # A web server doesn't wait for its node to start, so requests may arrive before the node is ready.
-            await self._running().until_begun(seconds_of(cast(Timeout, kwargs.get("timeout", 10))))
+            await node.until_begun(seconds_of(cast(Timeout, kwargs.get("timeout", 10))))
+        is_starting = node is not None and not node.has_joined and method.__name__ in _RELAYED
         try:
-            return await method(self, *args, **kwargs)
+            with node.calls.admit() if node is not None and is_work else contextlib.nullcontext():
+                return await method(self, *args, **kwargs)
+        except ClusterRefused as refused:
+            if not is_starting or refused.reason != "not-found":
+                raise
+            unknown = Unavailable(f"this node has not joined yet, and as far as it knows {refused}")
+            unknown.unsent = True
+            raise unknown from None
         except Unavailable as error:
+            # Without a node, nothing was sent, so a client may try another node.
+            error.unsent = error.unsent or node is None
             # Before an identical replica has joined, every request times out for that one reason.
             if self._part != "replicas" and not error.stopped and (reason := _why_not_joined(self)):
                 error.args = (reason,)
@@ -84,21 +115,49 @@ def forward_to_node(method: Callable[Concatenate[S, P], T]) -> Callable[Concaten
     """
     Forward the synchronous *method* to the web worker that runs the node, if that is another process.
 
-    If that worker doesn't respond, *method* behaves as if no node were running.
+    While that worker doesn't respond or has not loaded the state, the call waits briefly and then raises Unavailable:
+    an empty result would say that resources don't exist. Only `status` then describes this process instead.
     """
 
     @wraps(method)
     def read(self: S, /, *args: P.args, **kwargs: P.kwargs) -> T:
-        try:
-            self._running()
-        except RunsElsewhere as error:
-            with contextlib.suppress(Unavailable):
-                return cast(T, error.worker.read(self._part, method.__name__, args, kwargs))
-        except Unavailable:
-            pass
+        deadline_s = time.monotonic() + _TAKEOVER_S
+        while True:
+            try:
+                if (worker := _worker_of(self)) is None:
+                    break
+                return cast(T, worker.read(self._part, method.__name__, args, kwargs))
+            except Unavailable as error:
+                if method.__name__ == "status":
+                    break
+                # The node needs its event loop to join, so waiting on that loop cannot help.
+                if time.monotonic() >= deadline_s or (isinstance(error, NotLoaded) and _is_on_loop()):
+                    raise
+            time.sleep(_RETRY_S)
         return method(self, *args, **kwargs)
 
     return read
+
+
+def _worker_of(owner: HasNode) -> RemoteNode | None:
+    """Return the web worker to query, or None to answer in this process. Raises NotLoaded."""
+    try:
+        owner._running(loaded=True)
+    except RunsElsewhere as error:
+        return error.worker
+    except NotLoaded:
+        raise
+    except Unavailable:
+        pass
+    return None
+
+
+def _is_on_loop() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
 
 
 def _why_not_joined(owner: HasNode) -> str:

@@ -63,6 +63,7 @@ class Relay:
     Attributes:
         reconnects: Sends reconnect requests to holders.
         refreshes: Sends refresh requests to the holders of sources.
+        is_stopping: Whether waiting sends fail as `unsent`, so that a client can try another node.
     """
 
     def __init__(self, node: str, messenger: Messenger, agent: Agent) -> None:
@@ -70,6 +71,7 @@ class Relay:
         self._messenger = messenger
         self._agent = agent
         self._send_queues = SendQueues()
+        self.is_stopping = False
         self.reconnects = Reconnects(lambda: messenger.state, self._ask)
         self.refreshes = Refreshes(messenger, self._ask)
 
@@ -142,6 +144,8 @@ class Relay:
         """Return the holder of *resource*; wait for one while there is none."""
         pause_s = _ASK_SOON_S
         while True:
+            if self.is_stopping:
+                raise _unsent("this node is stopping")
             assignment = self._messenger.state.assignments.get((resource, 0))
             if assignment is None:
                 raise ClusterRefused(f"there is no resource {resource!r}", reason="not-found")

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from pydrm.client.client import Client
-from pydrm.client.connection import Address, Credentials, HttpConnection, HttpRequest
+from pydrm.client.connection import Address, Credentials, HttpConnection, HttpRequest, Unanswered
 from pydrm.errors import Unavailable
 from pydrm.monitoring.probes import ProbeAnswer
 from pydrm.results import AssignmentView, HistoryEntry
@@ -79,13 +79,18 @@ class RemoteNode:
         Return the history of *id*, or of all resources, after entry *after*; if that is None, only the latest entry.
 
         Raises:
-            Unavailable: As for `call`.
+            Unavailable: As for `call`, but not while the node is waiting to join, however long that takes.
         """
-        if after is None:
-            entries: list[HistoryEntry] = await self.call("", "history", (), {})
-            return entries[-1:]
-        found: list[HistoryEntry] = await self.call("", "history", (id,), {"after": after})
-        return found
+        while True:
+            try:
+                found: list[HistoryEntry] = await self.call(
+                    "", "history", (None if after is None else id,), {"after": after}
+                )
+            except Unanswered as error:
+                if error.reason != "unsent":
+                    raise
+            else:
+                return found[-1:] if after is None else found
 
     async def probe(self, path: str) -> ProbeAnswer:
         """Return the node's response to a probe. During a takeover by another worker, report the last readiness."""

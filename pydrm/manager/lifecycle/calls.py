@@ -1,0 +1,40 @@
+"""Lets a stopping node finish the API calls in progress, and reject new ones so that clients try another node."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from pydrm.errors import Unavailable
+from pydrm.system.clock import Clock
+
+FINISH_TIMEOUT_S = 1.0
+_POLL_S = 0.005
+
+
+class Calls:
+    """The calls in progress on one node. Use it only on the application's event loop."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._is_closed = False
+
+    @contextmanager
+    def admit(self) -> Iterator[None]:
+        """Count a call for the duration of the block. Raises Unavailable with `unsent` after `close`."""
+        if self._is_closed:
+            error = Unavailable("this node is stopping; nothing was sent")
+            error.unsent = error.stopped = True
+            raise error
+        self._count += 1
+        try:
+            yield
+        finally:
+            self._count -= 1
+
+    async def close(self, clock: Clock) -> None:
+        """Reject new calls, and wait briefly for the others, whose outcome would be unknown once the engine stops."""
+        self._is_closed = True
+        deadline = clock.now() + FINISH_TIMEOUT_S
+        while self._count and clock.now() < deadline:
+            await clock.sleep(_POLL_S)
