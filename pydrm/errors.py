@@ -129,6 +129,9 @@ class Fenced(DrmError):
 class HandlerError(DrmError):
     """Base class for exceptions that a handler raises to control the next attempt."""
 
+    # Internal. The `FailedAttempt` that describes it.
+    _attempt: object = None
+
 
 class Temporary(HandlerError):
     """
@@ -162,6 +165,3 @@ class Reconnect(HandlerError):
     This doesn't count as a failure. However, if the connection was open for less than 5 seconds, the usual backoff
     applies.
     """
-
-    # Internal. The delay in seconds after a connection that ended regularly. It replaces the backoff.
-    _delay_s: float | None = None

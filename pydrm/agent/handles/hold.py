@@ -17,6 +17,7 @@ import msgspec
 from pydrm.agent.checkpoints.waiters import Waiter
 from pydrm.agent.events.deliveries import DeliveryAccess
 from pydrm.agent.events.publishing import Publication
+from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.agent.handles.running_call import RunningCall, lost_sends
 from pydrm.agent.handles.services import GroupBudget, HoldOwner, LedgerAccess
 from pydrm.agent.lease.fence import SHARED, Fence
@@ -80,6 +81,7 @@ class Hold:
         "_revoked",
         "_sender",
         "incarnation",
+        "last_failure",
         "meter",
         "node",
         "probe",
@@ -123,8 +125,10 @@ class Hold:
         self.rejected = False
         # Internal. The state of the message callbacks.
         self.running_call = RunningCall()
-        # Internal. The minimum delay after a failure, if the third party has set one.
+        # Internal. The `retry` of an event stream, which outlives its connection.
         self.retry_s: float | None = None
+        # Internal. Why the last connection or request failed or ended. `succeeded` clears it.
+        self.last_failure: FailedAttempt | None = None
         self._redactors: dict[object, Callable[[str], str]] | None = None
         # Internal. Counts messages and callback errors.
         self.meter = meter or Meter()
@@ -390,8 +394,22 @@ class Hold:
 
         :meta private:
         """
+        self.untested, self.last_failure = False, None
         if self._budget is not None:
             self._budget.succeeded()
+
+    def failed(self, attempt: FailedAttempt) -> float | None:
+        """
+        Record *attempt*. If it is a rate limit, start a cooldown and return the seconds until the next attempt.
+
+        :meta private:
+        """
+        self.last_failure = attempt.without_error()
+        if attempt.asked_s == 0:
+            return self.refused(attempt.cause, spares_others=attempt.is_overload)
+        if attempt.asked_s is not None:
+            self.hold_back(attempt.asked_s, attempt.cause)
+        return attempt.asked_s
 
     def refused(self, reason: str, *, spares_others: bool = False) -> float | None:
         """

@@ -19,10 +19,10 @@ class Counts:
     Totals for all resources of a node, across all kinds.
 
     Attributes:
-        callback_failures: Messages whose callback raised an exception, and Redis messages that could not be decoded.
+        callback_failures: Messages that were dropped because their callback raised an exception.
         dropped_messages: Messages that arrived after the lease expired.
         overflowed_messages: Messages dropped from a full queue.
-        undecodable_messages: WebSocket messages that were not valid JSON although `decode` is "json".
+        undecodable_messages: Messages that were not the valid JSON or text that `decode` asks for.
         cut_off_entries: Entries that Redis trimmed from a stream before they were read, as far as it reports them.
         callback_seconds: Callback durations, measured with *now*.
     """

@@ -1,5 +1,7 @@
 """
-`Receiver`: the message loop of a connection that belongs to one resource, with its queue and its timers.
+`Deliverer` decodes each message and passes it to the callback.
+
+`Receiver` adds the message loop of a connection that belongs to one resource, with its queue and its timers.
 
     when_full     who reads the connection     while the callback is slow
     wait          the task that delivers       Data waits in the connection's buffer. When it is full, the server waits.
@@ -34,8 +36,6 @@ INTEGER_MIN, INTEGER_MAX = -(2**63), 2**64 - 1
 
 AGE_SPREAD = 0.1
 
-_RECONNECT = (Reconnect,)
-
 Receiving = Callable[["IdleTimer | None"], Coroutine[Any, Any, NoReturn]]
 
 T = TypeVar("T")
@@ -55,9 +55,76 @@ class ReceiverOptions(Protocol):
     def idle_timeout_s(self) -> float | None: ...
 
 
-class Receiver(ABC, Generic[T, M]):
+class Deliverer(ABC, Generic[T, M]):
     """
-    A subclass reads data of type *T* from its connection, and decodes it to messages of type *M*.
+    A subclass decodes the data of one connection, of type *T*, to messages of type *M*.
+
+    Attributes:
+        LET_THROUGH: The errors of a callback that end the connection; see `call`.
+        UNUSABLE: The released name of the log event for a message that cannot be used.
+    """
+
+    __slots__ = ("_callback", "_counts", "_hold", "_warned")
+
+    LOGGER: ClassVar[logging.Logger]
+    LET_THROUGH: ClassVar[tuple[type[Exception], ...]] = ()
+    UNUSABLE: ClassVar[str] = "message.undecodable"
+
+    def __init__(self, hold: Hold, callback: Callback | None, counts: Counts) -> None:
+        self._hold = hold
+        self._callback = callback
+        self._counts = counts
+        self._warned = False
+
+    async def deliver(self, data: T) -> None:
+        """Call the callback with *data*, and note the checkpoint unless it fails. Raises Fenced if the hold ended."""
+        try:
+            message = self._message(data)
+        except (ValueError, RecursionError) as error:
+            message = None
+            self._counts.undecodable_messages += 1
+            self._warn("a message that cannot be decoded is dropped: %s", error)
+        if message is not None:
+            try:
+                await call(
+                    self._callback,
+                    message,
+                    self._counts,
+                    self.LOGGER,
+                    describe=self._describe,
+                    let_through=self.LET_THROUGH,
+                )
+            except CallbackFailed:
+                return
+            except Reconnect as request:
+                raise self._reconnecting(request) from None
+        self._advance(data, message)
+
+    @abstractmethod
+    def _message(self, data: T) -> M | None:
+        """Decode *data*; return None if it has nothing for the callback. Raises ValueError or RecursionError."""
+
+    def _advance(self, data: T, message: M | None) -> None:
+        """Note the checkpoint after *data*. *message* is None if there was nothing to deliver."""
+
+    def _describe(self, message: M) -> str:
+        """Return how to refer to *message* in a log record."""
+        return "the message"
+
+    def _reconnecting(self, request: Reconnect) -> Exception:
+        """Return the error to raise after the callback asked for a new connection."""
+        return request
+
+    def _warn(self, text: str, error: object) -> None:
+        """Log a warning once per connection, then at DEBUG level, because the problem often affects every message."""
+        level = logging.DEBUG if self._warned else logging.WARNING
+        self.LOGGER.log(level, text, error, extra=event(self.UNUSABLE, log_fields(self._hold)))
+        self._warned = True
+
+
+class Receiver(Deliverer[T, M]):
+    """
+    A subclass reads data from its connection.
 
     Attributes:
         CLOSED: The error that means that the connection has ended.
@@ -65,20 +132,18 @@ class Receiver(ABC, Generic[T, M]):
         given_up: Why a reconnect was requested, or None.
     """
 
-    __slots__ = ("_callback", "_counts", "_hold", "_idle", "_options", "_warned", "broken", "given_up")
+    __slots__ = ("_idle", "_options", "broken", "given_up")
 
-    LOGGER: ClassVar[logging.Logger]
+    LET_THROUGH = (Reconnect,)
+    UNUSABLE = "message.unusable"
     CLOSED: ClassVar[type[Exception]]
 
     def __init__(self, hold: Hold, options: ReceiverOptions, callback: Callback | None, counts: Counts) -> None:
+        super().__init__(hold, callback, counts)
         self.broken = ""
         self.given_up: str | None = None
-        self._hold = hold
         self._options = options
-        self._callback = callback
-        self._counts = counts
         self._idle: IdleTimer | None = None
-        self._warned = False
 
     def receive(self, max_age_s: float | None = None) -> Coroutine[Any, Any, NoReturn]:
         """
@@ -101,18 +166,6 @@ class Receiver(ABC, Generic[T, M]):
     @abstractmethod
     def _next(self) -> Awaitable[T]:
         """Wait for the next message. Raises `CLOSED` when there are no more."""
-
-    @abstractmethod
-    def _message(self, data: T) -> M | None:
-        """Decode *data*; return None if it has nothing for the callback. Raises ValueError or RecursionError."""
-
-    @abstractmethod
-    def _advance(self, data: T, message: M | None) -> None:
-        """Note the checkpoint after *data*. *message* is None if there was nothing to deliver."""
-
-    @abstractmethod
-    def _describe(self, message: M) -> str:
-        """Return how to refer to *message* in a log record."""
 
     @abstractmethod
     def _abort(self) -> None:
@@ -146,10 +199,10 @@ class Receiver(ABC, Generic[T, M]):
         while True:
             data = await self._next()
             if idle is None:
-                await self._deliver(data)
+                await self.deliver(data)
                 continue
             idle.busy()
-            await self._deliver(data)
+            await self.deliver(data)
             idle.heard()
 
     async def _receive_queued(self, idle: IdleTimer | None) -> NoReturn:
@@ -190,28 +243,12 @@ class Receiver(ABC, Generic[T, M]):
 
     async def _deliver_all(self, queue: _Queue[T]) -> None:
         while True:
-            await self._deliver(await queue.take())
+            await self.deliver(await queue.take())
             queue.done()
 
-    async def _deliver(self, data: T) -> None:
-        """Call the callback with *data*, and note the checkpoint unless it fails. Raises Fenced if the hold ended."""
-        try:
-            message = self._message(data)
-        except (ValueError, RecursionError) as error:
-            message = None
-            self._counts.undecodable_messages += 1
-            self._warn("a message that is not JSON is dropped: %s", error)
-        if message is not None:
-            try:
-                await call(
-                    self._callback, message, self._counts, self.LOGGER, describe=self._describe, let_through=_RECONNECT
-                )
-            except CallbackFailed:
-                return
-            except Reconnect as request:
-                self.reconnect(str(request))
-                raise self._closed() from None
-        self._advance(data, message)
+    def _reconnecting(self, request: Reconnect) -> Exception:
+        self.reconnect(str(request))
+        return self._closed()
 
     def _note(self, position: Json) -> None:
         if position is None:
@@ -223,16 +260,6 @@ class Receiver(ABC, Generic[T, M]):
             self._hold.note_checkpoint(position)
         except InvalidResource as error:
             self._warn("the position of a message cannot be saved: %s", error)
-
-    def _warn(self, text: str, error: object) -> None:
-        """Log a warning once per connection, then at DEBUG level, because the problem often affects every message."""
-        self.LOGGER.log(
-            logging.DEBUG if self._warned else logging.WARNING,
-            text,
-            error,
-            extra=event("message.unusable", log_fields(self._hold)),
-        )
-        self._warned = True
 
 
 def spread_age_s(max_age_s: float | None, random: Random) -> float | None:

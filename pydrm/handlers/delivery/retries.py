@@ -14,12 +14,11 @@ from typing import Any
 
 import attrs
 
-from pydrm.agent.handles.handle import delay_of
+from pydrm.agent.handles.failure import delay_of
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.redaction import loggable, without_secrets
 from pydrm.agent.reports.truncation import message_of
-from pydrm.errors import Temporary
 from pydrm.handlers.delivery.log_fields import log_fields
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import event
@@ -82,7 +81,7 @@ class Retries:
         message = message_of(error, lambda text: without_secrets(self._hold, text))
         cause = ": ".join(filter(None, (type(error).__name__, message)))
         self._hold.stalled(f"callback {self._callback.name!r} is stuck on {self._subject}: {cause}")
-        asked_s = delay_of(error) if isinstance(error, Temporary) else None
+        asked_s = delay_of(error)
         return max(self._backoff.next_s() if asked_s is None else asked_s, DELAY_MIN_S)
 
     def abandon(self) -> None:

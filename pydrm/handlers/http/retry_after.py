@@ -46,11 +46,8 @@ _POLICY = re.compile(r'"[^"]*"[^,"]*')
 
 # 429 is from RFC 6585, section 4; 420 is its unofficial predecessor.
 _TOO_MANY = (429, 420)
-# Service Unavailable, and "overloaded" in some APIs. These may concern only one of several services behind a host.
-OVERLOADED = (503, 529)
-
-# Request Timeout, and Too Early: the same request may be sent again (RFC 9110, section 15.5.9; RFC 8470, section 5.2).
-_TRANSIENT_STATUSES = (408, 425)
+# Service Unavailable, and "overloaded" in some APIs.
+_UNAVAILABLE = (503, 529)
 
 
 def requested_delay_s(
@@ -73,7 +70,7 @@ def requested_delay_s(
     in_one = _used_up(header("RateLimit"))
     left = _REMAINING_IN_ONE.findall(in_one) or [text for text in map(header, _REMAINING) if text]
     used_up = any(text.strip() in ("0", "0.0") for text in left)
-    if status not in (*_TOO_MANY, *OVERLOADED) and not (status >= 400 and used_up):
+    if status not in (*_TOO_MANY, *_UNAVAILABLE) and not (status >= 400 and used_up):
         return None
     if used_up or (status in _TOO_MANY and not left):
         return _first([*_RESET_IN_ONE.findall(in_one), *map(header, _RESET)], read) or 0.0
@@ -88,15 +85,6 @@ def _used_up(limits: str) -> str:
     """Return the exhausted policy in a RateLimit header that resets last, or *limits* if there is none."""
     used_up = [policy for policy in _POLICY.findall(limits) if "0" in _REMAINING_IN_ONE.findall(policy)]
     return max(used_up, key=lambda policy: max(map(float, _RESET_IN_ONE.findall(policy)), default=0), default=limits)
-
-
-def is_transient(status: int) -> bool:
-    """
-    Return whether *status* indicates a transient failure, given that `requested_delay_s` returned None.
-
-    Transient failures are retried early. After any other error, the next request is sent at the usual time.
-    """
-    return status >= 500 or status in _TRANSIENT_STATUSES
 
 
 def retry_after_s(value: str, *, date: str, wall: float, most_s: float = RETRY_AFTER_S_MAX) -> float | None:

@@ -79,7 +79,7 @@ class StreamSession(Receiver[Parsed, StreamEvent]):
             if idle is not None:
                 idle.busy()
             for parsed in events:
-                await self._deliver(parsed)
+                await self.deliver(parsed)
             if idle is not None:
                 idle.heard()
 

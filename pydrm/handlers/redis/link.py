@@ -16,6 +16,7 @@ from typing import Any
 import attrs
 from redis.exceptions import AskError, AuthenticationError, MovedError, RedisError, ResponseError
 
+from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.agent.handles.hold import Hold
 from pydrm.handlers.net.abort import abort
 from pydrm.handlers.redis.connection import GuardedConnection
@@ -69,7 +70,8 @@ class RedisLink:
                 # If the server closed the connection during a write, its error is only in `last_received`.
                 if _FULL in f"{error} {connection.last_received}":
                     # Start a cooldown: each attempt uses up a connection, and other resources would fail too.
-                    lost.delay = hold.refused(str(lost))
+                    attempt = FailedAttempt(str(lost), asked_s=0, reached=True)
+                    attempt.attach(lost).delay = hold.failed(attempt)
                 raise lost from error
             raise
         return cls(connection, address, hold.node, confirmed_ms)

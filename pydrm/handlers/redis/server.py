@@ -7,7 +7,6 @@ the redis package.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from functools import lru_cache
 from importlib.util import find_spec
@@ -131,14 +130,7 @@ MISSING = "requires the redis package: pip install pydrm[redis]"
 
 
 class ConnectionLost(Temporary):
-    """
-    The connection to the server failed or was lost.
-
-    Attributes:
-        sooner: Completes when another resource has reconnected to the server, so that the agent can retry early.
-    """
-
-    sooner: asyncio.Future[None] | None = None
+    """The connection to the server failed or was lost."""
 
 
 class CommandRefused(Temporary):

@@ -1,5 +1,5 @@
 """
-Decides when to retry after a connection was lost or rejected.
+Describes why a connection was lost or rejected.
 
 Close code 1013, and any close code with a reason such as "too many requests", is a rate limit without a delay. See
 `http.rejection` for HTTP statuses, and `is_expiry` for expired credentials, which are not a failure.
@@ -14,10 +14,11 @@ from websockets.datastructures import Headers
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.frames import Close, CloseCode
 
-from pydrm.errors import HandlerError, Temporary
-from pydrm.handlers.http.rejection import RateLimited, rejection, temporary
+from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.handlers.http.rejection import failed_response, refusal
+from pydrm.handlers.http.response import HttpResponse
 from pydrm.handlers.net.connect import ProxyRefused
-from pydrm.system.clock import Clock, Random
+from pydrm.system.clock import Clock
 
 _RATE_LIMITED = re.compile(
     r"too many (requests|connections|attempts)|rate.?limit|try again later|overloaded", re.IGNORECASE
@@ -33,25 +34,24 @@ EXPIRED_AFTER_S = 0.5
 UNAUTHORIZED_AFTER_S = 5.0
 
 
-def refusal(error: Exception, *, open_timeout_s: float, clock: Clock, random: Random) -> HandlerError:
-    """Return the error to raise instead of *error*. Its message may contain secrets, and must be redacted."""
+def failed_attempt(error: Exception, open_timeout_s: float, clock: Clock) -> FailedAttempt:
+    """Describe *error*. The cause and the close reason may contain secrets, and must be redacted."""
     match error:
-        case ConnectionClosed(rcvd=Close(code=code, reason=reason)) if (
-            code == CloseCode.TRY_AGAIN_LATER or _RATE_LIMITED.search(reason)
-        ):
-            return RateLimited(f"connection lost: {error}")
+        case ConnectionClosed(rcvd=Close(code=code, reason=reason)):
+            asked_s = 0.0 if code == CloseCode.TRY_AGAIN_LATER or _RATE_LIMITED.search(reason) else None
+            return FailedAttempt(f"connection lost: {error}", None, int(code), reason, asked_s, reached=True)
         case ConnectionClosed():
-            return Temporary(f"connection lost: {error}")
+            return FailedAttempt(f"connection lost: {error}", reached=True)
         case InvalidStatus(response=response):
-            return rejection(response.status_code, lambda name: _first(response.headers, name), clock, random)
+            # For repeated headers, the first value wins.
+            headers = Headers({name: response.headers.get_all(name)[0] for name in response.headers})
+            return refusal(HttpResponse(response.status_code, headers, b""), clock)
         case ProxyRefused(answer=answer):
-            return temporary(
-                f"cannot connect: {error}", answer.status, lambda name: answer.headers.get(name, ""), clock, random
-            )
+            return failed_response(f"cannot connect: {error}", answer, clock, by_proxy=True)
         case TimeoutError():
-            return Temporary(str(error) or f"not open within {open_timeout_s:g} s")
+            return FailedAttempt(str(error) or f"not open within {open_timeout_s:g} s")
         case _:
-            return Temporary(f"cannot connect: {error}")
+            return FailedAttempt(f"cannot connect: {error}")
 
 
 def is_unauthorized(error: Exception) -> bool:
@@ -72,8 +72,3 @@ def is_expiry(error: Exception, open_s: float, *, refreshes: bool) -> bool:
     if "expired" in error.rcvd.reason.lower():
         return open_s >= EXPIRED_AFTER_S
     return refreshes and is_unauthorized(error) and open_s >= UNAUTHORIZED_AFTER_S
-
-
-def _first(headers: Headers, name: str) -> str:
-    """Return the first header *name*, or ""."""
-    return next(iter(headers.get_all(name)), "")

@@ -24,8 +24,8 @@ from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.fields.route import DIRECT, Route
 from pydrm.handlers.fields.secrets import SecretMissing, Secrets, reading
 from pydrm.handlers.http.conditional import validators
+from pydrm.handlers.http.rejection import failed_response
 from pydrm.handlers.http.response import BodyTooLong, HttpResponse, RequestFailed, all_lines
-from pydrm.handlers.http.retry_after import OVERLOADED, is_transient, requested_delay_s
 from pydrm.handlers.net.urls import without_query
 from pydrm.sources.fetching import Api, FetchedList, Fetcher, FetchFailed
 from pydrm.sources.formats.chunked_json import AT_ONCE_BYTES_MAX, decode_json
@@ -190,17 +190,10 @@ class _HttpFetcher:
 
     def _refused(self, response: HttpResponse, problem: str) -> FetchFailed:
         """Return the error for an unsuccessful status, and start a cooldown if the server requested one."""
-        asked_s = requested_delay_s(
-            response.status, lambda name: response.headers.get(name, ""), wall=self._clock.wall()
-        )
-        refused = asked_s is not None or not is_transient(response.status)
         # Omit the URL, whose path may contain a secret.
-        reason = f"answered with status {response.status}"
-        if asked_s:
-            self._hold.hold_back(asked_s, reason)
-        elif asked_s is not None:
-            asked_s = self._hold.refused(reason, spares_others=response.status in OVERLOADED)
-        return FetchFailed(problem, delay_s=asked_s or 0.0, refused=refused)
+        attempt = failed_response(f"answered with status {response.status}", response, self._clock)
+        refused = attempt.asked_s is not None or attempt.is_rejection
+        return FetchFailed(problem, delay_s=self._hold.failed(attempt) or 0.0, refused=refused)
 
     async def _content(self, response: HttpResponse, url: str) -> object:
         if response.status == 304:

@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from pydrm.agent.handles.handle import DELAY_MAX_S
+from pydrm.agent.handles.failure import DELAY_MAX_S
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.kind import Kind, Kinds
 from pydrm.core.state.records.assignments import Condition

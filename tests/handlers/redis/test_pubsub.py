@@ -259,7 +259,7 @@ def test_a_callback_that_raises_costs_its_message_only(tmp_path: Path) -> None:
         await publisher.publish("c", '{"a": 1}')
         await until(lambda: inbox.heard == [("c", {"a": 1})])
 
-        assert inbox.kind.counts.callback_failures == 1
+        assert (inbox.kind.counts.undecodable_messages, inbox.kind.counts.callback_failures) == (1, 0)
         assert held.conditions == [Condition.OPEN]
         await held.release()
 

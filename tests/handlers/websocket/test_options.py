@@ -458,7 +458,7 @@ def test_json_is_decoded_and_what_is_none_is_counted_and_costs_nothing_else(capl
 
     with caplog.at_level(logging.WARNING, logger="pydrm"):
         run_scenario(scenario)
-    assert len([record for record in caplog.records if "not JSON" in record.getMessage()]) == 1
+    assert len([record for record in caplog.records if "cannot be decoded" in record.getMessage()]) == 1
 
 
 def test_a_message_above_max_size_ends_the_connection_with_its_code() -> None:
