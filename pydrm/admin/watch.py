@@ -79,7 +79,7 @@ class Watch:
                 yield line
             seen = snapshot
 
-    async def send(self, answer: web.StreamResponse, is_allowed: Callable[[], bool]) -> None:
+    async def send(self, answer: web.StreamResponse, is_allowed: Callable[[], bool] = lambda: True) -> None:
         """Stream updates until the client disconnects or loses its access, or the server stops."""
         task = asyncio.current_task()
         assert task is not None

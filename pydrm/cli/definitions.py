@@ -17,8 +17,9 @@ from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.output.progress import Progress
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource
-from pydrm.sources.formats.reader import FORMATS, Listing, read_list
-from pydrm.sources.formats.readings import Readings, WrittenDict, field_as_written
+from pydrm.handlers.fields.reader import InvalidField
+from pydrm.sources.formats.reader import FORMATS, Listing, encoding_name, read_list, transcoded
+from pydrm.sources.formats.readings import CsvRow, Readings, WrittenDict, field_as_written
 from pydrm.text.escaping import one_line
 from pydrm.text.parsing import as_utf8
 
@@ -40,17 +41,25 @@ class Definitions:
     lines: Mapping[str, int] = attrs.field(factory=dict)
     written: Mapping[str, WrittenDict] = attrs.field(factory=dict)
 
+    @property
+    def warnings(self) -> list[str]:
+        """Describes each CSV row that is valid, but may be a mistake."""
+        return [
+            f"{self.name}, {row.warning}" for row in self.written.values() if isinstance(row, CsvRow) and row.warning
+        ]
+
     def where(self, id: str) -> str:
         """Return the location of the resource *id*, for an error message."""
         return f"{self.name}, line {self.lines[id]}" if self.lines.get(id) else self.name
 
 
-def read_definitions(source: str, format: str | None = None) -> Definitions:
+def read_definitions(source: str, format: str | None = None, encoding: str | None = None) -> Definitions:
     """
     Return the resources in the file *source*; "-" reads stdin.
 
     Args:
         format: By default the file extension, or JSON if that names no format.
+        encoding: By default UTF-8.
 
     Raises:
         Failed: The file cannot be read, or contains an invalid resource.
@@ -59,7 +68,12 @@ def read_definitions(source: str, format: str | None = None) -> Definitions:
         raise Failed("FILE is empty", exit=Exit.USAGE)
     name = "stdin" if source == "-" else source
     try:
+        encoding = encoding_name(encoding, {})
+    except InvalidField as error:
+        raise Failed(f"--encoding {error}", exit=Exit.USAGE) from None
+    try:
         data = sys.stdin.buffer.read() if source == "-" else Path(source).expanduser().read_bytes()
+        data = transcoded(data, encoding)
         listing = read_list(data, format) if format else _read_by_name(data, source)
     except OSError as error:
         raise Failed(f"{name} cannot be read: {error.strerror}", exit=Exit.INVALID) from error

@@ -57,6 +57,9 @@ class HttpSource(DescribedResource):
             Default: "data".
         next: The path to the next page in the response, such as "paging.next". Default: the `Link` header.
         cursor: The query parameter for the value at `next`, if that is not a URL.
+        format: As for files. Default: by content type or extension, or else "json".
+        encoding: As for files. Default: UTF-8, or else the response's charset.
+        follow_redirects: Whether to follow redirects; credentials are not sent to another origin. Default: False.
         timeout: Timeout for each page, in seconds. Default: 10.
         max_bytes: The maximum decompressed size of all pages together. Default: 16 MiB.
         max_pages: The maximum number of pages. Exceeding it is an error; a partial list is never used. Default: 100.
@@ -81,6 +84,9 @@ class HttpSource(DescribedResource):
         list: str | None = None,
         next: str | None = None,
         cursor: str | None = None,
+        format: Literal["json", "jsonl", "yaml", "toml", "csv"] | None = None,
+        encoding: str | None = None,
+        follow_redirects: bool | None = None,
         timeout: float | None = None,
         max_bytes: int | None = None,
         max_pages: int | None = None,
@@ -102,6 +108,7 @@ class FileSource(DescribedResource):
         list: The path to the list in the file. Not needed if the file is a list. Default: "data".
         format: "json", "jsonl", "yaml", "toml" or "csv". YAML requires `pip install 'pydrm[yaml]'`.
             Default: by file extension.
+        encoding: Such as "cp1252". A byte order mark takes precedence. Default: UTF-8.
         max_bytes: The maximum size of the file. Default: 64 MiB.
     """
 
@@ -117,6 +124,7 @@ class FileSource(DescribedResource):
         path: str,
         list: str | None = None,
         format: Literal["json", "jsonl", "yaml", "toml", "csv"] | None = None,
+        encoding: str | None = None,
         max_bytes: int | None = None,
         **common: Unpack[SourceFields],
     ) -> None:

@@ -23,7 +23,7 @@ from pydrm.handlers.fields.secrets import Secrets
 from pydrm.sources.destination import check_client_key, chosen_for_hook, chosen_server
 from pydrm.sources.fetching import NO_SECRETS, printable
 from pydrm.sources.formats.reader import excerpt
-from pydrm.sources.formats.readings import Readings
+from pydrm.sources.formats.readings import CsvRow, Readings
 from pydrm.sources.http.secret import names_secret
 from pydrm.sources.options import SourceOptions
 
@@ -45,7 +45,6 @@ class SourceEntries:
         rejected: An error message for each invalid entry.
         spared: The ids of the invalid entries. Their resources are left unchanged.
         nameless: Whether there is an entry whose id cannot be read.
-        warning: Names the first entry that chooses where secrets or the credentials of a hook are sent, or is empty.
         readings: The *readings* argument.
     """
 
@@ -63,7 +62,7 @@ class SourceEntries:
         self.rejected: list[str] = []
         self.spared: dict[str, None] = {}
         self.nameless = False
-        self.warning = ""
+        self._destination_warning = self._row_warning = ""
         self._secrets = secrets
         self._nodes = nodes
         self._is_built_in = is_built_in
@@ -73,6 +72,11 @@ class SourceEntries:
         self.readings = readings or Readings()
         self._count = 0
 
+    @property
+    def warning(self) -> str:
+        """Names the first entry that chooses where credentials are sent, and the first doubtful CSV row; may be ""."""
+        return "; ".join(filter(None, (self._destination_warning, self._row_warning)))
+
     def add(self, entry: object) -> None:
         """Convert one entry of the list."""
         self._count += 1
@@ -81,7 +85,10 @@ class SourceEntries:
         id = self.readings.id_of(entry)
         if id is None or not isinstance(entry, Mapping):
             self.nameless = True
-            self.rejected.append(f"entry {self._count} has no usable id: {excerpt(entry, self._secrets)}")
+            if isinstance(entry, CsvRow) and "id" in entry.problems:
+                self.rejected.append(self._secrets.redact(f"the id in line {entry.line} {entry.problems['id']}"))
+            else:
+                self.rejected.append(f"entry {self._count} has no usable id: {excerpt(entry, self._secrets)}")
             return
         try:
             definition = self._definition(id, entry)
@@ -91,6 +98,8 @@ class SourceEntries:
         except Exception as error:  # noqa: BLE001 (a custom kind may raise anything)
             self._reject(id, printable(f"resource {id!r} cannot be checked: {type(error).__name__}: {error}"))
             return
+        if isinstance(entry, CsvRow) and entry.warning and not self._row_warning:
+            self._row_warning = self._secrets.redact(entry.warning)
         if id in self.spared:
             return
         if self.definitions.setdefault(id, definition) != definition:
@@ -122,9 +131,9 @@ class SourceEntries:
         is_built_in = self._is_built_in(resource.kind)
         for_secrets = chosen_server(resource, self._options.defaults, is_built_in=is_built_in)
         for_hook = chosen_for_hook(resource, self._options.defaults, self._nodes) if is_built_in else ""
-        if (field := for_secrets or for_hook) and not self.warning:
+        if (field := for_secrets or for_hook) and not self._destination_warning:
             what = "the secrets in `defaults`" if for_secrets else "the credentials from a hook"
-            self.warning = self._secrets.redact(
+            self._destination_warning = self._secrets.redact(
                 f"the list chooses where {what} are sent, with {field!r} of {resource.id!r}; "
                 "set allow_secrets if you trust it"
             )

@@ -19,7 +19,7 @@ from pydrm.handlers.fields.reader import FieldReader, anything, text, whole_numb
 from pydrm.handlers.fields.table import FieldTable, strict
 from pydrm.sources.entries import member_path
 from pydrm.sources.fetching import Api, FetchedList, Fetcher, FetchFailed
-from pydrm.sources.formats.reader import FORMATS, read_list
+from pydrm.sources.formats.reader import FORMATS, encoding_name, read_list, transcoded
 from pydrm.sources.options import SourceOptions
 from pydrm.system.clock import Clock
 from pydrm.system.regular_file import read_regular, stat_regular
@@ -36,13 +36,14 @@ FIELDS = FieldTable(
     list=strict(member_path("data")),
     max_bytes=strict(whole_number(64 * 1024 * 1024, 1, 1024**3)),
     format=strict(anything),
+    encoding=strict(encoding_name),
 )
 
 
 class FileOrigin:
     """
     Fields: `path`, absolute and the same on each node; `list`, the path to the list inside the file; `format`, needed
-    if the name does not end in one of `FORMATS`; `max_bytes`.
+    if the name does not end in one of `FORMATS`; `encoding`; `max_bytes`.
     """
 
     def __init__(self, clock: Clock, readable: SecretPolicy) -> None:
@@ -76,7 +77,7 @@ class _FileFetcher:
             format = self._path.suffix.removeprefix(".").lower()
         if not isinstance(format, str) or format not in FORMATS:
             raise read.wrong("format", f"must be {', '.join(map(repr, FORMATS))}, not {format!r}")
-        self._format = format
+        self._format, self._encoding = format, values["encoding"]
 
     async def open(self, api: Api) -> None:
         """Nothing stays open."""
@@ -132,6 +133,6 @@ class _FileFetcher:
         if len(data) > self._bytes_max:
             raise FetchFailed(f"{self._path} is longer than {self._bytes_max} bytes (max_bytes)")
         try:
-            return read_list(data, self._format, self._list).entries
+            return read_list(transcoded(data, self._encoding), self._format, self._list).entries
         except ValueError as error:
             raise FetchFailed(f"{self._path} cannot be parsed: {error}") from None

@@ -37,6 +37,7 @@ def configure_add(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--format", choices=("json", "jsonl", "yaml", "toml", "csv"), help="default: the file extension, or json"
     )
+    parser.add_argument("--encoding", metavar="NAME", help="such as cp1252; default: UTF-8")
     add_client_options(parser)
 
 
@@ -44,7 +45,9 @@ def run_add(arguments: argparse.Namespace) -> Exit:
     from pydrm.cli.definitions import read_definitions, send_definitions  # imports the state machine
 
     client = client_of(arguments)
-    found = read_definitions(arguments.file, arguments.format)
+    found = read_definitions(arguments.file, arguments.format, arguments.encoding)
+    for warning in found.warnings:
+        print(f"warning: {warning}", file=sys.stderr)
     if not found.resources:
         print(f"{found.name} contains no resources", file=sys.stderr)
     print_count(arguments, "added", send_definitions(found, client.add))

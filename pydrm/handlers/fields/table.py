@@ -38,6 +38,8 @@ from pydrm.text.parsing import whole
 
 _KINDS: tuple[type[DescribedResource], ...] = (Websocket, HttpPoll, RedisStream, RedisPubsub, Webhook, HttpStream)
 
+_COMMON_NUMBERS = {"weight", "priority", "give_up_after"}
+
 # The minimum similarity, according to `difflib`, for a name to count as a typo.
 _TYPO_RATIO = 0.8
 # Each possible typo costs a search through all fields.
@@ -167,6 +169,13 @@ def _suggestion(name: str, known: frozenset[str]) -> str:
 def built_in_fields() -> frozenset[str]:
     """Return the names of all fields that a built-in kind has."""
     return frozenset(COMMON_FIELDS).union(*map(fields_of, _KINDS))
+
+
+@cache
+def number_fields() -> frozenset[str]:
+    """Return the names of the built-in fields that take a number rather than a string."""
+    typed = (item for kind in _KINDS for item in kind.__init__.__annotations__.items())
+    return frozenset(name for name, type in typed if type.startswith(("int", "float", "Seconds"))) | _COMMON_NUMBERS
 
 
 @lru_cache(maxsize=256)

@@ -6,6 +6,8 @@
     Rule 3.  A number, TRUE, FALSE, or a JSON array or object is parsed, and keeps its text for `Readings`. Ids, numbers
              with leading zeros, and numbers that may have a thousands separator stay text.
     Rule 4.  The column `headers.Accept` is the member `Accept` of the field `headers`, as text.
+    Rule 5.  A row is invalid if a spreadsheet has damaged a cell: with an error value, by rounding, or by what may be a
+             thousands separator in a built-in number field. `Readings` rejects such a row, so the others can be used.
 """
 
 from __future__ import annotations
@@ -18,9 +20,9 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Any
 
-from pydrm.handlers.fields.table import built_in_fields
+from pydrm.handlers.fields.table import built_in_fields, number_fields
 from pydrm.sources.formats.json_values import RepeatedKey, json_values
-from pydrm.sources.formats.readings import WrittenDict
+from pydrm.sources.formats.readings import CsvRow, ambiguity_of
 
 TITLE_LINES_MAX = 50
 
@@ -29,14 +31,19 @@ _DELIMITERS = ",;\t|"
 # Longer numbers are identifiers: a spreadsheet keeps only 15 digits.
 _NUMBER = re.compile(r"-?(?:0|[1-9][0-9]{0,14})(?:([.,])[0-9]{1,17})?")
 _THOUSANDS = re.compile(r"-?[1-9][0-9]{0,2}[.,][0-9]{3}")
-_SCIENTIFIC = re.compile(r"[0-9](?:[.,][0-9]+)?E\+[0-9]{2}")
+_SCIENTIFIC = re.compile(r"-?[0-9](?:[.,][0-9]+)?[Ee]\+[0-9]{2,3}")
+# The error values of spreadsheets: in English, then the usual ones in German, French, Spanish and Portuguese.
+_ERROR_VALUE = re.compile(
+    r"#(?:N/A|NAME\?|GETTING_DATA|(?:BLOCKED|BUSY|CALC|CONNECT|DIV/0|ERROR|FIELD|NULL|NUM|REF|SPILL|UNKNOWN|VALUE)!"
+    r"|NV|N/D|¿?(?:NOME?|NOMBRE)\?|¡?(?:BEZUG|WERT|ZAHL|NOMBRE|VALEUR|VALOR|DIV/0|NUM|REF)!|#{2,})|(?:Err|Fehler):5[0-9]{2}"
+)
 # The formula with which exports protect leading zeros.
 _AS_TEXT = re.compile(r'="([^"]*)"')
 _TOTALS = ("Total", "TOTAL", "Totals", "Grand Total", "Sum")
 _BOOLEANS = {"true": True, "false": False}
 
 
-def load_csv(text: str) -> list[WrittenDict]:
+def load_csv(text: str) -> list[CsvRow]:
     """
     Return the entries in *text*, whose lines end with "\\n".
 
@@ -49,6 +56,9 @@ def load_csv(text: str) -> list[WrittenDict]:
     names = _names(header, line)
     entries, last_id = [], ""
     for line, cells in rows:
+        # pandas saves its row numbers in a first column without a name.
+        if not names[0] and cells and cells[0].isdecimal():
+            cells[0] = ""
         # Concatenated files repeat the header.
         if any(cells) and cells != header:
             try:
@@ -121,7 +131,7 @@ def _field_and_member(name: str) -> tuple[str, str]:
     return (field, member) if field and member else (name, "")
 
 
-def _entry(names: Sequence[str], cells: Sequence[str], line: int, delimiter: str) -> WrittenDict:
+def _entry(names: Sequence[str], cells: Sequence[str], line: int, delimiter: str) -> CsvRow:
     if cells[0].startswith("```"):
         raise ValueError("it is a Markdown code fence")
     if any(cells[len(names) :]):
@@ -131,33 +141,52 @@ def _entry(names: Sequence[str], cells: Sequence[str], line: int, delimiter: str
         raise ValueError(
             f"it has {len(cells)} of {len(names)} cells; add a {delimiter!r} for each empty one, or remove it"
         )
-    entry = WrittenDict(line)
+    entry = CsvRow(line)
     for column, (name, cell) in enumerate(zip(names, cells, strict=False), 1):
         if not cell:
             continue
         if not name:
             raise ValueError(f"column {column} has a value, but no name in the header")
-        if name == "id" and _SCIENTIFIC.fullmatch(cell):
-            raise ValueError(f"a spreadsheet has rounded the id to {cell}; format the column as text")
+        if problem := _damage(name, cell):
+            entry.problems[name] = problem
+            continue
+        if name == "id" and cell.startswith("#"):
+            entry.warning = (
+                f"line {line} lists the resource {cell[:80]!r}, because CSV has no comments; "
+                'remove the row, or write the id as ="#..."'
+            )
         field, member = _field_and_member(name)
         formula = _AS_TEXT.fullmatch(cell)
         text = formula[1] if formula else cell
         if member:
             entry.setdefault(field, {})[member] = text
-            continue
-        value = entry[name] = text if formula or name == "id" else _value(text, delimiter)
-        if value is not text:
-            entry.written[name] = text
+        elif formula or name == "id":
+            entry[name] = text
+        elif _THOUSANDS.fullmatch(text):
+            entry[name] = text
+            entry.ambiguous.append(name)
+        else:
+            # In a comma-separated file, "1,5" is more likely a list, unless the field needs a number.
+            value = entry[name] = _value(text, has_decimal_comma=delimiter != "," or name in number_fields())
+            if value is not text:
+                entry.written[name] = text
     return entry
 
 
-def _value(text: str, delimiter: str) -> Any:
+def _damage(name: str, cell: str) -> str:
+    """Return why *cell* cannot be used in the column *name*, or ""."""
+    if _ERROR_VALUE.fullmatch(cell):
+        return f"is the spreadsheet error {cell[:80]}; fix it in the sheet"
+    if _SCIENTIFIC.fullmatch(cell):
+        return f"was rounded to {cell[:80]} by a spreadsheet; format the column as text, and enter the value again"
+    return ambiguity_of(cell) if name in number_fields() and _THOUSANDS.fullmatch(cell) else ""
+
+
+def _value(text: str, *, has_decimal_comma: bool) -> Any:
     if number := _NUMBER.fullmatch(text):
         if not number[1]:
             return int(text)
-        # Countries with a decimal comma use another delimiter.
-        is_decimal = number[1] == "." if delimiter == "," else not _THOUSANDS.fullmatch(text)
-        return float(text.replace(",", ".")) if is_decimal else text
+        return float(text.replace(",", ".")) if number[1] == "." or has_decimal_comma else text
     if text.startswith(("[", "{")):
         try:
             # In brackets, because a top-level array would be flattened.

@@ -1,7 +1,8 @@
-"""`read_list`: the reader of files with resources, for `pydrm add` and for file sources. Performs no I/O."""
+"""`read_list`: the reader of files with resources, for `pydrm add` and for sources. Performs no I/O."""
 
 from __future__ import annotations
 
+import codecs
 import re
 import tomllib
 from collections.abc import Mapping, Sequence
@@ -9,6 +10,8 @@ from typing import Any
 
 import attrs
 
+from pydrm.core.state.records.resource import Json
+from pydrm.handlers.fields.reader import InvalidField, Values
 from pydrm.handlers.fields.secrets import Secrets
 from pydrm.sources.fetching import NO_SECRETS
 from pydrm.sources.formats.csv_table import load_csv
@@ -18,6 +21,9 @@ from pydrm.text.parsing import as_utf8, parse_problem
 
 # These are the file extensions too.
 FORMATS = ("json", "jsonl", "ndjson", "yaml", "yml", "toml", "csv", "tsv")
+
+_MARKS = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+_NOT_CHARSETS = ("idna", "punycode", "unicode-escape", "raw-unicode-escape")
 
 # tomllib takes quadratic time and memory for a dotted key, such as a.b.c.
 KEY_PARTS_MAX = 64
@@ -37,10 +43,12 @@ class Listing:
 
     Attributes:
         lines: The first line of each entry, or 0 if it is unknown.
+        document: The object that contains the list, if any.
     """
 
     entries: list[Any]
     lines: Sequence[int]
+    document: object = None
 
 
 def read_list(data: bytes, format: str, path: Sequence[str] | None = None) -> Listing:
@@ -59,7 +67,8 @@ def read_list(data: bytes, format: str, path: Sequence[str] | None = None) -> Li
         text = data.decode().replace("\r\n", "\n").replace("\r", "\n")
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        raise ValueError(f"line {line} is not UTF-8, so save it as UTF-8") from None
+        remedy = 'or set `encoding` (--encoding for `pydrm add`), such as "cp1252" for Western European Windows'
+        raise ValueError(f"line {line} is not UTF-8, so save it as UTF-8, {remedy}") from None
     if not text.strip():
         if path is None or format in ("jsonl", "ndjson"):
             return Listing([], [])
@@ -74,7 +83,33 @@ def read_list(data: bytes, format: str, path: Sequence[str] | None = None) -> Li
     else:
         content = load_csv(text) if format in ("csv", "tsv") else _document(text, format)
     entries = _resources_in(content) if path is None else list_at(content, path)
-    return Listing(entries, [getattr(entry, "line", 0) for entry in entries])
+    lines = [getattr(entry, "line", 0) for entry in entries]
+    return Listing(entries, lines, None if content is entries else content)
+
+
+def transcoded(data: bytes, encoding: str) -> bytes:
+    """Convert *data* from *encoding* to UTF-8, unless that is "" or *data* has a byte order mark. Raises ValueError."""
+    if not encoding or (data.startswith(_MARKS) and not encoding.startswith("utf-32")):
+        return data
+    try:
+        return data.decode(encoding).encode()
+    except UnicodeError as error:
+        line = data.count(b"\n", 0, getattr(error, "start", 0)) + 1
+        raise ValueError(f"line {line} is not valid {encoding}; check the encoding") from None
+
+
+def encoding_name(value: Json, values: Values) -> str:
+    """Accept the name of a text encoding, and return its standard name; the default is ""."""
+    if value is None:
+        return ""
+    try:
+        if isinstance(value, str) and (name := codecs.lookup(value).name) not in _NOT_CHARSETS:
+            # Raises LookupError for a codec such as "zlib".
+            b"a".decode(name, "ignore")
+            return name
+    except (LookupError, ValueError):
+        pass
+    raise InvalidField(f'must be a text encoding, such as "cp1252", not {value!r}')
 
 
 def _document(text: str, format: str) -> object:

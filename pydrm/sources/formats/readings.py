@@ -8,6 +8,7 @@ In YAML 1.1, `00123` is the number 83, `12:30` is 750 and `NO` is false. An acco
     Rule 2.  Other fields are numbers or booleans, unless the kind rejects that; then they keep their source text.
     Rule 3.  A resource that is already held with the parsed value keeps it, because changing the definition would close
              the resource. Such values are listed in `kept`.
+    Rule 4.  A CSV row with a damaged cell is invalid. So is one that would turn a held number into ambiguous text.
 """
 
 from __future__ import annotations
@@ -34,6 +35,32 @@ class WrittenDict(dict[Any, Any]):
     def __init__(self, line: int = 0) -> None:
         self.line = line
         self.written: dict[Any, str] = {}
+
+
+class CsvRow(WrittenDict):
+    """
+    An entry of a CSV table.
+
+    Attributes:
+        problems: Why a cell is unusable, by column. The entry doesn't have such a field.
+        ambiguous: The fields that stay text, because they may have a thousands separator.
+        warning: Describes a valid cell that may be a mistake, or is empty.
+    """
+
+    __slots__ = ("ambiguous", "problems", "warning")
+
+    def __init__(self, line: int) -> None:
+        super().__init__(line)
+        self.problems: dict[str, str] = {}
+        self.ambiguous: list[str] = []
+        self.warning = ""
+
+
+def ambiguity_of(cell: str) -> str:
+    """Return the error for *cell*, such as "3.600", where a number is needed."""
+    whole, decimal = re.sub("[.,]", "", cell), float(cell.replace(",", "."))
+    written = f"{decimal:g}" if cell.endswith("0") else f"{decimal:.4f}"
+    return f"must be an unambiguous number, such as {whole} or {written}, not {cell!r}"
 
 
 class WrittenList(list[Any]):
@@ -103,6 +130,8 @@ class Readings:
         """
         if not isinstance(entry, WrittenDict):
             return define(flat)
+        if isinstance(entry, CsvRow):
+            self._check_cells(id, entry)
         flat = flat | self._texts(id, flat, entry)
         refused: dict[str, InvalidResource] = {}
         while True:
@@ -114,6 +143,16 @@ class Readings:
                     raise refused.get(name, error) from None
                 refused[name] = error
                 flat = {**flat, name: field_as_written(entry, name)}
+
+    def _check_cells(self, id: str, row: CsvRow) -> None:
+        """Raise InvalidResource by rule 4."""
+        for name, problem in row.problems.items():
+            raise InvalidResource(problem, resource=id or "?", field=name)
+        if row.ambiguous and (held := self._held(id)) is not None:
+            resource = resource_of(held)
+            for name in row.ambiguous:
+                if isinstance(resource.get(name), int | float):
+                    raise InvalidResource(ambiguity_of(row[name]), resource=id, field=name)
 
     def _texts(self, id: str, flat: Mapping[str, Any], entry: Mapping[Any, Any]) -> dict[str, str]:
         """Return the source text of the fields that are used in templates."""

@@ -16,10 +16,8 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 from pydrm.agent.handles.hold import Hold
-from pydrm.core.codec import UNREADABLE
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Temporary
-from pydrm.handlers.delivery.decoding import json_of
 from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.fields.route import DIRECT, Route
 from pydrm.handlers.fields.secrets import SecretMissing, Secrets, reading
@@ -28,9 +26,8 @@ from pydrm.handlers.http.rejection import failed_response
 from pydrm.handlers.http.response import BodyTooLong, HttpResponse, RequestFailed, all_lines
 from pydrm.handlers.net.urls import without_query
 from pydrm.sources.fetching import Api, FetchedList, Fetcher, FetchFailed
-from pydrm.sources.formats.chunked_json import AT_ONCE_BYTES_MAX, decode_json
-from pydrm.sources.formats.json_values import reject_repeated_keys
-from pydrm.sources.formats.reader import list_at
+from pydrm.sources.formats.chunked_json import AT_ONCE_BYTES_MAX
+from pydrm.sources.http.page import format_of, read_page
 from pydrm.sources.http.request import HttpRequest, NoNextPage, next_link, next_url
 from pydrm.sources.http.secret import revealed
 from pydrm.sources.options import SourceOptions
@@ -97,10 +94,10 @@ class _HttpFetcher:
         response, at, seen = first, url, {url: None}
         left = self._request.bytes_max
         while True:
-            content = await self._content(response, at)
-            entries += self._list(content, at, secrets)
+            content, listed = await self._page(response, at, secrets)
+            entries += listed
             left -= len(response.body)
-            following = self._next(url, at, response, content)
+            following = self._next(url, response.url or at, response, content)
             if following is None:
                 if len(seen) == 1 and _is_partial(response):
                     raise FetchFailed(
@@ -173,7 +170,14 @@ class _HttpFetcher:
         request = self._request
         try:
             response = await self._client.send(
-                self._hold, request.method, url, headers, content, timeout_s=request.timeout_s, bytes_max=bytes_max
+                self._hold,
+                request.method,
+                url,
+                headers,
+                content,
+                timeout_s=request.timeout_s,
+                bytes_max=bytes_max,
+                redirects=request.follow_redirects,
             )
         except RequestFailed as error:
             if error.by_proxy is None:
@@ -186,6 +190,7 @@ class _HttpFetcher:
         where = f"{without_query(url)} answered with status {response.status}"
         if "Location" in response.headers:
             where += f" and redirects to {without_query(response.headers['Location'])}, which is not followed"
+            where += "" if request.follow_redirects else "; change url, or set follow_redirects"
         raise self._refused(response, where)
 
     def _refused(self, response: HttpResponse, problem: str) -> FetchFailed:
@@ -195,26 +200,12 @@ class _HttpFetcher:
         refused = attempt.asked_s is not None or attempt.is_rejection
         return FetchFailed(problem, delay_s=self._hold.failed(attempt) or 0.0, refused=refused)
 
-    async def _content(self, response: HttpResponse, url: str) -> object:
+    async def _page(self, response: HttpResponse, url: str, secrets: Secrets) -> tuple[object, list[Any]]:
         if response.status == 304:
             raise FetchFailed(f"{without_query(url)} returned 304 for an unconditional request")
-        try:
-            read = partial(json_of, response.body, response.headers.get("Content-Type", ""), self._decode)
-            return read() if len(response.body) <= AT_ONCE_BYTES_MAX else await asyncio.to_thread(read)
-        except (*UNREADABLE, ValueError) as error:
-            raise FetchFailed(f"{without_query(url)} returned invalid JSON: {error}") from None
-
-    def _decode(self, data: bytes) -> object:
-        content = decode_json(data)
-        # Other repeated keys lose no entry, and the user may be unable to fix a third party's API.
-        reject_repeated_keys(data, {"id", *self._request.list})
-        return content
-
-    def _list(self, content: object, url: str, secrets: Secrets) -> list[Any]:
-        try:
-            return list_at(content, self._request.list, secrets)
-        except ValueError as error:
-            raise FetchFailed(f"in the response from {without_query(url)}: {error}") from None
+        read = partial(read_page, self._request, response, url, secrets)
+        is_json = (self._request.format or format_of(response, url)) == "json"
+        return read() if is_json and len(response.body) <= AT_ONCE_BYTES_MAX else await asyncio.to_thread(read)
 
     def _next(self, first: str, current: str, response: HttpResponse, content: object) -> str | None:
         try:

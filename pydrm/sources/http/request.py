@@ -18,6 +18,8 @@ from pydrm.handlers.fields.reader import (
     Values,
     anything,
     checked_url,
+    choice,
+    flag,
     number,
     plain_headers,
     text,
@@ -26,6 +28,7 @@ from pydrm.handlers.fields.reader import (
 from pydrm.handlers.fields.table import FieldTable, strict
 from pydrm.handlers.net.urls import linked_url, server_of, with_parameters, without_query
 from pydrm.sources.entries import member_path
+from pydrm.sources.formats.reader import FORMATS, encoding_name
 from pydrm.sources.http.secret import names_secret
 
 
@@ -45,6 +48,7 @@ class HttpRequest:
         cursor: The query parameter in which to send the value at `next`. If empty, that value is a URL.
         pages_max, bytes_max: Limits for the complete list. A longer list is rejected.
         timeout_s: The timeout of each page.
+        format, encoding: Those of the response, or "" to detect them.
     """
 
     url: str
@@ -57,6 +61,9 @@ class HttpRequest:
     pages_max: int
     bytes_max: int
     timeout_s: float
+    format: str
+    encoding: str
+    follow_redirects: bool
 
     @classmethod
     def read(cls, read: FieldReader) -> HttpRequest:
@@ -132,6 +139,10 @@ def _url(value: Json, values: Values) -> str:
     return address
 
 
+def _format(value: Json, values: Values) -> str:
+    return "" if value is None else choice(*FORMATS)(value, values)
+
+
 # Resolving an anchor takes time in proportion to the page's URL, which the server chooses too.
 _ANCHORS_MAX = 100
 
@@ -198,4 +209,7 @@ FIELDS = FieldTable(
     max_pages=strict(whole_number(100, 1, 100_000), "pages_max"),
     max_bytes=strict(whole_number(16 * 1024 * 1024, 1, 1024**3), "bytes_max"),
     timeout=strict(number(10.0, 0.01, 300.0), "timeout_s"),
+    format=strict(_format),
+    encoding=strict(encoding_name),
+    follow_redirects=strict(flag),
 )

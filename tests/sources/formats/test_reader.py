@@ -109,7 +109,7 @@ def test_add_names_the_line_and_the_cause(name: str, text: str, problem: str, tm
         ("csv", "id,weight\na,1\nTotal,1\n", "line 3 .* looks like totals"),
         ("csv", "id,,url\na,b,c\n", "line 2 .* column 2 has a value, but no name"),
         ("csv", 'id,url\na,"b\nc,d\n', "line 2 is not valid CSV"),
-        ("csv", "id\n1.23457E+11\n", "line 2 .* format the column as text"),
+        ("csv", ",id\nskip,a\n", "line 2 .* column 1 has a value, but no name"),
     ],
     ids=lambda value: value[:30],
 )
