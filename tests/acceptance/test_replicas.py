@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 import sys
 import time
 import urllib.error
@@ -18,13 +19,14 @@ from pathlib import Path
 
 import pytest
 
-from pydrm import Client
+from pydrm import Client, Websocket
 from pydrm.testing.node_process import NodeProcess, run_cli
 from pydrm.testing.ports import Ports
 from pydrm.testing.witness import Witness
 from tests.acceptance import name_server
 from tests.acceptance.forks import CODE_AFTER_IMPORTS
 from tests.acceptance.scenario import LONG_TTL_S, ROOT
+from tests.acceptance.test_workers import PRELOADED, Server
 from tests.waiting import PATIENCE_S
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs more loopback addresses than 127.0.0.1")
@@ -37,7 +39,10 @@ LEASE_TTL_S = 5.0
 class Deployment:
     """Starts and stops pods as a platform would. *running* has those that DNS should list."""
 
-    def __init__(self, directory: Path, witness: Witness, stack: contextlib.ExitStack) -> None:
+    def __init__(
+        self, directory: Path, witness: Witness, stack: contextlib.ExitStack, *, on_disk: bool = False
+    ) -> None:
+        self._on_disk = on_disk
         self.running: list[NodeProcess] = []
         self.witness = witness
         self._directory = directory
@@ -140,6 +145,8 @@ class Deployment:
             "bind": f"{ip}:{self._port}",
             "admin": f"127.0.0.1:{self._ports.reserve()}",
         }
+        if self._on_disk:
+            settings["data_dir"] = str(self._directory / f"data-p{number}")
         lines = (
             f"import sys; sys.path.insert(0, {str(ROOT)!r})",
             f"from tests.acceptance.name_server import use; use({self.dns.server_address[1]})",
@@ -247,3 +254,51 @@ def test_a_lost_quorum_is_recovered_through_a_new_replica(deployment: Deployment
     deployment.settle()
     deployment.until(lambda: deployment.voters() == deployment.running)
     deployment.verify()
+
+
+def test_crashes_lose_nothing_with_a_data_directory(tmp_path: Path) -> None:
+    """First all three are killed, and then one after another every 5 s, whether or not the others are back."""
+    with contextlib.ExitStack() as stack:
+        deployment = Deployment(tmp_path, stack.enter_context(Witness(tmp_path)), stack, on_disk=True)
+        deployment.form(3)
+        pods, client = deployment.running, Client(deployment.running[0].admin, timeout=PATIENCE_S)
+        # A paused resource that was added at run time: no start adds it again, and no holder changes its checkpoint.
+        client.add(Websocket("kept", url="ws://127.0.0.1:9/"))
+        client.pause("kept")
+        client.set_checkpoint("kept", "41")
+        voters = client.status()["voters"]
+
+        for victims in [pods, *([pods[turn % 3]] for turn in range(12 if IS_LONG else 3))]:
+            for pod in victims:
+                pod.kill()
+            for pod in victims:
+                pod.start()
+            if victims is pods:
+                deployment.until(lambda: all(readiness(pod) == "ok" for pod in pods))
+            else:
+                time.sleep(5)
+
+        deployment.until(lambda: all(readiness(pod) == "ok" for pod in pods) and deployment.voters() == pods)
+        deployment.settle()
+        assert (client.status()["voters"], client.get_checkpoint("kept")) == (voters, "41")
+        deployment.verify()
+
+
+def test_another_web_worker_continues_on_the_data_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with contextlib.ExitStack() as stack:
+        ports = stack.enter_context(Ports())
+        admin = f"127.0.0.1:{ports.reserve()}"
+        monkeypatch.setenv("PYDRM_DISCOVER", f"127.0.0.1:{ports.reserve()}")
+        monkeypatch.setenv("PYDRM_ADMIN", admin)
+        server = stack.enter_context(contextlib.closing(Server(tmp_path, PRELOADED, with_data_dir=True)))
+        worker = server.workers()[0]
+        server._wait(lambda: run_cli("init", "--replicas", "1", "--admin", f"http://{admin}").exit_code == 0 or None)
+        server._wait(lambda: server.ask(worker, "status")["lease"]["valid"] or None)
+        server.ask(worker, "add", {"id": "r0", "kind": "noted", "closed": str(tmp_path / "closed")})
+        first = server.node()
+        voters = server.ask(first, "status")["voters"]
+
+        os.kill(first, signal.SIGKILL)
+        server._wait(lambda: first not in server.workers() or None)
+
+        assert server.ask(server.node(), "status")["voters"] == voters

@@ -10,7 +10,7 @@ from tests.docs.pages import ROOT, blocks
 from tests.docs.terminal import PATIENCE_S, Terminal
 
 PAGE = "docs/identical-replicas.md"
-RUN = "pydrm run pydrm.toml"
+RUN = "PYDRM_DATA_DIR=data pydrm run pydrm.toml"
 
 
 def test_a_reader_forms_a_cluster_and_recovers_it_from_one_survivor(tmp_path: Path) -> None:
@@ -34,7 +34,8 @@ def on_one_machine(page: str) -> str:
     """Stand in for the platform, which gives each replica its own addresses, and for the third party."""
     addresses = [f"127.0.0.1:700{number}" for number in (1, 2, 3)]
     replicas = [
-        f"PYDRM_NODE=r{number} PYDRM_BIND={address} PYDRM_ADMIN=127.0.0.1:800{number} {RUN}"
+        f"PYDRM_NODE=r{number} PYDRM_BIND={address} PYDRM_ADMIN=127.0.0.1:800{number} "
+        + RUN.replace("=data", f"=data{number}")
         for number, address in enumerate(addresses, start=1)
     ]
     for old, new in {

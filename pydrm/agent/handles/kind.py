@@ -134,6 +134,10 @@ class Kinds:
         for name in list(self._custom):
             callback(name)
 
+    def unguarded(self) -> list[str]:
+        """Return the names of the kinds whose I/O pydrm cannot force-close."""
+        return [name for name, kind in list(self._kinds.items()) if not is_guarded(kind)]
+
     def _note_custom(self, name: str) -> None:
         self._custom.append(name)
         self._on_custom(name)
