@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import tarfile
 import time
-from io import BytesIO
 from pathlib import Path
 
 import pytest
 
 from pydrm.core.decide.protocol import PROTOCOL
 from tests.acceptance.forks import CODE_AFTER_IMPORTS
-from tests.acceptance.scenario import LONG_TTL_S, PATIENCE_S, ROOT, Scenario, make_scenario
-from tests.archives import unpack
+from tests.acceptance.scenario import LONG_TTL_S, PATIENCE_S, Scenario, make_scenario
+from tests.released.history import unpack_release
 from tests.released.stored_cluster import RELEASES
 
 RESOURCES = 12
@@ -30,14 +27,6 @@ if config.with_suffix(".old").exists():
 from pydrm.cli.main import main
 sys.exit(main())
 """
-
-
-def unpack_release(release: str, directory: Path) -> None:
-    archive = subprocess.run(["git", "archive", release, "pydrm"], cwd=ROOT, capture_output=True, check=False)
-    if archive.returncode:
-        pytest.skip(f"this copy of the repository lacks {release}")
-    with tarfile.open(fileobj=BytesIO(archive.stdout)) as files:
-        unpack(files, directory / "release")
 
 
 class Upgrade:
@@ -71,7 +60,7 @@ class Upgrade:
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_a_cluster_of_a_release_is_upgraded_goes_back_and_is_upgraded_for_good(release: str, tmp_path: Path) -> None:
-    unpack_release(release, tmp_path)
+    unpack_release(release, tmp_path / "release")
     old = RELEASES[release]
     with make_scenario(
         tmp_path, resources=RESOURCES, program=(*CODE_AFTER_IMPORTS, LAUNCHER), even_after_s=None
@@ -110,7 +99,7 @@ def test_a_cluster_of_a_release_is_upgraded_goes_back_and_is_upgraded_for_good(r
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_refresh_names_an_older_holder_and_works_once_that_node_is_upgraded(release: str, tmp_path: Path) -> None:
-    unpack_release(release, tmp_path)
+    unpack_release(release, tmp_path / "release")
     program, listing = (*CODE_AFTER_IMPORTS, LAUNCHER), tmp_path / "list.json"
     listing.write_text("[]")
     sources = [{"id": id, "kind": "source.file", "path": str(listing), "poll": 3600} for id in ("one", "two")]

@@ -30,6 +30,7 @@ from pydrm.system.clock import SystemClock
 from pydrm.system.incremental_free import PART_MAX
 from pydrm.testing.held import Held
 from tests.core.build import Cluster, cluster
+from tests.core.timed_cluster import timed_cluster
 from tests.sources.build import entry, run_scenario
 from tests.waiting import until
 
@@ -333,5 +334,29 @@ def test_a_list_that_was_written_in_part_and_then_taken_back_is_written_again() 
 
         assert under_management(machine, "r1") == entry("r1")
         await held.release()
+
+    run_scenario(scenario)
+
+
+def test_next_holder_withholds_the_same_removals() -> None:
+    """Without the saved baseline, the additions of a wrong list would let it pass the guard on the next node."""
+
+    async def scenario() -> None:
+        machine = timed_cluster()
+        resource = feed()
+        machine.do(AddResources((definition_of(resource),)))
+        reach, script = Reach(machine), Scripted(entries("r1", "r2", "r3"))
+        first = Held(kind(script, reach), resource, token=machine.token("feed"))
+        await first.until_open()
+        script.answers = [entries(*(f"wrong{number}" for number in range(20)))]
+        await until(lambda: len(there(machine)) == 23)
+        saved = first.checkpoint
+        await first.release()
+
+        second = Held(kind(script, reach), resource, token=machine.token("feed"), checkpoint=saved)
+        await until(lambda: bool(second.told))
+
+        assert {"r1", "r2", "r3"} <= set(there(machine))
+        await second.release()
 
     run_scenario(scenario)

@@ -6,18 +6,12 @@ PYDRM_SEEDS says how many lives, or which: "500", or "1000-1200". A failure name
 
 from __future__ import annotations
 
-import os
-
 import pytest
 from msgspec.structs import replace
 
 from pydrm.engine.raft import guards, raft
 from tests.engine.raft_world import World, random_run
-
-
-def seeds() -> range:
-    first, _, end = os.environ.get("PYDRM_SEEDS", "20").rpartition("-")
-    return range(int(first or 0), int(end))
+from tests.seeds import seeds
 
 
 @pytest.fixture(autouse=True)
@@ -26,7 +20,7 @@ def _small_messages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(raft, "_TIMING", replace(raft._TIMING, message_bytes=400))
 
 
-@pytest.mark.parametrize("seed", seeds())
+@pytest.mark.parametrize("seed", seeds(20))
 @pytest.mark.parametrize("names", ["abc", "abcde"])
 def test_every_member_applies_the_same_and_nothing_applied_is_lost(names: str, seed: int):
     """
@@ -36,7 +30,7 @@ def test_every_member_applies_the_same_and_nothing_applied_is_lost(names: str, s
     random_run(World(names, seed=seed), steps=2000)
 
 
-@pytest.mark.parametrize("seed", seeds())
+@pytest.mark.parametrize("seed", seeds(20))
 def test_the_same_while_voters_come_and_go(seed: int):
     """Each change is one voter more or one less; who has no vote follows all the same."""
     random_run(World("abcde", seed=seed, voters="abc"), steps=2000)

@@ -1,0 +1,56 @@
+"""
+Upgrades and rollbacks under random faults, with the real code of each release beside this version.
+
+`verify` compares the digests of all nodes at each index, so a decision that changed under an old protocol fails here.
+PYDRM_SEEDS selects other seeds, such as "100-200".
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from pydrm.core.decide.protocol import PROTOCOL
+from pydrm.testing.simulation.faults import RandomFaults
+from tests.released.stored_cluster import RELEASES
+from tests.seeds import seeds
+from tests.simulation.releases import CURRENT, MixedCluster, Release
+
+# The faults of 0.1.0 that later releases fixed, such as those of voter changes, are left out.
+FAULTS = {"kill": 0.1, "stop": 0.15, "power_cut": 0.03, "isolate": 0.05, "reset": 0.1, "pause": 0.05, "refuse": 0.03}
+WORKLOADS = [
+    {"update": 2.0, "park": 0.3},
+    {"publish": 4.0, "receiver_mood": 0.2},
+    {"list_changes": 1.5, "list_mood": 0.3, "meddle": 0.3},
+]
+
+
+@pytest.fixture(scope="module", params=RELEASES)
+def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
+    return Release(request.param, tmp_path_factory.mktemp("release"))
+
+
+@pytest.mark.parametrize("seed", seeds(3))
+def test_random_upgrades_and_rollbacks(release: Release, seed: int):
+    with MixedCluster(release, seed, workers=seed % 2) as cluster:
+        cluster.run(3.0)
+        faults = RandomFaults(cluster, {**FAULTS, **WORKLOADS[seed % len(WORKLOADS)]})
+        first = cluster.random.choice("abc")
+        for name, version in [(first, CURRENT), (first, release.version), *((name, CURRENT) for name in "ab")]:
+            cluster.replace(name, version)
+            cluster.versions = [release.version, CURRENT]
+            faults.run(4.0)
+        assert cluster.protocols() <= {release.protocol}
+
+        cluster.versions = [CURRENT]
+        cluster.settle(60)
+        for name in [name for name, node in cluster.nodes.items() if node.version is not CURRENT]:
+            cluster.replace(name, CURRENT)
+        cluster.settle(60)
+        cluster._send("a", "finish the upgrade", lambda manager: manager.finish_upgrade())
+        cluster.run(2.0)
+        faults.run(4.0)
+        cluster.settle(60)
+
+        assert cluster.verify() == []
+        assert cluster.protocols() == {PROTOCOL}
+        assert cluster.acknowledged
