@@ -1,12 +1,12 @@
 """
-Measures what a busy app costs its node.
+Measures how a busy app affects its node.
 
     python benchmarks/busy.py [--resources 10000] [--seconds 10] [--turns 0.03 0.1 0.3 1 3 inf] [--cut]
 
-Three nodes hold websockets. For each row the event loop of the leader's app computes without a rest, in turns of so
-many milliseconds. Nothing should move then. With "inf" the loop has no other turn, so the node has to give up its lease
-after `stall_timeout`. With --cut the node is also cut off from the others, and has to close all that it holds. The
-third party's record tells what was closed, and what was held twice.
+Three nodes hold websockets. In each row, the event loop of the leader's app computes continuously, for the given
+milliseconds per iteration. Nothing should move. With "inf" the loop never yields, so the node must give up its lease
+after `stall_timeout`. With --cut the node is also partitioned and must close everything it holds. The third party's
+connection log shows what was closed and what was held twice.
 """
 
 from __future__ import annotations

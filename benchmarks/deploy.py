@@ -1,14 +1,14 @@
 """
-Counts the connections that a deploy costs a third party, beside the least that there can be.
+Counts the connections that a deploy costs a third party, and compares them with the minimum.
 
     python benchmarks/deploy.py [--nodes 3] [--resources 1000] [--surge]    (with pydrm installed)
 
-Every node is stopped with SIGTERM and started again, one after the other. When the load is even again, the connections
-that the third party has seen are counted: at least R (1 + 2/N) for R resources on N nodes, and none more than two for a
-resource. With `--surge` a new node joins before each old one stops: then it is R, one for each resource. The nodes of a
-surge are workers, and three voters that hold nothing are there besides.
+Each node in turn is stopped with SIGTERM and restarted. Once the load is balanced, the third party's connections are
+counted. The minimum for R resources on N nodes is R (1 + 2/N), with at most two per resource. With `--surge` a new node
+joins before each old one stops, and the minimum is R. The surge nodes are workers, beside three voters that hold
+nothing.
 
-The exit code is 0 if the count is within 1 % of that, else 1.
+The exit code is 0 if the count is within 1% of the minimum, else 1.
 """
 
 from __future__ import annotations

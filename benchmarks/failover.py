@@ -77,7 +77,7 @@ class Bench:
         return back_s - started_s
 
     def check(self) -> None:
-        """Stop if a promise was broken: the numbers would mean nothing."""
+        """Stop if a guarantee was violated, because the numbers would be meaningless."""
         overlaps = self._witness.diary().overlaps()
         if overlaps:
             raise SystemExit("held twice: " + "; ".join(map(str, overlaps[:5])))

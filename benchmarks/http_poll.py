@@ -1,5 +1,5 @@
 """
-Measures the processor time of a request of the kind http_poll, beside one of bare aiohttp.
+Measures the CPU time of a request of the kind http_poll, beside one of bare aiohttp.
 
     python benchmarks/http_poll.py [--rounds 3] [--pollers 2000] [--interval 5] [--seconds 15]   (with pydrm installed)
 
@@ -47,7 +47,7 @@ SETTLE_S = 4.0  # from the first request until all are open
 
 
 class Third(asyncio.Protocol):
-    """The smallest HTTP server: an answer for each end of a request's head."""
+    """A minimal HTTP server: one response for each request head."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = transport
@@ -107,8 +107,7 @@ async def ours(port: int, pollers: int, interval_s: float, binds: list[str]) -> 
 @attrs.frozen
 class Cost:
     """
-    The processor time of all processes of a client in microseconds: for each request, or for each second without
-        requests.
+    The CPU time of all of a client's processes in microseconds: per request, or per second when idle.
 
     Attributes:
         polling: The time of the threads that poll.

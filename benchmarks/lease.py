@@ -1,11 +1,11 @@
 """
-Finds out how short a lease may be before living nodes lose theirs.
+Finds how short a lease can be before healthy nodes lose theirs.
 
     python benchmarks/lease.py [--ttl 0.5 1 1.5 2] [--resources 1000 10000] [--minutes 60] [--burn 2]
 
-For each number of resources and each `lease_ttl` a cluster of three nodes holds websockets and is left alone. All
-clusters run at the same time, so they share the cores and whatever else disturbs them. The third party's record tells
-how often a node lost all of its connections: nothing but the end of a lease does that here.
+For each number of resources and each `lease_ttl`, an undisturbed cluster of three nodes holds websockets. All clusters
+run concurrently, so they share the cores and any background noise. The third party's connection log shows how often a
+node lost all its connections, which here only happens at lease expiry.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ def watch(trials: dict[tuple[int, float], Trial], minutes: float) -> None:
 
 
 def sleep_until(end_s: float) -> float:
-    """Return the longest time by which this process woke up late. No lease outlasts a machine that stands still."""
+    """Return this process's longest wakeup delay. No lease survives a stall of the whole machine."""
     late_s = 0.0
     while (now_s := time.monotonic()) < end_s:
         time.sleep(NAP_S)
@@ -84,7 +84,7 @@ def sleep_until(end_s: float) -> float:
 
 
 def lost(diary: Diary, since_s: float) -> int:
-    """Count how often a node that held something held nothing any more."""
+    """Count how often a node lost all its resources."""
     steps = sorted(
         [(stay.from_s, 1, stay.node) for stay in diary.stays()]
         + [(stay.until_s, -1, stay.node) for stay in diary.stays() if not stay.lasts]

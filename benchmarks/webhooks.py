@@ -1,13 +1,14 @@
 """
 Measures how many webhooks three nodes deliver, and how soon: `python benchmarks/webhooks.py`.
 
-There are three processes with their ledgers on disk, and a receiver in a fourth that does next to nothing. The floor is
-the same number of bare POSTs by aiohttp from one process. All share this machine's cores; the output has their number.
+There are three processes with their event stores on disk, and a receiver in a fourth that does next to nothing. The
+floor is the same number of bare POSTs by aiohttp from one process. All share this machine's cores; the output has their
+number.
 
     throughput   events published at one node, each for several webhooks; from the first publication until all
                  deliveries are made and committed
     latency      one event at a time for one webhook; from the call of `publish` until the receiver has the request
-    steps        the time to apply the largest commands of the ledger
+    steps        the time to apply the largest commands of the event store
 """
 
 from __future__ import annotations

@@ -4,14 +4,14 @@ Measures a websocket resource, beside a connection of bare `websockets` with the
     python benchmarks/websocket.py [--rounds 3] [--only NAME ...]    (with pydrm installed)
 
     memory      resident memory for each idle connection
-    cpu         the client's processor time for each message of 100 bytes, including the callback
+    cpu         the client's CPU time for each message of 100 bytes, including the callback
     opening     connections per second that a client opens, from the call to the last one's handshake
-    opening_cpu the client's processor time for that
+    opening_cpu the client's CPU time for that
 
 The floor and pydrm take turns, each in a new process. The server is another process, and all share this machine's
-cores: if it has few, look at processor times rather than at rates. pydrm is a whole node, a cluster of one in memory,
-and its renewals, reports and commits are in the figures; it runs once more with picows if that is installed. All open
-at most 64 connections at the same time, ping equally often, and have equal queues.
+cores: if it has few, look at CPU times rather than at rates. pydrm is a whole node, a cluster of one in memory, and its
+renewals, reports and commits are in the figures; it runs once more with picows if that is installed. All open at most
+64 connections at the same time, ping equally often, and have equal queues.
 """
 
 from __future__ import annotations

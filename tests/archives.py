@@ -1,4 +1,4 @@
-"""`unpack`: for tests that need files which a repository or a test keeps in one."""
+"""`unpack` extracts archived files for tests."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""
-Certificates as `pydrm certs` makes them, and such as it never would.
-"""
+"""Valid certificates as `pydrm certs` makes them, and invalid ones."""
 
 from __future__ import annotations
 

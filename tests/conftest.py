@@ -1,4 +1,4 @@
-"""For all tests: what the machine, and the program that starts them, would otherwise change about their outcome."""
+"""Isolates all tests from the machine and from the program that starts them."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def environment() -> dict[str, str]:
 
 @pytest.fixture(autouse=True)
 def _long_leases(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """While other processes keep the cores busy, a node may come too late to renew a lease of two seconds."""
+    """On a busy machine, a node may be too late to renew a two-second lease."""
     parts = request.path.relative_to(Path(__file__).parent).parts
     if parts[0] in LONG_LEASES or (parts[0] != "simulation" and parts[-1] in LONG_LEASES):
         from pydrm import ResourceManager  # here, because importing it writes bytecode

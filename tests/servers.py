@@ -48,14 +48,14 @@ def program(name: str, package: str, *places: str) -> str:
 
 
 def needed(why: str) -> NoReturn:
-    """Skip a test for want of something; fail it if PYDRM_SERVERS is "required"."""
+    """Skip the test for a missing dependency, or fail it if PYDRM_SERVERS is "required"."""
     if os.environ.get("PYDRM_SERVERS") == "required":
         pytest.fail(why)
     pytest.skip(why)
 
 
 class Server:
-    """One that listens on a port; it can be killed and started again on the same one."""
+    """A server on a port. It can be killed and restarted on the same port."""
 
     def __init__(
         self, command: Sequence[str], port: int, directory: Path, *, user: str, stop_signal: signal.Signals
@@ -68,7 +68,7 @@ class Server:
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Return when it lets connections in."""
+        """Start the server and wait until it accepts connections."""
         with self._log_path.open("ab") as log:
             # As root, some refuse to run; elsewhere there is nobody else to be.
             user = self._user if self._user and os.getuid() == 0 else None
@@ -85,13 +85,13 @@ class Server:
             time.sleep(0.02)
 
     def kill(self) -> None:
-        """SIGKILL; returns when it is gone, and all that it has forked."""
+        """Send SIGKILL, and wait until the server and its children are gone."""
         if self._process is not None and self._process.poll() is None:
             os.killpg(self._process.pid, signal.SIGKILL)
             self._process.wait()
 
     def stop(self) -> None:
-        """As its operator would, so that nothing of it is left anywhere."""
+        """Stop the server gracefully, so that it cleans up."""
         if self._process is not None and self._process.poll() is None:
             self._process.send_signal(self._stop_signal)
             try:
@@ -147,7 +147,7 @@ http {{
 
 @contextlib.contextmanager
 def haproxy(directory: Path, *rules: str) -> Iterator[Server]:
-    """A proxy with *rules* for its port, and with nothing behind it that answers."""
+    """A proxy with *rules* for its port and no working backend."""
     binary = program("haproxy", "haproxy")
     with Ports() as ports:
         port, nobody = ports.reserve(), ports.reserve()
@@ -214,7 +214,7 @@ def redis_cluster_node(directory: Path) -> Iterator[Server]:
 
 @contextlib.contextmanager
 def mosquitto(directory: Path) -> Iterator[Server]:
-    """A broker that lets everybody in."""
+    """A broker without authentication."""
     binary = program("mosquitto", "mosquitto")
     with Ports() as ports:
         port = ports.reserve()

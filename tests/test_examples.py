@@ -45,7 +45,7 @@ def test_the_ticker_gets_prices_in_order_and_leaves_by_itself() -> None:
     assert last == "handed over and left"
 
 
-def test_an_account_at_an_exchange_is_held_through_all_that_exchanges_do_and_a_kill() -> None:
+def test_exchange_account_survives_exchange_faults_and_a_kill() -> None:
     before, again, killed, after, once_more, last = printed("exchange.py")
 
     assert before.split(" has ")[1].startswith("3000 orders under token ")
@@ -176,7 +176,7 @@ def wait_for(process: subprocess.Popen[str], beginning: str) -> None:
 
 
 def test_a_listener_whose_lease_ends_leaves_no_connection_open(tmp_path: Path) -> None:
-    """It sees that the hold is over and returns, and is cancelled right then."""
+    """It sees that the hold has ended and returns, and is cancelled at that moment."""
 
     class EndingHold:
         token = 1

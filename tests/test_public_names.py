@@ -1,4 +1,4 @@
-"""`pydrm` has the type of each value that a public call returns, so that an app can write it down."""
+"""`pydrm` exports every type that a public call returns, so that apps can use it in annotations."""
 
 from __future__ import annotations
 

@@ -104,7 +104,7 @@ def read(name: str, data: bytes, directory: Path) -> object:
 
 @pytest.mark.parametrize("name", SAMPLES)
 @pytest.mark.parametrize("saved", SAVED)
-def test_a_file_saved_again_has_the_same_content(name: str, saved: str, tmp_path: Path) -> None:
+def test_resaved_file_has_the_same_content(name: str, saved: str, tmp_path: Path) -> None:
     text = SAMPLES[name][1]
 
     assert read(name, SAVED[saved](text), tmp_path) == read(name, text.encode(), tmp_path)
@@ -175,6 +175,6 @@ def test_a_file_that_cannot_be_read_is_refused_with_the_line_and_the_cause(
 
 
 @pytest.mark.parametrize("name", ["node.toml", "feeds.json"])
-def test_a_legacy_code_page_is_refused_with_the_way_out(name: str, tmp_path: Path) -> None:
+def test_legacy_code_page_is_rejected_with_a_remedy(name: str, tmp_path: Path) -> None:
     with pytest.raises((ConfigurationError, Failed), match="is not UTF-8, so save it as UTF-8"):
         read(name, SAMPLES[name][1].encode("cp1252", "replace"), tmp_path)

@@ -1,4 +1,7 @@
-"""How tests of real servers, processes and threads wait: until something is so, or longer than anything but a hang."""
+"""
+Wait helpers for tests with real servers, processes and threads. Their timeouts are long enough that only a hang hits
+them.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +50,9 @@ class SteadyLoop(asyncio.SelectorEventLoop):
 
 
 async def until(condition: Callable[[], object]) -> None:
-    """Look each 2 ms at first, and less often later: five tests at a time wait, and a look takes the processor."""
+    """
+    Poll every 2 ms at first and less often later, because five tests wait in parallel and each poll costs CPU time.
+    """
     began_s = time.monotonic()
     async with asyncio.timeout(PATIENCE_S):
         while not condition():

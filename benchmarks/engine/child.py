@@ -1,10 +1,9 @@
 """
-A node in a process of its own, which executes orders, measures them, and answers.
+A node in its own process that executes commands, times them and replies.
 
-    engine   engine and supervisor, wired as in `manager.lifecycle.node`: it renews its lease and opens none of its
-    resources
-    manager  a whole `ResourceManager`, with a kind that is open at once
-    workers  many of the first in one process, as workers
+    engine   engine and supervisor, wired as in `manager.lifecycle.node`: renews its lease but opens no resources
+    manager  a complete `ResourceManager`, with a kind that opens immediately
+    workers  many engines in one process, as workers
 """
 
 from __future__ import annotations

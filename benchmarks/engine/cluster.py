@@ -1,7 +1,7 @@
 """
-Three processes on loopback. Each gets its orders as lines of JSON, and answers them in the same way.
+Three processes on loopback, which exchange commands and replies with this one as JSON lines.
 
-The children end with this process: in `close`, or because their standard input ends.
+The children exit with this process: in `close`, or when their standard input closes.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class Node:
         return self.answer(timeout_s=timeout_s)
 
     def tell(self, verb: str, **arguments: Any) -> None:
-        """Send an order. Call `answer` before the next one."""
+        """Send a command. Call `answer` before the next one."""
         self._write({"verb": verb, **arguments})
 
     def answer(self, *, timeout_s: float = PATIENCE_S) -> Any:
@@ -97,7 +97,7 @@ class Node:
                     stream.close()
 
     def cpu_s(self) -> float:
-        """Return the processor time of all threads so far (proc_pid_stat(5): utime and stime)."""
+        """Return the CPU time of all threads so far (proc_pid_stat(5): utime and stime)."""
         fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 

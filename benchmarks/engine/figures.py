@@ -1,4 +1,4 @@
-"""The figures: each does something to the cluster, measures it, and prints it beside its aim."""
+"""The measurements: each runs an operation on the cluster and prints the result beside its target."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ async def one_by_one(request: Callable[[], Awaitable[object]], count: int, secon
 
 
 async def flood(request: Callable[[], Awaitable[object]], window: int, seconds: float) -> float:
-    """Return the requests per second, with *window* of them under way."""
+    """Return the requests per second, with *window* of them in flight."""
     began_s = time.monotonic()
     answered = 0
 
@@ -41,7 +41,7 @@ async def flood(request: Callable[[], Awaitable[object]], window: int, seconds: 
 async def batches(
     add: Callable[[Sequence[T]], Awaitable[object]], things: Sequence[T], size: int, window: int
 ) -> float:
-    """Return the items per second, with *size* in each request and *window* requests under way."""
+    """Return the items per second, with *size* in each request and *window* requests in flight."""
     began_s = time.monotonic()
     parts = iter([things[start : start + size] for start in range(0, len(things), size)])
 

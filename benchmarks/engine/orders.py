@@ -13,7 +13,7 @@ __all__ = ["answer", "orders"]
 
 
 def orders() -> queue.Queue[dict[str, Any]]:
-    """Yield the orders that arrive. If the parent is gone, end this process at once, whatever it is doing."""
+    """Yield incoming commands. Exit immediately if the parent is gone."""
     coming: queue.Queue[dict[str, Any]] = queue.Queue()
     threading.Thread(target=_read, args=(coming,), daemon=True).start()
     return coming

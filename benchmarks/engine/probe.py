@@ -17,10 +17,10 @@ PERIOD_S = 0.005
 
 
 class Probe(SystemHost):
-    """The host of a node that also looks at the engine's loop 200 times a second, from `begin` to `end`."""
+    """A node host that also samples the engine's loop 200 times a second, from `begin` to `end`."""
 
     def __init__(self, *, begun: bool = False) -> None:
-        """*begun*: whether to look from the first moment of the loop."""
+        """*begun*: whether to sample from the start of the loop."""
         super().__init__()
         self._begun = begun
         self._loop: asyncio.AbstractEventLoop | None = None

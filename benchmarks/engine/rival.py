@@ -1,6 +1,4 @@
-"""
-PySyncObj as it is installed: its own transport, its own journal, which syncs nothing, and its own thread for ticks.
-"""
+"""The baseline: stock PySyncObj with its own transport, unsynced journal and tick thread."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
 """
-`Holder`: a process that holds its share of the resources, each by a websocket, as far as a `Registry` lets it.
+`Holder`: a process that holds its share of the resources as websockets, coordinated by a `Registry`.
 
-Each resource belongs to one of the nodes that are there, by rendezvous hashing: the node for which a hash of node and
-resource is the highest. So all nodes choose alike without asking, the shares are about equal, and only the resources of
-a node that comes or goes move.
+Resources are assigned to live nodes by rendezvous hashing: the node with the highest hash of node and resource wins.
+All nodes agree without communicating, shares are about equal, and only the resources of a joining or leaving node move.
 """
 
 from __future__ import annotations
@@ -81,7 +80,7 @@ class Holder:
         return max(nodes, key=lambda node: blake2b(f"{node} {resource}".encode(), digest_size=8).digest(), default="")
 
     async def _share(self, mine: frozenset[str]) -> None:
-        """Open what is *mine* and free, and give back what is not *mine*."""
+        """Open the unclaimed resources in *mine*, and release those not in *mine*."""
         for resource in [resource for resource in self._held if resource not in mine]:
             if resource not in self._leaving:
                 self._leaving[resource] = spawn(self._leave(resource))
@@ -122,7 +121,7 @@ class Holder:
         self._any_closed.set()
 
     async def _return_closed(self) -> None:
-        """Give back what is closed: all that has gathered while the last request was under way."""
+        """Release all resources that were closed while the last request was in flight."""
         while True:
             await self._any_closed.wait()
             self._any_closed.clear()
@@ -133,7 +132,7 @@ class Holder:
             self._returned.set()
 
     async def _end_with_lease(self) -> None:
-        """Cut everything when the lease is over: another node may open it at any moment."""
+        """Force-close everything at lease expiry, because another node may open it at any moment."""
         while True:
             left_s = self._registry.valid_until - time.monotonic()
             if left_s > 0 or not self._held:

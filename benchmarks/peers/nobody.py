@@ -1,4 +1,4 @@
-"""`Nobody`: no registry at all. What is left is what the connections themselves cost."""
+"""The no-coordination baseline, which measures the cost of the connections alone."""
 
 from __future__ import annotations
 

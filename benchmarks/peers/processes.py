@@ -1,4 +1,4 @@
-"""`Process`: a child whose processor time is known, also when it has ended."""
+"""`Process`: a child whose CPU time is known, even after it has exited."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Process:
 
     @property
     def processor_s(self) -> float:
-        """The processor time of all its threads and children so far."""
+        """Return the CPU time of all its threads and children so far."""
         self._look(os.WNOHANG)
         if self._ended_with_s is not None:
             return self._ended_with_s
@@ -94,7 +94,7 @@ def _cpu_s(pid: int) -> float:
 
 
 def machine_s() -> float:
-    """Return the processor time that all processes of this machine have used."""
+    """Return the CPU time used by all processes on this machine."""
     user, nice, system, _, _, *interrupts = map(int, Path("/proc/stat").read_text().split("\n")[0].split()[1:9])
     return (user + nice + system + sum(interrupts)) / _TICKS_PER_S
 

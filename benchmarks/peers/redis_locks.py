@@ -1,8 +1,7 @@
 """
-`RedisLocks`: a key with a time to live for each node and for each resource that is held, which its node prolongs.
+`RedisLocks`: a key with a TTL for each node and each held resource, renewed by its node.
 
-Scripts change hundreds of locks in one request. What a node gives back it publishes, and the locks of a dead node run
-out.
+Scripts change hundreds of locks per request. A node publishes its releases, and a dead node's locks expire.
 """
 
 from __future__ import annotations
@@ -55,7 +54,7 @@ end
 
 class RedisLocks:
     def __init__(self, node: str, nodes: Collection[str], port: int, ttl_s: float) -> None:
-        """*nodes*: the names of all nodes that there may be."""
+        """*nodes*: the names of all possible nodes."""
         self.nodes: frozenset[str] = frozenset()
         self.valid_until = 0.0
         self.changed = asyncio.Event()

@@ -1,4 +1,4 @@
-"""`Registry`: what the holders of one peer agree on: which nodes are there, and who may hold what."""
+"""`Registry`: the holders' shared view of live nodes and claimed resources."""
 
 from __future__ import annotations
 
@@ -17,10 +17,12 @@ RENEWALS_PER_TTL = 4
 
 class Registry(Protocol):
     """
+    A holder's view of the registry.
+
     Attributes:
-        nodes: The nodes that are there.
-        valid_until: Until when this node may hold what it has claimed, on `time.monotonic()`.
-        changed: Set when nodes have come or gone, or resources have been given back.
+        nodes: The live nodes.
+        valid_until: The `time.monotonic()` until which this node may hold its claims.
+        changed: Set when nodes join or leave, or resources are released.
     """
 
     nodes: frozenset[str]
@@ -28,7 +30,7 @@ class Registry(Protocol):
     changed: asyncio.Event
 
     async def join(self) -> None:
-        """Be one of `nodes` from now on."""
+        """Add this node to `nodes`."""
 
     async def rejoin(self) -> None:
         """Start over after `valid_until`: nothing is open any more, and nothing is claimed."""
@@ -37,10 +39,10 @@ class Registry(Protocol):
         """Claim those of *resources* that nobody holds; return them."""
 
     async def give_back(self, resources: Collection[str]) -> None:
-        """Let others claim *resources*, on which nothing is open any more."""
+        """Release *resources*, which are closed, so that others can claim them."""
 
     async def part(self) -> None:
-        """Be no longer one of `nodes`. What was claimed stays claimed."""
+        """Remove this node from `nodes`, keeping its claims."""
 
     async def close(self) -> None:
         """End the lease and the connection with the server."""
@@ -52,7 +54,7 @@ def groups(resources: Sequence[str], most: int) -> Iterator[Sequence[str]]:
 
 
 def spawn(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-    """Run *work* in a task. An error ends the process: half a holder would spoil the figures."""
+    """Run *work* in a task. An error exits the process, because a half-working holder would distort the results."""
     task = asyncio.create_task(work)
     task.add_done_callback(_end_with_error)
     return task

@@ -39,15 +39,15 @@ TIMEOUT_S = 60.0
 @attrs.frozen
 class Figures:
     """
-    What one event cost.
+    The cost of one event.
 
     Attributes:
-        took_s: From the event until the last resource was held again; None: not all are.
-        gaps_s: How long each resource that moved had no holder.
+        took_s: From the event until the last resource was held again; None if some never were.
+        gaps_s: How long each moved resource had no holder.
         twice: How many resources were held twice.
-        twice_s: For how long at most.
-        holders_s, server_s: The processor time of the three holders, and of their server.
-        others: How many cores the other processes of the machine used, without the third party.
+        twice_s: The longest time for which one was held twice.
+        holders_s, server_s: The CPU time of the three holders, and of their server.
+        others: How many cores the machine's other processes used, excluding the third party.
     """
 
     took_s: float | None
@@ -61,7 +61,7 @@ class Figures:
 
 @attrs.frozen
 class Idle:
-    """Percents of a core that all holders and their server take at rest, and the memory of a holder."""
+    """The idle CPU usage of all holders and their server in percent of a core, and the memory of a holder."""
 
     holders: float
     server: float
@@ -218,7 +218,7 @@ class Trial:
         return {stay.resource for stay in diary.stays() if stay.from_s < began_s}
 
     def _settle(self, began_s: float, nodes: Sequence[str]) -> float | None:
-        """Return how long it took until *nodes*, and no others, held each resource once, for good; None: never."""
+        """Return how long it took until exactly *nodes* stably held each resource once, or None if they never did."""
         deadline_s = began_s + TIMEOUT_S + len(self._names) / 100
         quiet_since_s, written = began_s, -1
         while time.monotonic() < deadline_s:
@@ -306,7 +306,7 @@ def _listens(port: int) -> bool:
 
 @contextmanager
 def burning(count: int) -> Iterator[None]:
-    """Run *count* processes beside that only use up processor time."""
+    """Run *count* background processes that only burn CPU time."""
     burners = [Process([sys.executable, "-c", "while True: pass"], Path("/dev/null")) for _ in range(count)]
     try:
         yield

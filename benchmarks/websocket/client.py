@@ -1,9 +1,9 @@
 """
-The client that is measured: connections to one server, by `websockets` alone or as resources of a node of pydrm.
+The measured client: connections to one server, using bare `websockets` or as resources of a pydrm node.
 
-Both have the same options, and a callback that counts. Each line on standard input is answered with a line of JSON. The
-first answer comes once all connections are open, and has their cost. Each further line is a number of messages, and is
-answered when so many have arrived.
+Both use the same options and a counting callback. Each line on standard input gets a JSON line in reply. The first
+reply comes once all connections are open, and has their cost. Each later line is a number of messages, and gets its
+reply when that many have arrived.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """
-Clients that never rest, and the ledger of what they were told.
+Clients that add and remove resources continuously, and a record of the responses.
 
-Each id is asked for once, so that what comes of a request can be told from the resources alone: an id whose add was
-acknowledged is there, until somebody asks to have it removed; one whose removal was acknowledged is not there again,
-which it would be if an add were applied a second time. Of a request without an answer nothing is known.
+Each id is used once, so the outcome of a request can be read from the resources alone. An acknowledged add must be
+present until its removal is requested. An acknowledged removal must stay absent, which detects an add that is applied
+twice. A request without a response has an unknown outcome.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ REFUSED_PAUSE_S = 0.1
 
 class Ledger:
     """
-    Safe from any thread.
+    The outcomes of all requests. Thread-safe.
 
     Attributes:
-        there: Acknowledged as added, and nobody has asked to have them removed.
+        there: Acknowledged as added, with no removal requested.
         gone: Acknowledged as removed.
-        unknown: Asked for, without an answer.
-        acknowledged: How many adds and removals, of one id each, were acknowledged.
+        unknown: Requested, without a response.
+        acknowledged: The number of acknowledged adds and removals, of one id each.
     """
 
     def __init__(self) -> None:
@@ -46,12 +46,12 @@ class Ledger:
         self._wrong: list[str] = []
 
     def asked(self, ids: Collection[str]) -> None:
-        """Note a request for *ids*: until the answer comes, nobody knows whether they are there."""
+        """Record a request for *ids*. Their state is unknown until the response arrives."""
         with self._lock:
             self.unknown.update(ids)
 
     def take(self, most: int) -> list[str]:
-        """Up to so many of those that are there, for the caller to have them removed."""
+        """Return up to the given number of present ids for the caller to remove."""
         with self._lock:
             taken = sorted(self.there)[:most]
             self.there.difference_update(taken)
@@ -65,19 +65,19 @@ class Ledger:
         self._answered(ids, self.gone)
 
     def contradicted(self, what: str) -> None:
-        """An answer, in words, that nobody should have been given."""
+        """Record a response that should have been impossible."""
         with self._lock:
             self._wrong.append(what)
 
     def came_to_rest(self, present: Collection[str]) -> None:
-        """Nobody has asked for anything for a while; so what is there now was added, whatever its client was told."""
+        """Resolve unknown outcomes after a quiet period: an id that is present now was added."""
         with self._lock:
             known = self.unknown.intersection(present)
             self.unknown -= known
             self.there |= known
 
     def problems(self, present: Sequence[str]) -> list[str]:
-        """Return in words how the ids *present* in the cluster contradict this ledger."""
+        """Describe how the ids *present* in the cluster contradict the recorded outcomes."""
         with self._lock:
             found = list(self._wrong)
             found += [f"{id} was acknowledged and is not there" for id in sorted(self.there.difference(present))]
@@ -115,7 +115,7 @@ class Clients:
 
     @contextmanager
     def at_work(self) -> Iterator[None]:
-        """In its body they ask; when it is left, each has had its answer or given up."""
+        """Run the clients during the block. On exit, each has received its response or given up."""
         over = threading.Event()
         dice = [random.Random(self._random.random()) for _ in range(self._threads)]
         threads = [threading.Thread(target=self._ask, args=(die, over)) for die in dice]

@@ -15,7 +15,7 @@ os.environ["SSL_CERT_FILE"] = os.devnull
 
 @pytest.fixture(scope="session", autouse=True)
 def forks() -> Iterator[None]:
-    """Nodes do not import pydrm anew, each time for half a second of processor time."""
+    """Fork nodes from a template, which saves half a second of CPU time for imports per node."""
     with Forks() as forks, pytest.MonkeyPatch.context() as patch:
         patch.setattr(NodeProcess, "start_process", forks.start)
         yield
@@ -23,5 +23,5 @@ def forks() -> Iterator[None]:
 
 @pytest.fixture
 def rounds() -> range:
-    """How often a promise is put to the test: ten of ten with PYDRM_ACCEPTANCE=long, else two of two."""
+    """Return the repetition count: ten with PYDRM_ACCEPTANCE=long, otherwise two. All must pass."""
     return range(10 if os.environ.get("PYDRM_ACCEPTANCE") == "long" else 2)

@@ -1,8 +1,8 @@
 """
-What the nodes of test_custom.py run: the kinds of the examples, whatever they receive written down in one diary.
+The app of test_custom.py: the example kinds, logging everything they receive to one file.
 
-Each line is one write, so that processes that are killed leave whole ones. The file's name is in the environment as
-CUSTOM_DIARY, because PYDRM_... would be taken for a setting of the node.
+Each line is a single write, so killed processes leave complete lines. The file is named by CUSTOM_DIARY, because a
+PYDRM_ variable would be read as a node setting.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ def set_up(drm: ResourceManager) -> None:
     diary = os.open(os.environ["CUSTOM_DIARY"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 
     class Lines:
-        """What the examples take for a queue of lines."""
+        """A stand-in for the examples' line queue."""
 
         def __init__(self, hold: Hold) -> None:
             self._hold = hold

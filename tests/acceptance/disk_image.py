@@ -1,8 +1,8 @@
 """
-`DiskImage`: a file system in a file, mounted, of which a power cut leaves what had been written through.
+`DiskImage`: a loop-mounted file system on which a simulated power loss keeps only what reached the device.
 
-It stands in for a disk whose own cache is honest: what the kernel had not handed to it yet is lost, and so is
-whatever a process had written without a sync.
+It models a disk with a reliable write cache: data that the kernel has not written to it yet is lost, including unsynced
+writes.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class DiskImage:
         self._device = self._mount()
 
     def cut_power(self) -> None:
-        """Keep what the disk has at this moment. Whoever writes to it must be stopped; `come_back` is next."""
+        """Capture the disk's current contents. All writers must be stopped. Call `come_back` next."""
         while True:
             writes = self._writes()
             shutil.copyfile(self._image, self._kept)
@@ -53,13 +53,13 @@ class DiskImage:
                 return
 
     def come_back(self) -> None:
-        """Mount what was kept, in the place of what would have been. Nobody may use it any more."""
+        """Mount the captured contents in place of the current ones, which must no longer be in use."""
         self.unmount()
         self._kept.replace(self._image)
         self._device = self._mount()
 
     def fill(self) -> None:
-        """Leave no room."""
+        """Fill the disk."""
         with contextlib.suppress(OSError), self._ballast.open("ab", buffering=0) as ballast:
             while ballast.write(bytes(BALLAST_BYTES)):
                 pass
@@ -82,7 +82,7 @@ class DiskImage:
         return device
 
     def _writes(self) -> str:
-        """Changes with each write, and is different each time as long as one is under way."""
+        """Return a value that changes with each write, and on every call while a write is in progress."""
         fields = (Path("/sys/block") / Path(self._device).name / "stat").read_text().split()
         in_flight, completed = int(fields[8]), fields[4]
         return f"{completed} {time.monotonic() if in_flight else ''}"
@@ -90,7 +90,7 @@ class DiskImage:
 
 @contextlib.contextmanager
 def mounted_image(directory: Path, name: str = "disk") -> Iterator[DiskImage]:
-    """A fresh one; skips the test, with the reason, where file systems cannot be made and mounted."""
+    """Yield a fresh image. Skips the test, with the reason, if file systems cannot be created and mounted."""
     try:
         image = DiskImage(directory, name)
     except (OSError, subprocess.CalledProcessError) as error:

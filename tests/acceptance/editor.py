@@ -1,4 +1,4 @@
-"""`Editor`: the debugger of VS Code and the like, as far as a node sees it. It speaks the Debug Adapter Protocol."""
+"""`Editor`: a minimal Debug Adapter Protocol client that stands in for the debugger of VS Code and similar editors."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Editor:
                 return message.get("body", {})
 
     def go_on(self, thread: int) -> None:
-        """Have *thread*, and all others, leave the breakpoint."""
+        """Resume *thread*, and all others, from the breakpoint."""
         self._ask("continue", threadId=thread)
 
     def _ask(self, command: str, **arguments: object) -> None:

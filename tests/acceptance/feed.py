@@ -1,7 +1,7 @@
 """
-`Feed`: a third party with numbered messages, that sends whoever connects what follows the last one they had.
+`Feed`: a server of numbered messages that resumes each client after its last one.
 
-It keeps a diary of who was connected under which token, and of what it was sent.
+It logs who was connected under which token, and the messages it received.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ EACH_S = 0.02
 
 @attrs.define
 class Stay:
-    """A connection; *until_s* is None while it lasts, and *last_id* is what it asked to go on from."""
+    """A connection. *until_s* is None while it is open, and *last_id* is the position it resumed from."""
 
     resource: str
     node: str
@@ -63,7 +63,7 @@ class Feed:
 
     @property
     def newest_id(self) -> int:
-        """Each resource has a message more fifty times a second, whether anybody is there or not."""
+        """Each resource gains fifty messages per second, whether or not a client is connected."""
         return int((time.monotonic() - self._began_s) / EACH_S)
 
     def __enter__(self) -> Self:

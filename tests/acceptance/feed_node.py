@@ -1,8 +1,8 @@
 """
-The app of the nodes in the tests of websockets: a callback that writes down each message that it is given.
+The app of the websocket tests: a callback that logs each message.
 
-A line of JSON each in FEED_DIARY/NODE.jsonl: when, which resource, under which token, which id. It is written by one
-system call, so it is there although the process is killed right after it.
+Each message is a JSON line in FEED_DIARY/NODE.jsonl with time, resource, token and id. A line is a single write, so it
+survives an immediate kill.
 """
 
 from __future__ import annotations

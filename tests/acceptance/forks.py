@@ -101,7 +101,7 @@ class Forks:
         self._closing.close()
 
     def _template(self, number: int) -> socket.socket:
-        """Return what template *number* listens to."""
+        """Return the socket of template *number*."""
         if number not in self._templates:
             ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
             with theirs:

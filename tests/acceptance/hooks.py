@@ -1,7 +1,7 @@
 """
-`Hooks`: the receiver of webhooks, in the test's own process, and what it wrote down.
+`Hooks`: a webhook receiver that records its requests.
 
-It answers on threads of its own, so that no node that is killed takes the diary with it.
+It runs on threads of the test process, so its records survive when nodes are killed.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 
 @attrs.frozen
 class Posted:
-    """One request: at which subscription, under which webhook-id, and what the publisher called it."""
+    """One request: its subscription, its webhook-id and the publisher's name for it."""
 
     subscription: str
     id: str
@@ -32,8 +32,10 @@ class Posted:
 
 class Hooks:
     """
+    A webhook receiver.
+
     Args:
-        delay_s: How long it takes over each, so that somebody can be killed meanwhile.
+        delay_s: The time per request, so that a node can be killed meanwhile.
     """
 
     def __init__(self, delay_s: float = 0.0) -> None:
@@ -53,7 +55,7 @@ class Hooks:
                 self.end_headers()
 
             def log_message(self, format: str, *arguments: object) -> None:
-                """The diary is enough."""
+                """Suppress the access log."""
 
         self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self._server.daemon_threads = True

@@ -1,4 +1,4 @@
-"""`JsonLines`: what the nodes' callbacks have written down, read while they go on writing."""
+"""`JsonLines` reads the output of the nodes' callbacks while it is being written."""
 
 from __future__ import annotations
 

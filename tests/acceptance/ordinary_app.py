@@ -1,13 +1,13 @@
 """
-What the nodes of test_ordinary_life.py run: an app to which ordinary things happen when a signal comes.
+The app of test_ordinary_life.py, in which signals trigger common problems.
 
-    SIGUSR1   the main thread, and so the event loop, does something else as long as there is the file that
-              ORDINARY_BLOCKED names. With ORDINARY_THREAD=engine the thread of the node's engine does it instead.
-              With ORDINARY_TURN=SECONDS the loop goes on instead, and computes so long in each of its turns.
-    SIGUSR2   a child is forked that lives on, as the workers of a process pool do; its id is written to stdout
+    SIGUSR1   Blocks the main thread, and so the event loop, while the file named by ORDINARY_BLOCKED exists.
+              With ORDINARY_THREAD=engine it blocks the engine's thread instead.
+              With ORDINARY_TURN=SECONDS the loop keeps running, but computes that long in each iteration.
+    SIGUSR2   Forks a long-lived child, like a process pool worker, and prints its pid.
 
-With ORDINARY_LOOP=uvloop in the environment, the event loop is uvloop's. With ORDINARY_LOG=unread, the log is not read.
-With ORDINARY_DEBUGGER=PORT, node b can be debugged, and SIGUSR1 takes the main thread to a breakpoint instead.
+ORDINARY_LOOP=uvloop selects uvloop. With ORDINARY_LOG=unread, nothing reads the log output. With
+ORDINARY_DEBUGGER=PORT, node b can be debugged, and SIGUSR1 takes the main thread to a breakpoint instead.
 """
 
 from __future__ import annotations
@@ -116,4 +116,4 @@ def set_up(drm: ResourceManager) -> None:
 
     @drm.on_message("inbox")
     async def inbox(message: Message) -> None:
-        """Take no notice."""
+        """Ignore the message."""

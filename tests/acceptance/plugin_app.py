@@ -1,4 +1,4 @@
-"""A source of an app's own, for the nodes of test_sources.py: it reads a file, and writes down who asked for it."""
+"""A custom source for test_sources.py: it reads a file and records which node fetched it."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """
-`Quotes`: a third party that has something to say over HTTP and over websockets, and notes who asked.
+`Quotes`: an HTTP and websocket server that records its clients.
 
-It runs on a thread of its own in the test's process, so that no node that is killed or frozen takes the diary with it.
+It runs on a thread of the test process, so its records survive when nodes are killed or frozen.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ class Asked:
 
 class Quotes:
     """
-    A context manager; to be asked under `url`.
+    A context manager that serves at `url`.
 
     Attributes:
-        quote: What it says to whoever polls.
-        refused: What it answered with 429.
+        quote: The response to polls.
+        refused: The requests that got a 429.
     """
 
     def __init__(self) -> None:
@@ -69,12 +69,12 @@ class Quotes:
         return list(self._asked)
 
     def refuse_one(self, resources: Collection[str], *, retry_after_s: int) -> None:
-        """With status 429, whoever asks next about one of *resources*; and nobody after that."""
+        """Respond with 429 to the next request for one of *resources*, and only to that one."""
         self._refuse_for_s = retry_after_s
         self._to_refuse = set(resources)
 
     def keep_waiting(self, node: str, resources: Collection[str]) -> None:
-        """Answer *node* about *resources* only after `answer_all`."""
+        """Delay responses to *node* for *resources* until `answer_all`."""
         self._kept_waiting = {(node, resource) for resource in resources}
 
     def answer_all(self) -> None:

@@ -1,8 +1,8 @@
 """
-What the nodes that ask `Quotes` run: a callback that writes down each change that it is told of.
+The app of the nodes that poll `Quotes`: a callback that logs each change.
 
-A line of JSON each, in one write, so that it is there although the process is killed right after it. PYDRM_TEST_LEDGER
-would be taken for a setting of the node, so the file's name is in the environment as QUOTES_LEDGER.
+Each change is a JSON line in a single write, so it survives an immediate kill. The file is named by QUOTES_LEDGER,
+because a PYDRM_ variable would be read as a node setting.
 """
 
 from __future__ import annotations

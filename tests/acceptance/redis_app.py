@@ -1,7 +1,7 @@
 """
-What the nodes of test_redis.py run: each message that is delivered goes into one diary, a line in one write.
+The app of test_redis.py: logs each delivered message to one file, one write per line.
 
-PYDRM_TEST_DIARY would be taken for a setting of the node, so the file's name is in the environment as REDIS_DIARY.
+The file is named by REDIS_DIARY, because a PYDRM_ variable would be read as a node setting.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """
-What every acceptance test is played on: real `pydrm run` processes, and the third party as their judge.
+The harness of the acceptance tests: real `pydrm run` processes, observed by a third party.
 
-The tests act through signals and the command line only, and believe the diary only. They run several at a time on slow
-machines, so none of them asserts seconds. They compare the order of events, or times that one test has measured.
-`benchmarks/failover.py` prints the seconds beside what is aimed at.
+Tests act only through signals and the command line, and trust only the third party's connection log. They run in
+parallel on slow machines, so none asserts absolute durations. They compare the order of events, or times measured
+within one test. `benchmarks/failover.py` prints the durations beside their targets.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Scenario:
         return self.witness.diary()
 
     def settle(self, nodes: Sequence[str], since_s: float, ids: Sequence[str] | None = None) -> float:
-        """Wait until *nodes* share the resources evenly, each held once; return since when they do."""
+        """Wait until *nodes* share the resources evenly, each held once. Return when that state began."""
         wanted = self.ids if ids is None else ids
         settled_s = self.witness.wait_settled(wanted, nodes, since_s, timeout_s=PATIENCE_S)
         if settled_s == math.inf:
@@ -71,7 +71,7 @@ class Scenario:
         return settled_s
 
     def start_all(self) -> float:
-        """Start every node at the same instant, and wait until all is well; return how many seconds that took."""
+        """Start all nodes at once and wait until they have settled. Return the elapsed seconds."""
         started_s = self.cluster.start()
         settled_s = self.settle(self.cluster.names, started_s)
         self.cluster.wait_ready()
@@ -79,10 +79,10 @@ class Scenario:
 
     def agreed(self) -> list[str]:
         """
-        Wait until every node shows the same state; return the ids that are under management in it.
+        Wait until every node shows the same state, and return its resource ids.
 
-        Only when nobody asks for changes any more: then a node that is behind has them soon. What is removed is listed
-        until its holder has closed it, and does not count.
+        Call this only after changes have stopped, so that lagging nodes can catch up. Removed resources stay listed
+        until they are closed, and are not counted.
         """
         deadline_s = time.monotonic() + PATIENCE_S
         while True:
@@ -116,7 +116,7 @@ class Scenario:
         return self.cluster[at].cli("add", "-", "--timeout", str(timeout_s), stdin="\n".join(lines))
 
     def verify(self) -> None:
-        """Check the promises that hold for every scenario, whatever happened in it."""
+        """Check the guarantees that hold for every scenario."""
         diary = self.diary
         assert [str(overlap) for overlap in diary.overlaps()] == []
         assert diary.tokens_out_of_order() == []
@@ -149,10 +149,10 @@ def make_scenario(
     even_after_s: float | None = 0.0,
 ) -> Iterator[Scenario]:
     """
-    A scenario in which nothing has been started but the third party.
+    Yield a scenario in which only the third party is running.
 
     Args:
-        listed: Whether each node's configuration file lists the resources; otherwise somebody must add them.
+        listed: Whether each node's configuration file lists the resources; otherwise the test must add them.
         with_links, data_dirs, program, even_after_s: See `ProcessCluster`.
     """
     directory.mkdir(exist_ok=True)

@@ -1,4 +1,4 @@
-"""What a node of test_planned.py runs: a handler that does not end when its node lets go of the resource."""
+"""The app of test_planned.py: a handler that keeps running when its resource is released."""
 
 from __future__ import annotations
 

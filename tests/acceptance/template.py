@@ -1,12 +1,12 @@
 """
-A process that has imported what a node needs, and forks one for each message on the socket that it was given.
+A template process that imports a node's modules and forks a node for each message on its socket.
 
-Half a second of processor time goes into those imports, which is most of what a node costs here. What follows them is
-the same as after `python -m pydrm`: the process ends by itself, and a signal reaches nobody else.
+The imports take half a second of CPU time, most of a node's cost in these tests. A fork then behaves like `python -m
+pydrm`: it exits on its own, and its signals reach no other process.
 
     python template.py DESCRIPTOR [MODULE...]
 
-`forks.py` is the other side.
+`forks.py` is the client.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ MODULES = (
 
 
 def serve(control: socket.socket) -> list[str]:
-    """Fork until nobody is there to ask for more. Return only in a child: its code and its arguments."""
+    """Fork on request until the client is gone. Returns only in a child, with its code and arguments."""
     tellers: dict[int, socket.socket] = {}
 
     def tell(number: int, frame: FrameType | None) -> None:
-        """Send the exit code of each child that has ended, if anybody still wants to know it."""
+        """Send the exit code of each finished child, if its client is still connected."""
         for pid in list(tellers):
             # A signal may come right before a fork. Then this runs in the new child, too, which has no children.
             with contextlib.suppress(ChildProcessError, BrokenPipeError):

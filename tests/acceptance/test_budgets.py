@@ -1,4 +1,4 @@
-"""Budgets of three real nodes, counted where it matters: at the third party."""
+"""Budgets of three real nodes, as counted by the third party."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ LATE_S = 0.5
 
 
 def most_at_once(diary: Diary) -> int:
-    """How many were connected at the busiest instant."""
+    """Return the peak number of connections."""
     stays = diary.stays()
     steps = sorted([(stay.from_s, 1) for stay in stays] + [(stay.until_s, -1) for stay in stays if not stay.lasts])
     most = now = 0
@@ -31,7 +31,7 @@ def most_at_once(diary: Diary) -> int:
 
 
 def most_over(times_s: Sequence[float], rate_per_s: float) -> float:
-    """The most by which there were more than the rate allows, in any span of time."""
+    """Return the largest excess over the rate in any interval."""
     most, lowest = 0.0, float("inf")
     for number, at_s in enumerate(sorted(times_s)):
         lowest = min(lowest, number - rate_per_s * at_s)
@@ -40,7 +40,7 @@ def most_over(times_s: Sequence[float], rate_per_s: float) -> float:
 
 
 def full(scenario: Scenario, *, without: str = "") -> bool:
-    """Whether as many are connected as may be, in time; none of them from *without*."""
+    """Return whether the connection limit is reached in time, with no connection from *without*."""
 
     def is_full(diary: Diary) -> bool:
         return len(diary.held()) == CONNECTIONS and not diary.loads([without])[without]
@@ -49,7 +49,7 @@ def full(scenario: Scenario, *, without: str = "") -> bool:
 
 
 def counted(scenario: Scenario) -> tuple[int, int]:
-    """How many resources the budget's group has, and how many permits are given away, once nothing moves any more."""
+    """Return the group's numbers of resources and granted permits, once moves have finished."""
     deadline_s = time.monotonic() + PATIENCE_S
     while True:
         (row,) = scenario.cluster["c"].cli("budgets", "--json").json()
@@ -60,8 +60,8 @@ def counted(scenario: Scenario) -> tuple[int, int]:
         time.sleep(0.1)
 
 
-def test_no_more_are_connected_than_the_budget_says_whoever_dies(tmp_path: Path, rounds: range) -> None:
-    """As many as it says when it is quiet; and in any span of time no more are begun than the rate and one a node."""
+def test_connection_budget_holds_when_any_node_dies(tmp_path: Path, rounds: range) -> None:
+    """A settled cluster uses the whole limit. New connections never exceed the rate by more than one per node."""
     with make_scenario(tmp_path, resources=RESOURCES, listed=False) as scenario:
         scenario.cluster.start()
         scenario.cluster.wait_ready()

@@ -1,4 +1,4 @@
-"""A third party tells one of three real nodes to leave it alone, and by its own diary all of them do."""
+"""A third party rate limits one of three real nodes, and its request log shows that all three back off."""
 
 from __future__ import annotations
 
@@ -36,12 +36,12 @@ class Scenario:
         wait_until(condition, self.cluster.log_tails)
 
     def until_all_ask(self, ids: Sequence[str], since_s: float = 0.0) -> None:
-        """Each of *ids*, and all nodes."""
+        """Wait for requests for each of *ids* and from all nodes."""
         self.until(lambda: {one.resource for one in self.asked(ids, since_s)} == set(ids))
         assert {one.node for one in self.asked(ids, since_s)} == set(NODES)
 
     def until_one_is_refused(self) -> float:
-        """When that was."""
+        """Wait for a rejected request, and return its time."""
         self.until(lambda: len(self.quotes.refused) > 0)
         return self.quotes.refused[0].at_s
 
@@ -54,8 +54,8 @@ def make_scenario(directory: Path) -> Iterator[Scenario]:
         yield Scenario(cluster, quotes)
 
 
-def test_a_429_to_one_nodes_poller_holds_back_the_pollers_of_all_nodes_and_then_they_go_on(tmp_path: Path) -> None:
-    """Also those of another budget. Those of another host are polled all the while."""
+def test_429_pauses_the_pollers_of_all_nodes_until_the_cooldown_ends(tmp_path: Path) -> None:
+    """This includes pollers of another budget. Pollers of another host continue."""
     with make_scenario(tmp_path) as scenario:
         mine, others = [f"r{number}" for number in range(15)], [f"other{number}" for number in range(6)]
         slow = [f"slow{number}" for number in range(15)]
@@ -79,7 +79,7 @@ def test_a_429_to_one_nodes_poller_holds_back_the_pollers_of_all_nodes_and_then_
         assert len(scenario.quotes.refused) == 1
 
 
-def test_a_429_to_one_nodes_websocket_keeps_all_nodes_from_opening_any_and_then_they_do(tmp_path: Path) -> None:
+def test_429_pauses_websocket_connects_on_all_nodes_until_the_cooldown_ends(tmp_path: Path) -> None:
     with make_scenario(tmp_path) as scenario:
         url = f"ws{scenario.quotes.url}"
         scenario.quotes.refuse_one(["first"], retry_after_s=RETRY_AFTER_S)

@@ -1,8 +1,8 @@
 """
-The kinds of the examples, on three nodes that are killed and frozen: MQTT, a PostgreSQL LISTEN, a nightly job.
+The example kinds (MQTT, PostgreSQL LISTEN, a nightly job) on three nodes that are killed and frozen.
 
-A publisher numbers what it sends to the broker and to the database. Judged by what the nodes' app writes down, and by
-whom the database knows to listen.
+A publisher sends numbered messages to the broker and the database. The tests check the app's output and the database's
+list of listeners.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ class Scenario:
         return found
 
     def all_go_on(self) -> None:
-        """Wait until each has received something that was sent after this was called, and its job has had a night."""
+        """Wait until each resource has received a message sent after this call, and the job has run once."""
         number, since_s = self.publisher.number, time.monotonic()
         heard = [f"{kind}-{at}" for kind in ("mqtt", "channel") for at in range(COUNT)]
         deadline_s = since_s + PATIENCE_S
@@ -120,7 +120,7 @@ class Scenario:
         return {f"channel-{at}": queries.count(f'LISTEN "channel-{at}"') for at in range(COUNT)}
 
     def each_is_listened_to_once(self) -> None:
-        """Also the database takes a moment to notice that somebody has gone."""
+        """The database also takes a moment to notice a disconnect."""
         deadline_s = time.monotonic() + PATIENCE_S
         while set(self.listeners().values()) != {1}:
             assert time.monotonic() < deadline_s, f"listeners: {self.listeners()}"
@@ -142,7 +142,7 @@ _NEVER = Line(float("-inf"), "", "", 0, "")
 
 @pytest.fixture
 def scenario(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scenario]:
-    """All of it held, and going on; verified at the end."""
+    """Yield a scenario with all resources held and active, and verify it at the end."""
     diary = tmp_path / "diary.jsonl"
     monkeypatch.setenv("CUSTOM_DIARY", str(diary))
     with contextlib.ExitStack() as closing:
@@ -176,8 +176,8 @@ def scenario(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scenar
         scenario.verify()
 
 
-def test_kill_9_of_the_holder_and_all_go_on_under_higher_tokens(scenario: Scenario, rounds: range) -> None:
-    """A night that the dead one had begun is the only one that comes again, and its job is told."""
+def test_resources_resume_under_higher_tokens_after_kill_9(scenario: Scenario, rounds: range) -> None:
+    """Only a nightly run that the dead node had started is repeated, and the job is told so."""
     for number in rounds:
         victim = scenario.holder_of(("channel-0", "mqtt-0", "job-0")[number % 3])
         scenario.cluster[victim].kill()
@@ -188,8 +188,8 @@ def test_kill_9_of_the_holder_and_all_go_on_under_higher_tokens(scenario: Scenar
         scenario.all_go_on()
 
 
-def test_a_frozen_holder_does_nothing_when_it_thaws(scenario: Scenario) -> None:
-    """Its connections were open all the time, and what came is in their buffers."""
+def test_frozen_holder_does_nothing_on_resume(scenario: Scenario) -> None:
+    """Its connections stayed open, and their buffers contain the messages that arrived."""
     victim = scenario.holder_of("channel-0")
     scenario.cluster[victim].freeze()
     scenario.all_go_on()

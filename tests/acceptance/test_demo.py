@@ -1,4 +1,4 @@
-"""`pydrm demo` without a terminal, and what it leaves behind: nothing."""
+"""`pydrm demo` without a terminal, and its cleanup."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def left_behind(directory: Path) -> list[str]:
     ]
 
 
-def test_it_shows_that_nothing_is_held_twice_and_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_demo_shows_no_double_holding_and_cleans_up(tmp_path: Path) -> None:
     demo = begin(tmp_path)
 
     stdout, stderr = demo.communicate(timeout=120)
@@ -45,7 +45,7 @@ def test_it_shows_that_nothing_is_held_twice_and_leaves_nothing_behind(tmp_path:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_stops_all_that_it_started(tmp_path: Path, number: signal.Signals) -> None:
+def test_signal_stops_all_demo_processes(tmp_path: Path, number: signal.Signals) -> None:
     demo = begin(tmp_path)
     assert demo.stdout is not None
     for line in demo.stdout:

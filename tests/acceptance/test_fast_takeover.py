@@ -117,7 +117,7 @@ def test_the_resources_of_a_killed_worker_follower_or_leader_do_not_wait_for_its
         wait_until(lambda: logged(scenario, "whose process exited"))
 
 
-def test_it_works_under_tls_and_uvloop_after_a_restart_within_the_process(tmp_path: Path):
+def test_fast_takeover_works_with_tls_and_uvloop_after_an_in_process_restart(tmp_path: Path):
     pytest.importorskip("uvloop")
     certificates = Certificates(tmp_path)
     for name in "abc":
@@ -215,7 +215,7 @@ def namespace() -> Iterator[Namespace]:
         yield namespace
 
 
-def test_behind_nat_the_lease_decides_and_the_status_says_why(tmp_path: Path, namespace: Namespace):
+def test_behind_nat_takeover_waits_for_the_lease_and_the_status_says_why(tmp_path: Path, namespace: Namespace):
     namespace.filter("postrouting", "ip saddr 127.0.0.1 snat ip to 127.0.0.9", kind="nat")
     with running(tmp_path, ttl_s=LEASE_TTL_S, program=IN_NAMESPACE) as scenario:
         wait_for(scenario, UNSIGNED)

@@ -36,13 +36,13 @@ class Service:
             return json.loads(text) if answer.headers.get_content_type() == "application/json" else text
 
     def refuses(self, method: str, path: str) -> tuple[int, Any]:
-        """Return the status and the content of an answer that is an error."""
+        """Return the status and body of an error response."""
         with pytest.raises(urllib.error.HTTPError) as refused:
             self.ask(method, path)
         return refused.value.code, json.load(refused.value)
 
     def wait(self, path: str, good: Callable[[Any], object]) -> Any:
-        """Ask until the answer is *good*."""
+        """Repeat the request until the response satisfies *good*."""
         deadline_s = time.monotonic() + PATIENCE_S
         while True:
             try:

@@ -1,4 +1,4 @@
-"""A process that its host freezes cannot close anything; its fencing tokens are old when it thaws."""
+"""A frozen process cannot close anything, and its fencing tokens are stale when it resumes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.waiting import PATIENCE_S
 
 
 @pytest.mark.parametrize("role", ["follower", "leader"])
-def test_a_node_frozen_for_longer_than_its_lease_closes_all_as_soon_as_it_thaws(tmp_path: Path, role: str) -> None:
+def test_node_frozen_past_its_lease_closes_everything_on_resume(tmp_path: Path, role: str) -> None:
     with make_scenario(tmp_path, resources=300) as scenario:
         scenario.start_all()
         leader = scenario.cluster.leader()

@@ -1,7 +1,4 @@
-"""
-Pollers whose process is frozen while its requests wait for an answer, judged by the third party's diary and by what
-the callbacks of all processes have written down.
-"""
+"""Pollers that are frozen with requests in flight, checked against the third party's log and the callbacks' output."""
 
 from __future__ import annotations
 
@@ -33,7 +30,7 @@ NOTED_S = 2.0  # what a callback was told is in the checkpoint by then
 
 @attrs.frozen
 class Told:
-    """A change that a callback was told of."""
+    """A change delivered to a callback."""
 
     at_s: float
     resource: str
@@ -87,10 +84,12 @@ def make_scenario(directory: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[
             yield Scenario(cluster, quotes, ledger)
 
 
-def test_a_poller_that_thaws_asks_for_nothing_and_tells_of_nothing_under_its_old_token(
+def test_resumed_poller_neither_polls_nor_reports_under_its_old_token(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Answers wait in its sockets and all its polls are overdue; its successors have told of the same already."""
+    """
+    Responses wait in its sockets and all its polls are overdue. Its successors have already reported the same changes.
+    """
     with make_scenario(tmp_path, monkeypatch) as scenario:
         scenario.until(lambda: scenario.all_are_told("first"))
         time.sleep(NOTED_S)

@@ -1,4 +1,4 @@
-"""A node whose disk is full takes no further part and says so; with room again it is back, and nothing is lost."""
+"""A node with a full disk stops and reports why. It returns without data loss once there is space."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ WORK_S = 2.0
 
 
 @pytest.mark.parametrize("role", ["follower", "leader"])
-def test_a_full_disk_stops_its_node_and_leaves_the_others_in_peace(tmp_path: Path, role: str) -> None:
+def test_full_disk_stops_only_its_node(tmp_path: Path, role: str) -> None:
     with contextlib.ExitStack() as closing:
         images = {name: closing.enter_context(mounted_image(tmp_path, f"disk-{name}")) for name in "abc"}
         data_dirs = {name: image.mount_point / "data" for name, image in images.items()}

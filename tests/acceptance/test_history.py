@@ -1,4 +1,4 @@
-"""What has happened to the resources is known on each node alike, and to those who follow it, whatever dies."""
+"""The history is the same on every node and complete for clients that follow it, whichever nodes die."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def histories(scenario: Scenario) -> list[list[HistoryEntry]]:
     return [Client(scenario.cluster.admins[name]).history() for name in "abc"]
 
 
-def test_history_is_equal_on_all_nodes_and_whole_for_who_follows_it(tmp_path: Path) -> None:
+def test_history_is_equal_on_all_nodes_and_complete_when_followed(tmp_path: Path) -> None:
     """The node that a client asks is killed, and then all nodes."""
     with make_scenario(tmp_path, resources=30) as scenario:
         scenario.start_all()

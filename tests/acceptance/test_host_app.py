@@ -1,6 +1,4 @@
-"""
-What happens to apps every day: a loop that is blocked, a log that nobody reads, a process pool. Nothing is held twice.
-"""
+"""Common app problems: a blocked loop, unread log output and a process pool. Nothing is held twice."""
 
 from __future__ import annotations
 
@@ -31,7 +29,9 @@ PROGRAM = with_app("tests.acceptance.ordinary_app:set_up")
 def test_a_blocked_event_loop_costs_the_lease_and_nothing_else(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, loop: str
 ):
-    """A call that is not async, or a debugger. The connections are cut in time, so the process need not end."""
+    """
+    A blocking call or a debugger can cause this. The connections are fenced in time, so the process need not exit.
+    """
     file = tmp_path / "blocked"
     file.touch()
     monkeypatch.setenv("ORDINARY_LOOP", loop)
@@ -50,8 +50,8 @@ def test_a_blocked_event_loop_costs_the_lease_and_nothing_else(
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
-def test_an_event_loop_that_never_rests_costs_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, loop: str):
-    """An app that gets more messages than it can work on. Its many system calls keep other threads from running."""
+def test_busy_event_loop_keeps_the_lease(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, loop: str):
+    """The app gets more messages than it can process, and its many system calls starve other threads."""
     monkeypatch.setenv("ORDINARY_LOOP", loop)
     monkeypatch.setenv("ORDINARY_TURN", "0.002")
     with make_scenario(tmp_path, resources=30, program=PROGRAM) as scenario:
@@ -74,7 +74,7 @@ def test_an_event_loop_that_never_rests_costs_nothing(tmp_path: Path, monkeypatc
 def test_a_debugger_that_stops_all_threads_costs_the_lease_and_nothing_else(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
-    """VS Code and PyCharm do that at a breakpoint. The threads of the node go on, so that it lets go in time."""
+    """VS Code and PyCharm do this at a breakpoint. The node's threads keep running, so it releases in time."""
     pytest.importorskip("debugpy", reason="debugpy is not installed (pip install debugpy)")
     with Ports() as ports, make_scenario(tmp_path, resources=30, program=PROGRAM) as scenario:
         port = ports.reserve()
@@ -98,10 +98,10 @@ def test_a_debugger_that_stops_all_threads_costs_the_lease_and_nothing_else(
 @pytest.mark.parametrize(
     ("thread", "loop"), [("app", "asyncio"), ("app", "uvloop"), ("engine", "asyncio"), ("engine", "uvloop")]
 )
-def test_a_node_that_stands_still_has_let_go_when_others_hold_what_it_held(
+def test_stalled_node_has_released_before_others_take_over(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, thread: str, loop: str
 ):
-    """The first two rows of the table in docs/limits.md: with these handlers the process goes on."""
+    """The first two rows of the table in docs/limits.md: with these handlers the process keeps running."""
     blocked = tmp_path / "blocked"
     blocked.touch()
     monkeypatch.setenv("ORDINARY_THREAD", thread)
@@ -121,8 +121,8 @@ def test_a_node_that_stands_still_has_let_go_when_others_hold_what_it_held(
         assert node.running
 
 
-def test_a_handler_of_the_app_that_cannot_be_cut_ends_the_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
-    """The third row."""
+def test_unguarded_app_handler_makes_the_process_exit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    """The third row of the table in docs/limits.md."""
     monkeypatch.setenv("ORDINARY_BLOCKED", str(tmp_path))
     with one_of_each_kind(tmp_path, {"kind": "free"}) as (scenario, _):
         os.kill(scenario.cluster["b"].pid, signal.SIGUSR1)
@@ -179,7 +179,7 @@ def connected(pid: int) -> set[int]:
     return {int(row[2].partition(":")[2], 16) for row in established}
 
 
-def test_a_log_that_nobody_reads_costs_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_blocked_log_output_is_harmless(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     """A terminal that was stopped with Ctrl-S, or a pipe whose reader hangs."""
     monkeypatch.setenv("ORDINARY_LOG", "unread")
     with make_scenario(tmp_path, resources=30, program=PROGRAM) as scenario:
@@ -197,8 +197,8 @@ def test_a_log_that_nobody_reads_costs_nothing(tmp_path: Path, monkeypatch: pyte
         assert stopped.wait(timeout_s=PATIENCE_S) == 0
 
 
-def test_a_forked_child_that_outlives_its_node_keeps_nothing_of_it(tmp_path: Path):
-    """Neither connections, nor ports, nor the data directory: the node can be started again beside it."""
+def test_forked_child_that_outlives_its_node_retains_no_node_resources(tmp_path: Path):
+    """It keeps no connections, ports or data directory lock, so the node can restart beside it."""
     with make_scenario(tmp_path, resources=30, program=PROGRAM) as scenario:
         scenario.start_all()
         node = scenario.cluster["b"]

@@ -1,7 +1,7 @@
 """
-Polled urls while nodes are killed and handed over, judged by nginx's own log.
+Polling while nodes are killed and hand over, checked against nginx's access log.
 
-The interval is so long that what follows a kill lies well within it: a poll that was repeated would show.
+The interval is much longer than a failover, so a repeated poll would be visible.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class Log:
         wait_until(lambda: sum(polls[-1].at_s > since_s for polls in self.polls().values()) == POLLERS)
 
     def verify(self, skipped: int) -> None:
-        """*skipped*: How many polls may be missing, each of which was under way when its node died."""
+        """*skipped* is the number of polls that may be missing because they were in flight when their node died."""
         gaps = []
         for polls in self.polls().values():
             assert [poll.token for poll in polls] == sorted(poll.token for poll in polls)

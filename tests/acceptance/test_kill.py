@@ -1,4 +1,4 @@
-"""kill -9: of one node, of one that is back at once, of all three."""
+"""kill -9 of one node, of a node that restarts immediately, and of all three."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from tests.waiting import PATIENCE_S
 
 
 @pytest.mark.parametrize("role", ["follower", "leader"])
-def test_what_a_killed_node_held_is_held_again_when_its_lease_is_over(tmp_path: Path, rounds: range, role: str) -> None:
-    """By the others, whose own connections are not touched; and nothing is ever held twice."""
+def test_resources_of_a_killed_node_are_reassigned_after_lease_expiry(tmp_path: Path, rounds: range, role: str) -> None:
+    """The other nodes take over without disturbing their own connections, and nothing is held twice."""
     with make_scenario(tmp_path) as scenario:
         scenario.start_all()
         for number in rounds:
@@ -33,9 +33,7 @@ def test_what_a_killed_node_held_is_held_again_when_its_lease_is_over(tmp_path: 
         scenario.verify()
 
 
-def test_a_node_that_is_back_at_once_has_its_share_again_without_a_wait_for_its_lease(
-    tmp_path: Path, rounds: range
-) -> None:
+def test_quickly_restarted_node_gets_its_share_without_waiting_for_its_lease(tmp_path: Path, rounds: range) -> None:
     """It has locked the data directory, which proves that the process before it is gone."""
     with make_scenario(tmp_path, lease_ttl_s=LONG_TTL_S) as scenario:
         scenario.start_all()
@@ -54,8 +52,8 @@ def test_a_node_that_is_back_at_once_has_its_share_again_without_a_wait_for_its_
             scenario.verify()
 
 
-def test_everything_acknowledged_survives_the_death_of_all_three(tmp_path: Path, rounds: range) -> None:
-    """They are killed in the midst of adding; the tokens are higher than before."""
+def test_acknowledged_writes_survive_killing_all_three_nodes(tmp_path: Path, rounds: range) -> None:
+    """They are killed while resources are being added. Tokens are higher afterwards."""
     with make_scenario(tmp_path, resources=100, listed=False) as scenario:
         started_s = scenario.cluster.start()
         scenario.cluster.wait_ready()

@@ -1,4 +1,4 @@
-"""kill -9, again and again, in the midst of work: one node, the leader, all three, and those that have hardly begun."""
+"""Repeated kill -9 under load: one node, the leader, all three, and nodes that are still starting."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ CYCLES_BETWEEN_RESTS = 4
 WAYS = ("one", "leader", "all", "while it starts")
 
 
-def test_nothing_acknowledged_is_lost_and_nothing_happens_twice_however_often_nodes_are_killed(tmp_path: Path) -> None:
+def test_repeated_kills_lose_and_duplicate_nothing(tmp_path: Path) -> None:
     """
-    Clients add and remove without a pause; `PYDRM_SEED` repeats the order in which who is killed.
+    Clients add and remove continuously. `PYDRM_SEED` reproduces the order of the kills.
 
-    Each cycle kills somebody and starts them again at once; the next does not wait until they are back. Of four cycles
-    each is of another way.
+    Each cycle kills nodes and restarts them immediately, and the next does not wait for them. Four consecutive cycles
+    each kill in a different way.
     """
     seed = int(os.environ.get("PYDRM_SEED", random.randrange(10**6)))
     print(f"PYDRM_SEED={seed}")  # noqa: T201 (pytest shows it for a failure)
@@ -70,7 +70,7 @@ def kill_and_start(scenario: Scenario, way: str, dice: random.Random) -> float:
 
 
 def wait_until_it_has_its_data_directory(node: NodeProcess) -> None:
-    """Before that it is busy with importing, and there is little to be interrupted."""
+    """Until then it is only importing, and there is little to interrupt."""
     deadline_s = time.monotonic() + PATIENCE_S
     while (node.data_dir / "lock").read_text().strip() != str(node.pid):
         assert node.running, node.log_tail()
@@ -105,7 +105,7 @@ def assert_all_is_as_acknowledged(scenario: Scenario, ledger: Ledger, since_s: f
         (["kept", "kept"], "kept is there twice"),
     ],
 )
-def test_the_ledger_notices_what_is_missing_and_what_is_too_much(present: list[str], problem: str) -> None:
+def test_checker_detects_missing_and_extra_entries(present: list[str], problem: str) -> None:
     ledger = Ledger()
     ledger.asked(["kept", "dropped", "lost in doubt"])
     ledger.added(["kept", "dropped"])

@@ -1,4 +1,4 @@
-"""Cordons, drains, plans and moves by hand, as an operator has them."""
+"""Cordons, drains, plans and manual moves, as an operator uses them."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def has_loads(scenario: Scenario, loads: dict[str, int]) -> bool:
 
 
 def test_a_cordon_outlives_a_restart_of_its_node(tmp_path: Path):
-    """Cordoned and restarted, b gets neither what is new nor what another node had."""
+    """After a cordon and a restart, b gets neither new resources nor those of other nodes."""
     with make_scenario(tmp_path, resources=3 * SHARE, even_after_s=None) as scenario:
         scenario.start_all()
         told(scenario, "cordon", "b")
@@ -52,7 +52,7 @@ def test_a_cordon_outlives_a_restart_of_its_node(tmp_path: Path):
         scenario.verify()
 
 
-def test_a_drained_node_goes_on_without_its_resources(tmp_path: Path):
+def test_drained_node_keeps_running_without_resources(tmp_path: Path):
     with make_scenario(tmp_path, resources=3 * SHARE, lease_ttl_s=LONG_TTL_S, even_after_s=None) as scenario:
         scenario.start_all()
 
@@ -68,8 +68,8 @@ def test_a_drained_node_goes_on_without_its_resources(tmp_path: Path):
         scenario.verify()
 
 
-def test_a_drain_names_what_a_handler_does_not_let_go_of(tmp_path: Path):
-    """It is back soon after its time limit, and the rest has moved."""
+def test_drain_names_resources_of_stuck_handlers(tmp_path: Path):
+    """The command returns soon after its timeout, and the other resources have moved."""
     program = with_app("tests.acceptance.stubborn_app:set_up")
     with make_scenario(tmp_path, resources=3, lease_ttl_s=LONG_TTL_S, program=program) as scenario:
         scenario.start_all()
@@ -87,7 +87,7 @@ def test_a_drain_names_what_a_handler_does_not_let_go_of(tmp_path: Path):
         assert scenario.held_by("b") == []
 
 
-def test_a_stop_moves_what_the_plan_named(tmp_path: Path):
+def test_stop_moves_the_resources_that_the_plan_listed(tmp_path: Path):
     with make_scenario(tmp_path, resources=3 * SHARE, lease_ttl_s=LONG_TTL_S, even_after_s=None) as scenario:
         scenario.start_all()
         before = {stay.resource for stay in scenario.held_by("a")}

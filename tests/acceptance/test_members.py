@@ -1,4 +1,4 @@
-"""Voters that come and go, and workers: the cluster goes on, and each resource stays held once."""
+"""Voter changes and workers: the cluster keeps running, and each resource stays held once."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ def change(scenario: Scenario, what: str, name: str, *, at: str) -> None:
     assert answer.exit_code == 0, answer.stderr
 
 
-def test_a_node_that_comes_later_holds_its_share_and_gets_a_vote(tmp_path: Path) -> None:
-    """It counts from then on: with it, the cluster survives the loss of one that was there from the beginning."""
+def test_late_joiner_gets_resources_and_a_vote(tmp_path: Path) -> None:
+    """Its vote then counts: the cluster survives the loss of a founding voter."""
     with make_scenario(tmp_path, resources=RESOURCES) as scenario:
         scenario.start_all()
         d = scenario.cluster.add_unknown_node("d")
@@ -45,8 +45,8 @@ def test_a_node_that_comes_later_holds_its_share_and_gets_a_vote(tmp_path: Path)
         scenario.verify()
 
 
-def test_whoever_leads_can_lose_its_vote(tmp_path: Path) -> None:
-    """Another leads then; the node goes on, and nothing moves."""
+def test_leader_can_be_removed_from_the_voters(tmp_path: Path) -> None:
+    """Another node becomes leader. The node keeps running, and nothing moves."""
     with make_scenario(tmp_path, resources=RESOURCES) as scenario:
         scenario.start_all()
         status = scenario.cluster["a"].status()
@@ -78,7 +78,7 @@ def test_a_voter_that_lost_its_disk_is_replaced(tmp_path: Path) -> None:
         scenario.verify()
 
 
-def test_workers_hold_like_voters_and_their_loss_costs_no_majority(tmp_path: Path) -> None:
+def test_workers_hold_resources_and_their_loss_does_not_affect_quorum(tmp_path: Path) -> None:
     """Five of them beside three voters; all die at once."""
     with make_scenario(tmp_path, resources=RESOURCES) as scenario:
         scenario.start_all()

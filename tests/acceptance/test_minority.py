@@ -1,4 +1,4 @@
-"""A node without a majority changes nothing, says so, and holds nothing once its lease is over."""
+"""A node without quorum changes nothing, reports it, and holds nothing after its lease expires."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def assert_it_refuses(scenario: Scenario, name: str) -> None:
     assert status.json()["has_majority"] is False
 
 
-def test_one_of_three_that_is_left_refuses_and_holds_nothing_after_its_lease(tmp_path: Path) -> None:
+def test_last_of_three_rejects_writes_and_holds_nothing_after_its_lease(tmp_path: Path) -> None:
     with make_scenario(tmp_path, resources=300) as scenario:
         scenario.start_all()
         killed_s = max(scenario.cluster[name].kill() for name in "bc")
@@ -46,8 +46,8 @@ def test_one_of_three_that_is_left_refuses_and_holds_nothing_after_its_lease(tmp
         scenario.verify()
 
 
-def test_a_node_without_a_majority_stays_in_service_and_its_metrics_tell(tmp_path: Path) -> None:
-    """A load balancer that took it out would take away all that the app does without pydrm."""
+def test_node_without_quorum_stays_in_service_and_shows_it_in_metrics(tmp_path: Path) -> None:
+    """Removing it from the load balancer would also take down the parts of the app that do not need pydrm."""
     with make_scenario(tmp_path, resources=3) as scenario:
         scenario.start_all()
         killed_s = max(scenario.cluster[name].kill() for name in "bc")
@@ -72,8 +72,8 @@ def status_of(url: str) -> int:
 
 
 @pytest.mark.parametrize("cut", ["both ways", "what it says", "what it hears"])
-def test_a_leader_that_is_cut_off_loses_all_to_the_others_and_nothing_is_held_twice(tmp_path: Path, cut: str) -> None:
-    """Also when only one direction is cut; it comes back to its share when the cut is healed."""
+def test_partitioned_leader_loses_its_resources_and_nothing_is_held_twice(tmp_path: Path, cut: str) -> None:
+    """Also with a one-way partition. It gets its share back when the partition heals."""
     # Few, so that the first leader still leads. The cluster has stored its links, by which another one gets past a cut.
     with make_scenario(tmp_path, resources=30, with_links=True) as scenario:
         scenario.start_all()

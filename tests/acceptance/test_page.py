@@ -26,7 +26,7 @@ PATIENCE_MS = 1000 * PATIENCE_S
 
 @pytest.fixture(scope="module")
 def tab() -> Iterator[Any]:
-    """One for all tests: to open another takes Chromium a second of processor time."""
+    """Shared by all tests, because opening a tab takes Chromium a second of CPU time."""
     try:
         playwright = importlib.import_module("playwright.sync_api")
     except ImportError:
@@ -59,7 +59,7 @@ def page(tab: Any) -> Iterator[Any]:
 
 @pytest.fixture
 def node() -> Iterator[tuple[FakeManager, str]]:
-    """A node that is not there, and the url of its page."""
+    """Yield a fake node and the URL of its page."""
     manager = FakeManager()
     with served(manager) as url:
         yield manager, url
@@ -93,7 +93,7 @@ def test_the_resources_of_a_killed_node_are_seen_to_move(tmp_path: Path, page: A
         scenario.verify()
 
 
-def test_a_replica_says_that_it_waits_for_init(tmp_path: Path, page: Any) -> None:
+def test_replica_shows_that_it_waits_for_init(tmp_path: Path, page: Any) -> None:
     with Ports() as ports:
         bind, admin = (f"127.0.0.1:{ports.reserve()}" for _ in range(2))
         config = tmp_path / "pydrm.toml"
@@ -159,7 +159,7 @@ def test_the_url_restores_the_filters_the_order_and_the_resource(node: tuple[Fak
     page.get_by_text("No matching resources.").wait_for()
 
 
-def test_a_uuid_is_not_cut_off_at_1280_pixels(node: tuple[FakeManager, str], page: Any) -> None:
+def test_uuid_is_not_truncated_at_1280_pixels(node: tuple[FakeManager, str], page: Any) -> None:
     manager, url = node
     id = "8d116ece-1738-47d9-bd9c-172411e20b8f"
     manager.kept = {id: Resource(id, kind="redis_stream")}
@@ -195,7 +195,7 @@ def test_a_failed_resource_is_resumed(node: tuple[FakeManager, str], page: Any) 
     assert not details.get_by_role("button", name="Resume").is_visible()
 
 
-def test_an_action_is_done_after_a_confirmation_and_by_keyboard_alone(node: tuple[FakeManager, str], page: Any) -> None:
+def test_action_needs_confirmation_and_works_by_keyboard(node: tuple[FakeManager, str], page: Any) -> None:
     manager, url = node
     manager.kept = {id: Resource(id, kind="websocket") for id in ("btc", "eth")}
     page.goto(url)
@@ -213,9 +213,7 @@ def test_an_action_is_done_after_a_confirmation_and_by_keyboard_alone(node: tupl
     assert manager.paused == {"eth": "maintenance"}
 
 
-def test_the_details_tell_why_a_resource_is_as_it_is_and_what_has_happened(
-    node: tuple[FakeManager, str], page: Any
-) -> None:
+def test_details_show_the_reason_and_the_history(node: tuple[FakeManager, str], page: Any) -> None:
     manager, url = node
     manager.kept = {"btc": Resource("btc", kind="websocket")}
     manager.given = [("btc", "a"), ("eth", "b"), ("btc", "c")]
@@ -233,7 +231,7 @@ def test_the_details_tell_why_a_resource_is_as_it_is_and_what_has_happened(
         ("Force release", lambda manager: [row["reason"] for row in manager.forced] == ["why"]),
     ],
 )
-def test_a_holder_is_asked_for_another_connection_or_loses_it(
+def test_reconnect_and_force_release_actions_work(
     node: tuple[FakeManager, str], page: Any, button: str, done: Any
 ) -> None:
     manager, url = node
@@ -261,7 +259,7 @@ def test_a_node_is_drained_and_gets_resources_again(node: tuple[FakeManager, str
     page.get_by_text("to end that: pydrm uncordon a").wait_for()
 
 
-def test_a_node_without_a_majority_shows_that_what_it_knows_is_old(node: tuple[FakeManager, str], page: Any) -> None:
+def test_node_without_quorum_shows_its_state_as_stale(node: tuple[FakeManager, str], page: Any) -> None:
     manager, url = node
     manager.has_majority = False
     manager.kept = {"btc": Resource("btc", kind="websocket")}
@@ -270,16 +268,14 @@ def test_a_node_without_a_majority_shows_that_what_it_knows_is_old(node: tuple[F
     page.get_by_role("row", name="btc unknown").wait_for()
 
 
-def test_a_node_that_ends_without_a_majority_is_seen_to_have_ended(page: Any) -> None:
+def test_node_that_exits_without_quorum_is_shown_as_down(page: Any) -> None:
     with served(FakeManager(has_majority=False)) as url:
         page.goto(url)
         page.get_by_text("showing the last state known to node a").wait_for()
     page.get_by_text("a has not responded since").wait_for()
 
 
-def test_a_resource_is_found_by_its_detail_and_third_parties_show_who_is_held_back(
-    node: tuple[FakeManager, str], page: Any
-) -> None:
+def test_search_matches_details_and_third_parties_show_cooldowns(node: tuple[FakeManager, str], page: Any) -> None:
     """All of the page comes from the node."""
     manager, url = node
     manager.kept = {id: Resource(id, kind="websocket") for id in ("btc", "eth", "xrp")}
@@ -300,7 +296,7 @@ def test_a_resource_is_found_by_its_detail_and_third_parties_show_who_is_held_ba
     assert [one for one in asked if not one.startswith((url, "data:"))] == []
 
 
-def test_a_third_party_that_is_held_back_is_resumed(node: tuple[FakeManager, str], page: Any) -> None:
+def test_third_party_in_cooldown_can_be_resumed(node: tuple[FakeManager, str], page: Any) -> None:
     manager, url = node
     manager.budgets.held_back = {"quotes"}
     held_back = {"seconds": 29.2, "reason": "refused with 429"}
@@ -314,7 +310,7 @@ def test_a_third_party_that_is_held_back_is_resumed(node: tuple[FakeManager, str
 
 
 @pytest.mark.parametrize("width", [1100, 390])
-def test_nothing_of_a_table_is_beside_the_window(
+def test_tables_fit_the_viewport(
     node: tuple[FakeManager, str], page: Any, width: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     manager, url = node
@@ -334,7 +330,7 @@ def test_nothing_of_a_table_is_beside_the_window(
     assert page.evaluate(f"({beside})().map((part) => part.scrollWidth - part.clientWidth)") == [0, 0, 0, 0]
 
 
-def test_an_id_from_right_to_left_shows_its_beginning(node: tuple[FakeManager, str], page: Any) -> None:
+def test_right_to_left_id_shows_its_beginning(node: tuple[FakeManager, str], page: Any) -> None:
     manager, url = node
     page.goto(url)
     page.get_by_text("No resources yet.").wait_for()
@@ -344,7 +340,7 @@ def test_an_id_from_right_to_left_shows_its_beginning(node: tuple[FakeManager, s
     assert cell.evaluate("(cell) => getComputedStyle(cell).direction") == "rtl"
 
 
-def test_messages_that_callbacks_did_not_get_are_counted(node: tuple[FakeManager, str], page: Any) -> None:
+def test_lost_messages_are_counted(node: tuple[FakeManager, str], page: Any) -> None:
     """A resource is open although its callback fails."""
     page.goto(node[1])
     page.get_by_text(
@@ -352,7 +348,7 @@ def test_messages_that_callbacks_did_not_get_are_counted(node: tuple[FakeManager
     ).wait_for()
 
 
-def test_a_count_leads_to_its_resources(node: tuple[FakeManager, str], page: Any) -> None:
+def test_count_links_to_its_resources(node: tuple[FakeManager, str], page: Any) -> None:
     manager, url = node
     manager.kept = {id: Resource(id, kind="websocket") for id in ("btc", "eth", "xrp")}
     manager.paused = {"eth": "maintenance"}
@@ -377,7 +373,7 @@ def test_a_failed_delivery_is_replayed(node: tuple[FakeManager, str], page: Any)
     assert manager.webhooks.replayed == [("hook", ["evt_7"])]
 
 
-def test_of_ten_thousand_resources_only_those_in_view_are_drawn(node: tuple[FakeManager, str], page: Any) -> None:
+def test_only_visible_rows_of_ten_thousand_are_rendered(node: tuple[FakeManager, str], page: Any) -> None:
     """`benchmarks/page.py` measures how smoothly they scroll."""
     manager, url = node
     manager.kept = {f"r{number:05}": Resource(f"r{number:05}", kind="websocket") for number in range(10_000)}
@@ -391,7 +387,9 @@ def test_of_ten_thousand_resources_only_those_in_view_are_drawn(node: tuple[Fake
 
 
 @pytest.mark.parametrize(("colours", "width"), [("light", 1100), ("dark", 1100), ("light", 390)])
-def test_axe_finds_nothing_serious(node: tuple[FakeManager, str], page: Any, colours: str, width: int) -> None:
+def test_axe_finds_no_serious_accessibility_issues(
+    node: tuple[FakeManager, str], page: Any, colours: str, width: int
+) -> None:
     """Contrast, names and roles for screen readers, order of headings."""
     modules = Path(os.environ.get("PYDRM_NODE_MODULES", "node_modules"))
     if not (modules / "axe-core").exists():
@@ -421,7 +419,7 @@ def test_axe_finds_nothing_serious(node: tuple[FakeManager, str], page: Any, col
     assert serious == []
 
 
-def test_a_token_is_asked_for_once(tmp_path: Path, page: Any) -> None:
+def test_token_is_requested_once(tmp_path: Path, page: Any) -> None:
     (tmp_path / "token").write_text("right\n")
     manager = FakeManager()
     manager.kept = {"btc": Resource("btc", kind="websocket")}

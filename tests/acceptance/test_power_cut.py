@@ -1,4 +1,4 @@
-"""The power goes on every node at once, in the midst of work; what each has on its disk is all that is left."""
+"""Simultaneous power loss on every node under load: only the data on disk survives."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ WITHOUT_FDATASYNC = (
 )
 
 
-def test_nothing_acknowledged_is_lost_when_the_power_goes_everywhere_at_once(tmp_path: Path, rounds: range) -> None:
-    """Again and again, of what has come back from the cut before; every other cut hits them while they start."""
+def test_acknowledged_writes_survive_a_cluster_wide_power_loss(tmp_path: Path, rounds: range) -> None:
+    """Each round starts from the previous round's disks, and every other power loss hits during startup."""
     dice = random.Random()
     with mounted_image(tmp_path) as image, make_scenario(tmp_path, resources=0, data_dirs=data_dirs(image)) as scenario:
         ledger = Ledger()
@@ -47,8 +47,8 @@ def test_nothing_acknowledged_is_lost_when_the_power_goes_everywhere_at_once(tmp
             ledger.came_to_rest(present)
 
 
-def test_without_fdatasync_the_same_cut_loses_what_was_acknowledged(tmp_path: Path) -> None:
-    """The test of the test: the data directories are there and in order, but older than what was promised."""
+def test_power_loss_without_fdatasync_loses_acknowledged_writes(tmp_path: Path) -> None:
+    """Negative control: the data directories are consistent but lack acknowledged writes."""
     with (
         mounted_image(tmp_path) as image,
         make_scenario(tmp_path, resources=0, data_dirs=data_dirs(image), program=WITHOUT_FDATASYNC) as scenario,
@@ -83,7 +83,7 @@ def cut_in_the_midst_of_work(scenario: Scenario, image: DiskImage, clients: Clie
 
 
 def cut(scenario: Scenario, image: DiskImage) -> None:
-    """Stop all nodes where they stand, take what the disk has, and let them never go on."""
+    """Freeze all nodes, capture the disk, and never resume them."""
     for name in "abc":
         scenario.cluster[name].freeze()
     for name in "abc":

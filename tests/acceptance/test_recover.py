@@ -1,4 +1,4 @@
-"""Two of three voters are lost with their disks, and the third goes on with what it has."""
+"""Two of three voters are lost with their disks, and the third recovers from its own data."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.waiting import PATIENCE_S
 RESOURCES = 30
 
 
-def test_what_one_of_three_has_is_held_again_and_the_others_are_voters_again(tmp_path: Path) -> None:
+def test_recovery_from_one_of_three_restores_resources_and_voters(tmp_path: Path) -> None:
     with make_scenario(tmp_path, resources=RESOURCES, listed=False) as scenario:
         started_s = scenario.cluster.start()
         scenario.cluster.wait_ready()

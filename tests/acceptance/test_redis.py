@@ -1,7 +1,7 @@
 """
-Redis streams and channels while nodes are killed, handed over and frozen, and while the server itself is.
+Redis streams and channels while nodes are killed, hand over or are frozen, and while the server fails.
 
-A writer numbers what it publishes to each of them. The nodes' app writes down what it is given and under which token.
+A writer publishes numbered messages to each. The app logs each message with its token.
 """
 
 from __future__ import annotations
@@ -158,8 +158,8 @@ def test_a_planned_move_loses_no_entry(tmp_path: Path, monkeypatch: pytest.Monke
             scenario.wait_until_heard(writer.written + 1)
 
 
-def test_a_frozen_holder_delivers_nothing_when_it_thaws(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its sockets were open all the time, and what came is in its buffers."""
+def test_frozen_holder_delivers_nothing_on_resume(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its sockets stayed open, and their buffers contain the messages that arrived."""
     with make_scenario(tmp_path, monkeypatch) as (scenario, writer):
         victim = scenario.holder_of("channel-0")
         scenario.cluster[victim].freeze()
@@ -168,9 +168,7 @@ def test_a_frozen_holder_delivers_nothing_when_it_thaws(tmp_path: Path, monkeypa
         scenario.wait_until_heard(writer.written + 50)
 
 
-def test_when_the_server_is_killed_the_streams_go_on_where_they_were(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_streams_resume_at_their_position_after_a_server_kill(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with make_scenario(tmp_path, monkeypatch) as (scenario, writer):
         scenario.server.kill()
         time.sleep(1.0)

@@ -1,4 +1,4 @@
-"""Who does not belong to the cluster, or has forgotten that it does, holds nothing and is told so."""
+"""Foreign nodes, and voters that lost their data, hold nothing and are told why."""
 
 from __future__ import annotations
 
@@ -26,15 +26,15 @@ def refusals(scenario: Scenario, name: str, other: str) -> list[str]:
 
 
 def wait_refused(scenario: Scenario, name: str, others: str) -> None:
-    """Until *name* and each of *others* have said so: how soon a process has started is the machine's affair."""
+    """Wait until *name* and each of *others* have logged the rejection. Startup time depends on the machine."""
     deadline_s = time.monotonic() + PATIENCE_S
     while not all(refusals(scenario, other, name) and refusals(scenario, name, other) for other in others):
         assert time.monotonic() < deadline_s, f"{name} is not refused after {PATIENCE_S:.0f} s"
         time.sleep(0.05)
 
 
-def test_an_empty_voter_that_comes_back_is_refused_and_counts_for_nothing(tmp_path: Path) -> None:
-    """It may have voted before it forgot; with it as a majority, an acknowledged entry could be lost."""
+def test_returning_empty_voter_is_rejected_and_does_not_count(tmp_path: Path) -> None:
+    """It may have voted before losing its data. A quorum that includes it could lose an acknowledged entry."""
     with make_scenario(tmp_path, resources=300) as scenario:
         scenario.start_all()
         killed_s = scenario.cluster["c"].kill()
@@ -59,7 +59,7 @@ def test_an_empty_voter_that_comes_back_is_refused_and_counts_for_nothing(tmp_pa
         scenario.verify()
 
 
-def test_a_stranger_is_refused_with_one_clear_line_on_both_sides(tmp_path: Path) -> None:
+def test_untrusted_peer_is_rejected_with_one_log_line_on_each_side(tmp_path: Path) -> None:
     with make_scenario(tmp_path, resources=30) as scenario:
         scenario.start_all()
         stranger = scenario.cluster.add_unknown_node("x", cluster="invoices")
@@ -81,14 +81,14 @@ def test_a_stranger_is_refused_with_one_clear_line_on_both_sides(tmp_path: Path)
 
 
 def says_garbage(one: socket.socket) -> Iterator[None]:
-    """As much of it as is taken."""
+    """Send garbage for as long as the node accepts it."""
     while True:
         one.send(os.urandom(64 * 1024))
         yield
 
 
 def promises_a_long_frame(one: socket.socket) -> Iterator[None]:
-    """Of 4 GiB, and begins to send it."""
+    """Announce a 4 GiB frame and start sending it."""
     one.send(b"\xff\xff\xff\xff")
     while True:
         one.send(bytes(256 * 1024))
@@ -96,7 +96,7 @@ def promises_a_long_frame(one: socket.socket) -> Iterator[None]:
 
 
 def promises_what_may_be(one: socket.socket) -> Iterator[None]:
-    """The longest that is read before somebody has said who it is, all but its last byte."""
+    """Send the largest frame allowed before the Hello, except for its last byte."""
     one.send((16 * 1024).to_bytes(4, "little") + bytes(16 * 1024 - 1))
     while True:
         yield
@@ -127,7 +127,7 @@ HARM: list[Callable[[socket.socket], Iterator[None]]] = [
 
 
 class Intruder:
-    """Connects to *address*, does harm until it is thrown out, and comes again."""
+    """Connects to *address*, misbehaves until it is disconnected, and reconnects."""
 
     def __init__(self, address: str, harm: Callable[[socket.socket], Iterator[None]]) -> None:
         self._address = split_address(address)
@@ -156,7 +156,7 @@ class Intruder:
             self._one = None
 
     def _is_closed(self, one: socket.socket) -> bool:
-        """By the node. What that says is read and forgotten."""
+        """Return whether the node has closed the connection. Received data is discarded."""
         try:
             return one.recv(64 * 1024) == b""
         except BlockingIOError:
@@ -168,8 +168,8 @@ def memory_bytes(pid: int) -> int:
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
-def test_who_only_wants_to_do_harm_costs_real_nodes_no_resource_and_little_memory(tmp_path: Path) -> None:
-    """Garbage, frames without end, slow ones and half-open ones, ten of each at every node at once, again and again."""
+def test_hostile_clients_cost_no_resources_and_little_memory(tmp_path: Path) -> None:
+    """Garbage, endless frames, slow frames and half-open connections: ten of each at every node, repeatedly."""
     with make_scenario(tmp_path, resources=60) as scenario:
         scenario.start_all()
         nodes = [scenario.cluster[name] for name in "abc"]

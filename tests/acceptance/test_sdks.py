@@ -158,7 +158,7 @@ class Scenario:
             publishing.cancel()
 
 
-def test_sdks_keep_one_connection_and_their_process_through_moves_lost_quorum_and_a_blocked_loop(
+def test_sdks_keep_one_connection_through_moves_quorum_loss_and_a_blocked_loop(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def main(broker_port: int, dsn: str) -> None:

@@ -1,7 +1,7 @@
 """
-A list that a web server has, three nodes, and whoever of them fetches it dies.
+An HTTP source on three nodes, where the fetching node dies.
 
-nginx's log says who asked for the list and when; the third party's diary says what is held.
+nginx's log shows who fetched the list and when. The third party's connection log shows what is held.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ def held(scenario: Scenario, ids: Sequence[str]) -> None:
 
 
 def even(scenario: Scenario) -> None:
-    """Wait until each node has its share: nothing moves after that."""
+    """Wait until the load is balanced and nothing moves any more."""
     loads: list[int] = []
 
     def are_even() -> bool:
@@ -88,7 +88,7 @@ def fetcher(nginx: Nginx) -> str:
 
 
 def asked_more(nginx: Nginx, times: int) -> None:
-    """Wait until the server was asked so many times more."""
+    """Wait for the given number of additional requests."""
     wanted = len(nginx.requests()) + times
     wait(lambda: len(nginx.requests()) >= wanted, lambda: f"asked {len(nginx.requests())} times, {wanted} were to come")
 
@@ -97,8 +97,8 @@ def somebody_else_asks(nginx: Nginx, victim: str) -> None:
     wait(lambda: fetcher(nginx) != victim, lambda: f"nobody goes on after {victim}")
 
 
-def test_exactly_one_node_asks_and_when_it_is_killed_another_goes_on(tmp_path: Path, rounds: range) -> None:
-    """On the condition that the list changed since the one before had it; and nobody whose node lives notices."""
+def test_one_node_fetches_and_another_takes_over_after_a_kill(tmp_path: Path, rounds: range) -> None:
+    """The new holder's request is conditional on the previous fetch, and resources on live nodes are unaffected."""
     with fed(tmp_path, count=60) as (scenario, nginx):
         asked_more(nginx, 6)
         assert len(holders(nginx)) == 1
@@ -143,7 +143,7 @@ def test_an_entry_that_disappears_is_closed_and_one_that_appears_is_opened(tmp_p
 
 
 def test_a_list_that_becomes_empty_changes_nothing(tmp_path: Path) -> None:
-    """Nor does a server that is down for longer than a lease; both are said."""
+    """Neither does a server outage longer than a lease. Both are reported."""
     with fed(tmp_path, count=30) as (scenario, nginx):
         emptied_s = time.monotonic()
         nginx.put({"data": []})
@@ -159,7 +159,7 @@ def test_a_list_that_becomes_empty_changes_nothing(tmp_path: Path) -> None:
         scenario.verify()
 
 
-def test_what_the_app_added_is_never_touched_and_the_rest_goes_with_its_source(tmp_path: Path) -> None:
+def test_removing_a_source_removes_its_resources_but_not_the_apps(tmp_path: Path) -> None:
     with fed(tmp_path, count=30) as (scenario, nginx):
         assert scenario.add(["mine"], at="b").exit_code == 0
         held(scenario, [*scenario.ids, "mine"])
@@ -176,7 +176,7 @@ def test_what_the_app_added_is_never_touched_and_the_rest_goes_with_its_source(t
 
 
 @pytest.mark.parametrize("kind", ["source.file", "source.plugin"])
-def test_a_file_and_a_plugin_go_on_elsewhere_too(tmp_path: Path, kind: str, rounds: range) -> None:
+def test_file_and_plugin_sources_fail_over(tmp_path: Path, kind: str, rounds: range) -> None:
     """The next node sees changes that were made while the first one was dead. Other resources are not touched."""
     listed, diary = tmp_path / "list.json", tmp_path / "asked"
 

@@ -21,7 +21,7 @@ def test_1000_resources_are_held_once_each_and_shared_evenly(tmp_path: Path, rou
             scenario.verify()
 
 
-def test_every_node_tells_what_the_diary_says(tmp_path: Path) -> None:
+def test_every_node_agrees_with_the_connection_log(tmp_path: Path) -> None:
     with make_scenario(tmp_path, resources=30) as scenario:
         scenario.start_all()
 
@@ -40,7 +40,7 @@ def test_every_node_tells_what_the_diary_says(tmp_path: Path) -> None:
         scenario.verify()
 
 
-def test_resources_come_and_go_by_the_command_line_of_any_node(tmp_path: Path) -> None:
+def test_resources_are_added_and_removed_through_the_cli_of_any_node(tmp_path: Path) -> None:
     with make_scenario(tmp_path, resources=9, listed=False) as scenario:
         started_s = scenario.cluster.start()
         scenario.cluster.wait_ready()

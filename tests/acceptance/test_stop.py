@@ -1,4 +1,4 @@
-"""SIGTERM: a node hands over before it goes, and takes back no more than its share."""
+"""SIGTERM: a node hands over before it exits, and takes back only its share."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.acceptance.scenario import LONG_TTL_S, MANY, make_scenario
 from tests.waiting import PATIENCE_S
 
 
-def test_what_a_stopped_node_held_is_handed_over_one_by_one(tmp_path: Path, rounds: range) -> None:
+def test_stopped_node_hands_over_its_resources_one_by_one(tmp_path: Path, rounds: range) -> None:
     """Most resources are without a holder for a small part of the time in which all are handed over."""
     with make_scenario(tmp_path, lease_ttl_s=LONG_TTL_S) as scenario:
         scenario.start_all()
@@ -56,7 +56,7 @@ def test_a_node_that_comes_back_takes_exactly_its_share(tmp_path: Path, rounds: 
             scenario.verify()
 
 
-def test_a_second_sigterm_ends_a_node_that_cannot_hand_over_now(tmp_path: Path) -> None:
+def test_second_sigterm_exits_a_node_that_cannot_hand_over(tmp_path: Path) -> None:
     with make_scenario(tmp_path, resources=30) as scenario:
         scenario.start_all()
         scenario.cluster["b"].freeze()

@@ -1,4 +1,4 @@
-"""Three nodes under TLS, with certificates of the command line; and who does not get in, and says why."""
+"""Three nodes under TLS with certificates from the CLI, and the messages for rejected nodes."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class SecuredCluster(ProcessCluster):
 
 @contextlib.contextmanager
 def make_scenario(directory: Path, *, resources: int) -> Iterator[tuple[Scenario, Path]]:
-    """A scenario in which nothing has been started but the third party, and the directory of certificates."""
+    """Yield a scenario in which only the third party is running, and the certificate directory."""
     certificates = directory / "certs"
     make("init", "--cluster", "orders", at=certificates)
     for name in "abc":
@@ -75,8 +75,10 @@ def put(pair: KeyPair, certificates: Path, name: str) -> None:
     (certificates / f"{name}.pem").write_bytes(pair.certificate)
 
 
-def test_a_certificate_that_expired_and_one_of_another_ca_do_not_get_in_until_they_are_replaced(tmp_path: Path) -> None:
-    """Both sides say why, once; the others hold everything meanwhile. Nobody is restarted for the new ones."""
+def test_expired_and_foreign_certificates_are_rejected_until_replaced(tmp_path: Path) -> None:
+    """
+    Both sides log the reason once, and the other nodes hold everything meanwhile. New certificates need no restart.
+    """
     with make_scenario(tmp_path, resources=30) as (scenario, certificates):
         scenario.start_all()
         authority = Authority.read(
@@ -115,7 +117,7 @@ def test_a_certificate_that_expired_and_one_of_another_ca_do_not_get_in_until_th
         scenario.verify()
 
 
-def test_certificates_are_renewed_under_nodes_that_run(tmp_path: Path) -> None:
+def test_certificates_are_renewed_on_running_nodes(tmp_path: Path) -> None:
     """Nothing is interrupted; a node that is restarted shows the new one to the others, and sees theirs."""
     with make_scenario(tmp_path, resources=30) as (scenario, certificates):
         scenario.start_all()

@@ -1,4 +1,4 @@
-"""From each release to this version, half of the way back, forth again, all back, and for good."""
+"""Upgrade from each release to this version, with a partial and a full rollback before the final upgrade."""
 
 from __future__ import annotations
 
@@ -52,14 +52,14 @@ class Upgrade:
         assert len(self.scenario.agreed()) == RESOURCES
 
     def wait_told(self, at: str, beginning: str) -> None:
-        """Wait until `pydrm upgrade` prints *beginning*. A node looks each second for what is waited for."""
+        """Wait until `pydrm upgrade` prints *beginning*. A node updates this status every second."""
         deadline_s = time.monotonic() + PATIENCE_S
         while not (answer := self.scenario.cluster[at].cli("upgrade")).stdout.startswith(beginning):
             assert time.monotonic() < deadline_s, answer
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_a_cluster_of_a_release_is_upgraded_goes_back_and_is_upgraded_for_good(release: str, tmp_path: Path) -> None:
+def test_released_cluster_is_upgraded_rolled_back_and_upgraded_again(release: str, tmp_path: Path) -> None:
     unpack_release(release, tmp_path / "release")
     old = RELEASES[release]
     with make_scenario(

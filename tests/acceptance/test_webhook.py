@@ -1,4 +1,4 @@
-"""Webhooks while their holders are killed; the receiver's diary is the judge."""
+"""Webhooks while their holders are killed, checked against the receiver's log."""
 
 from __future__ import annotations
 
@@ -42,10 +42,10 @@ def subscribe(scenario: Scenario, hooks: Hooks, delivery: str) -> None:
 
 class Publisher:
     """
-    Publishes through one node after the other, each event under an id of its own until it is acknowledged.
+    Publishes through each node in turn, retrying each event under its id until it is acknowledged.
 
     Attributes:
-        acknowledged: What was, each a number.
+        acknowledged: The numbers of the acknowledged events.
     """
 
     def __init__(self, scenario: Scenario) -> None:
@@ -77,7 +77,7 @@ class Publisher:
 
 
 def run_scenario(scenario: Scenario, hooks: Hooks, rounds: range) -> list[int]:
-    """Kill one holder after the other while events are published; what was acknowledged."""
+    """Kill one holder after another while events are published. Return the acknowledged events."""
     publisher = Publisher(scenario)
     try:
         for number in rounds:
@@ -125,7 +125,7 @@ def test_at_least_once_loses_nothing_and_gives_an_event_one_id(tmp_path: Path, s
         assert failed == []
 
 
-def test_at_most_once_sends_nothing_twice_and_says_what_it_does_not_know(tmp_path: Path, some: range) -> None:
+def test_at_most_once_never_resends_and_reports_unknown_outcomes(tmp_path: Path, some: range) -> None:
     """An event that was under way when its holder died is reported, and sent again only by `replay`."""
     with Hooks(DELAY_S) as hooks, make_scenario(tmp_path, resources=0) as scenario:
         scenario.cluster.start()

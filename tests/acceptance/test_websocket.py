@@ -1,7 +1,7 @@
 """
-Websockets whose holders are killed and frozen: what their callbacks wrote down, and what the third party did.
+Websockets whose holders are killed and frozen.
 
-Judged from outside: by the third party's diary, and by the lines that the callbacks of all processes have written.
+The tests check the third party's connection log and the callback output of all processes.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class Scenario:
         raise AssertionError(f"not all are held: {self.cluster.log_tails()}")
 
     def until_all_is_read(self) -> None:
-        """Have the feed fall silent, and wait until the callbacks have had all that it has sent."""
+        """Silence the feed, and wait until the callbacks have received everything it sent."""
         self.feed.silent.set()
         deadline_s = time.monotonic() + PATIENCE_S
         while any(
@@ -127,7 +127,7 @@ def make_scenario(directory: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[
 def test_kill_9_of_the_holder_loses_nothing_in_between(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rounds: range
 ) -> None:
-    """The third party goes on all the while; the next holder asks for what follows the last checkpoint."""
+    """The third party keeps producing messages, and the next holder resumes after the last checkpoint."""
     with make_scenario(tmp_path, monkeypatch) as scenario:
         for number in rounds:
             time.sleep(1.5)
@@ -145,10 +145,10 @@ def test_kill_9_of_the_holder_loses_nothing_in_between(
             scenario.until_all_are_held(time.monotonic())
 
 
-def test_a_frozen_holder_delivers_nothing_when_it_thaws(
+def test_frozen_holder_delivers_nothing_on_resume(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rounds: range
 ) -> None:
-    """Messages wait in its sockets all the while; its tokens are old when it could read them."""
+    """Messages wait in its sockets, and its tokens are stale by the time it could read them."""
     with make_scenario(tmp_path, monkeypatch) as scenario:
         for number in rounds:
             victim = scenario.holder(RESOURCES[number % len(RESOURCES)])
@@ -166,10 +166,10 @@ def test_a_frozen_holder_delivers_nothing_when_it_thaws(
 
 class Sender(threading.Thread):
     """
-    Sends one message after the other through one node, from when it is started until `stop`.
+    Sends messages in sequence through one node until `stop`.
 
     Attributes:
-        delivered, refused, unknown: What it was told of each.
+        delivered, refused, unknown: The messages, by reported outcome.
     """
 
     def __init__(self, name: str, admin: str) -> None:
@@ -200,15 +200,15 @@ class Sender(threading.Thread):
         self.join(10)
 
 
-def test_what_each_node_sends_while_the_holder_is_killed_is_there_if_it_was_said_so(
+def test_acknowledged_sends_arrive_despite_a_killed_holder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rounds: range
 ) -> None:
     """
-    Delivered: the third party has it. Refused: it has not. Each once. Only of the rest nobody knows.
+    Delivered messages arrive exactly once, and rejected ones never do. Only the rest have an unknown outcome.
 
     The feed is silent from before the kill until it has seen the connections end. If a process dies with unread data,
-    or the third party writes to it after that, the connection is reset, and the third party loses what it has not read
-    yet. docs/limits.md says so.
+    or the third party writes to it afterwards, the connection is reset and the third party loses what it has not read
+    yet; see docs/limits.md.
     """
     with make_scenario(tmp_path, monkeypatch) as scenario:
         for number in rounds:

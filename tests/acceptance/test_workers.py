@@ -1,4 +1,4 @@
-"""Several workers of one web server: one is the node, and the others ask it."""
+"""Several web workers of one server: one runs the node, and the others forward their calls to it."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ class Server:
         self._wait(lambda: [row["id"] for row in self.ask(worker, "resources")] == wanted or None)
 
     def wait_told(self) -> list[int]:
-        """Return what `drm.watch()` has told all workers, as soon as that is all of the history."""
+        """Wait until `drm.watch()` has yielded the whole history in all workers, and return it."""
 
         def look() -> list[int] | None:
             told = [self.ask(worker, "watched") for worker in self._living()]
@@ -147,7 +147,7 @@ def wait_held(witness: Witness, resources: set[str]) -> None:
         pytest.param(PRELOADED, True, id="gunicorn --preload, data_dir"),
     ],
 )
-def test_each_worker_does_the_same_and_another_one_takes_over(
+def test_all_web_workers_serve_calls_and_another_takes_over_the_node(
     tmp_path: Path, command: Sequence[str], with_data_dir: bool
 ) -> None:
     with Witness(tmp_path) as witness, serving(tmp_path, command, with_data_dir=with_data_dir) as server:

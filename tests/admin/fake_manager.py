@@ -1,4 +1,4 @@
-"""`FakeManager`: answers the calls of the admin API from memory, and can be told to fail."""
+"""`FakeManager`: an in-memory backend for the admin API that can be told to fail."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from pydrm.sources.names import APPLIED
 
 
 class FakeApplied:
-    """Keeps in mind which resources it has added, as the cluster does."""
+    """Tracks the resources it has added, as the cluster does."""
 
     def __init__(self, manager: FakeManager) -> None:
         self._manager = manager
@@ -62,9 +62,11 @@ class FakeVoters:
 
 class FakeBudgets:
     """
+    In-memory budgets.
+
     Attributes:
-        limits: By group.
-        held_back: The groups that are held back.
+        limits: The limits by group.
+        held_back: The groups in a cooldown.
     """
 
     def __init__(self, note: Callable[[float], None]) -> None:
@@ -133,8 +135,10 @@ class FakeWebhooks:
 
 class FakeManager:
     """
+    An in-memory manager.
+
     Attributes:
-        problem: What its status shows as such.
+        problem: The problem shown in its status.
         rates: Messages per second, by resource; None if its holder doesn't respond.
         sent: (resource, data), in order.
         given: (resource, node), in order: its history.
@@ -326,7 +330,7 @@ class FakeManager:
         return self.left
 
     def left_at(self, node: str) -> list[LeftRow]:
-        """Another one leaves with each look."""
+        """One more resource leaves with each call."""
         assert self.cordons[node] == "drained"
         self.left = self.left[1:] if self.left and self.left[0]["goes_on"] else self.left
         return self.left

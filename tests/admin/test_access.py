@@ -37,7 +37,7 @@ def status_of(url: str, token: str, path: str) -> int:
 
 @pytest.fixture
 def certificates(tmp_path: Path) -> Certificates:
-    """Of the cluster of `FakeManager`, with the node a and the client ops."""
+    """Certificates of the `FakeManager` cluster, for the node a and the client ops."""
     made = Certificates(tmp_path)
     made.make("a")
     made.put("ops", made.authority.sign("ops", until=datetime.now(UTC) + timedelta(days=1), of_client=True))
@@ -49,7 +49,7 @@ def tls(certificates: Certificates, name: str) -> dict[str, Path]:
     return {"tls_cert": files.cert, "tls_key": files.key, "tls_ca": files.ca}
 
 
-def test_without_a_token_nothing_is_answered_and_nothing_changes(
+def test_requests_without_a_token_are_rejected_and_change_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """This is also true on loopback."""
@@ -71,7 +71,10 @@ def test_without_a_token_nothing_is_answered_and_nothing_changes(
 
 
 def test_tokens_are_replaced_while_the_node_runs(tmp_path: Path) -> None:
-    """Several are good at a time, so that clients can follow one by one. Without the file nobody is let in."""
+    """
+    Several tokens can be valid at once, so that clients can switch one by one. Without the file all requests are
+    rejected.
+    """
     old, new = tmp_path / "old", tmp_path / "new"
     old.write_text("old")
     new.write_text("new")
@@ -90,21 +93,19 @@ def test_tokens_are_replaced_while_the_node_runs(tmp_path: Path) -> None:
     assert seen == [(["old", "new"], "old"), (["old", "new"], "new"), (["new"], "new")]
 
 
-def test_with_a_token_the_node_may_have_any_name(tmp_path: Path) -> None:
-    """A web page has no token, so a name that leads here does no harm."""
+def test_any_host_name_is_accepted_with_a_token(tmp_path: Path) -> None:
+    """A web page has no token, so DNS rebinding does no harm."""
     with served(FakeManager(), token_file=token_file(tmp_path, "s3cret")) as url:
         asked = [("s3cret", "/v1/status"), ("s3cre", "/v1/status"), ("s3cret é", "/v1/status"), ("", "/v1/watch")]
         assert [status_of(url, *one) for one in asked] == [200, 401, 401, 401]
 
 
-def test_the_page_is_shown_to_all_because_it_asks_for_the_token(tmp_path: Path) -> None:
+def test_page_is_public_because_it_prompts_for_the_token(tmp_path: Path) -> None:
     with served(FakeManager(), token_file=token_file(tmp_path, "s3cret")) as url:
         assert [status_of(url, "", path) for path in ("/", "/page/ask.js", "/page/../v1/status")] == [200, 200, 404]
 
 
-def test_with_tls_a_certificate_of_the_cluster_will_do_and_so_will_a_token(
-    certificates: Certificates, tmp_path: Path
-) -> None:
+def test_tls_accepts_a_cluster_certificate_or_a_token(certificates: Certificates, tmp_path: Path) -> None:
     manager, ca = FakeManager(), certificates.ca
     tokens = token_file(tmp_path, "s3cret")
 
@@ -120,7 +121,7 @@ def test_with_tls_a_certificate_of_the_cluster_will_do_and_so_will_a_token(
             Client(url.replace("https", "http"), token_file=tokens).status()
 
 
-def test_a_certificate_of_another_cluster_is_none(certificates: Certificates, tmp_path: Path) -> None:
+def test_certificate_of_another_cluster_is_rejected(certificates: Certificates, tmp_path: Path) -> None:
     """It may even have the same CA, as in a agents with one for all."""
     same_ca = Authority("staging", certificates.authority.certificate, certificates.authority.key)
     certificates.make("staging", of="a", by=same_ca)
@@ -133,7 +134,7 @@ def test_a_certificate_of_another_cluster_is_none(certificates: Certificates, tm
             Client(url, **tls(certificates, "foreign")).status()
 
 
-def test_a_new_certificate_of_a_new_ca_counts_at_once(certificates: Certificates, tmp_path: Path) -> None:
+def test_certificate_of_a_new_ca_is_accepted_immediately(certificates: Certificates, tmp_path: Path) -> None:
     before = tls(certificates, "a")
     with served(FakeManager(), **before) as url:
         certificates.files("a").key.write_text("half of a key")
@@ -146,7 +147,7 @@ def test_a_new_certificate_of_a_new_ca_counts_at_once(certificates: Certificates
             Client(url, **tls(certificates, "ops")).status()
 
 
-def test_a_file_that_cannot_be_used_keeps_the_server_from_listening(tmp_path: Path) -> None:
+def test_unusable_file_prevents_listening(tmp_path: Path) -> None:
     for access, field in (({"token_file": tmp_path / "none"}, "admin_token_file"), ({"tls_cert": tmp_path}, "tls_key")):
         with pytest.raises(ConfigurationError) as refused:
             AdminServer(FakeManager(), "127.0.0.1:0", **access).listen()

@@ -29,13 +29,13 @@ from pydrm.errors import (
         (DiskFailed("I/O error"), Problem(500, "failed", "I/O error")),
     ],
 )
-def test_each_error_becomes_a_status_and_a_reason(error: DrmError, expected: Problem) -> None:
+def test_each_error_maps_to_a_status_and_a_reason(error: DrmError, expected: Problem) -> None:
     """Programs read the status and the reason, people the sentence; both get the field."""
     assert problem_of(error, has_majority=True) == expected
 
 
-def test_unavailable_tells_a_lost_majority_from_a_slow_one() -> None:
-    """Without a majority an operator must act; with one, repeating is enough."""
+def test_unavailable_distinguishes_no_quorum_from_a_timeout() -> None:
+    """Without quorum an operator must act. After a timeout, a retry is enough."""
     error = Unavailable("gave up after 10 s")
 
     assert problem_of(error, has_majority=False) == Problem(503, "no-majority", "gave up after 10 s")

@@ -88,7 +88,7 @@ def test_a_token_in_both_files_is_read_only(tokens: dict[str, Path]) -> None:
     assert seen == [200, 403, 403, 401]
 
 
-def test_commands_that_only_look_work_and_the_others_say_why_not(
+def test_read_commands_work_and_write_commands_give_the_reason(
     tokens: dict[str, Path], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     manager = FakeManager()

@@ -1,4 +1,4 @@
-"""The page of the admin API has each route."""
+"""The admin API docs list every route."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pydrm.admin.routes import application
 from tests.admin.fake_manager import FakeManager
 
 
-def test_the_page_has_each_route() -> None:
+def test_every_route_is_documented() -> None:
     page = (Path(__file__).parents[2] / "docs" / "admin-api.md").read_text()
     manager: Any = FakeManager()
     app = application(manager, own_host="localhost")

@@ -55,8 +55,8 @@ def test_status_nodes_and_resources_come_from_the_manager_unchanged() -> None:
     served(manager, talk)
 
 
-def test_a_long_answer_is_whole_and_sent_in_parts() -> None:
-    """All at once it would hold up the handlers of the node, which run on the same loop."""
+def test_long_response_is_streamed_completely() -> None:
+    """Encoding it all at once would block the node's handlers, which run on the same loop."""
     manager = FakeManager()
     manager.kept = {f"r{number}": Resource(f"r{number}", kind="feed") for number in range(5000)}
 
@@ -154,7 +154,7 @@ def test_a_malformed_request_is_invalid(path: str, body: str) -> None:
     served(FakeManager(), talk)
 
 
-def test_a_change_without_a_majority_has_the_reason_no_majority() -> None:
+def test_change_without_quorum_has_the_reason_no_majority() -> None:
     async def talk(ask: Ask) -> None:
         status, answer = await ask("POST", "/v1/resources", json=[R1])
         assert (status, answer["reason"]) == (503, "no-majority")
@@ -170,7 +170,7 @@ def test_a_change_that_was_only_slow_is_a_timeout() -> None:
     served(failing(Unavailable("gave up")), talk)
 
 
-def test_a_bug_is_answered_as_one_and_the_next_request_works() -> None:
+def test_bug_returns_an_internal_error_and_the_next_request_works() -> None:
     """The failure is logged, and ends neither the server nor the node."""
     manager = FakeManager(failure=ZeroDivisionError("oh"))
 
@@ -195,7 +195,7 @@ def test_a_body_that_is_too_long_is_refused() -> None:
     served(FakeManager(), talk)
 
 
-def test_a_form_that_a_web_page_could_send_changes_nothing() -> None:
+def test_cross_site_form_post_changes_nothing() -> None:
     """A page of another origin may send text/plain without permission, but not application/json."""
     manager = FakeManager()
 
@@ -223,14 +223,14 @@ def test_a_foreign_host_name_is_refused(host: str) -> None:
 
 
 @pytest.mark.parametrize("host", ["localhost", "LOCALHOST:1", "127.0.0.1:8001", "10.1.2.3", "[::1]", "[::1]:8001"])
-def test_an_address_and_localhost_are_this_node(host: str) -> None:
+def test_ip_address_and_localhost_are_accepted_as_host(host: str) -> None:
     async def talk(ask: Ask) -> None:
         assert (await ask("GET", "/v1/status", headers={"Host": host}))[0] == 200
 
     served(FakeManager(), talk)
 
 
-def test_an_unknown_path_is_answered_in_json_too() -> None:
+def test_unknown_path_returns_a_json_error() -> None:
     async def talk(ask: Ask) -> None:
         assert (await ask("GET", "/v1/nothing"))[0] == 404
         status, answer = await ask("GET", "/v1/resources/remove")
@@ -239,7 +239,7 @@ def test_an_unknown_path_is_answered_in_json_too() -> None:
     served(FakeManager(), talk)
 
 
-def test_a_method_that_a_path_does_not_have_is_answered_with_those_that_it_has() -> None:
+def test_unsupported_method_returns_the_allowed_methods() -> None:
     async def main() -> None:
         async with (
             AdminServer(FakeManager(), "127.0.0.1:0") as server,
@@ -338,7 +338,7 @@ def test_localhost_is_served_at_each_of_its_addresses(monkeypatch: pytest.Monkey
     asyncio.run(main())
 
 
-def test_the_connection_of_a_client_ends_with_the_node_although_a_forked_child_lives_on() -> None:
+def test_client_connection_closes_with_the_node_despite_a_forked_child() -> None:
     """`pydrm top` and the page would wait for the next change for as long as the child lives."""
 
     async def main() -> None:

@@ -25,7 +25,7 @@ def _look_often(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def look(answer: aiohttp.ClientResponse) -> tuple[list[Any], dict[str, Any]]:
-    """Return the resources and the last line of the next look at the state."""
+    """Return the resources and the last line of the next snapshot."""
     resources: list[Any] = []
     async with asyncio.timeout(PATIENCE_S):
         while True:
@@ -35,7 +35,7 @@ async def look(answer: aiohttp.ClientResponse) -> tuple[list[Any], dict[str, Any
             resources += line["resources"]
 
 
-def test_the_first_look_has_everything_and_later_ones_what_has_changed() -> None:
+def test_first_snapshot_is_complete_and_later_ones_are_deltas() -> None:
     manager = FakeManager()
     count = watch.ROWS_MAX + 1
     manager.kept = {f"r{number}": Resource(f"r{number}", kind="websocket") for number in range(count)}
@@ -64,7 +64,7 @@ def test_the_first_look_has_everything_and_later_ones_what_has_changed() -> None
     asyncio.run(main())
 
 
-def test_a_server_that_stops_ends_the_answers_of_open_pages() -> None:
+def test_stopping_the_server_ends_open_streams() -> None:
     async def main() -> None:
         server = AdminServer(FakeManager(), "127.0.0.1:0")
         await server.start()
@@ -108,7 +108,7 @@ def test_a_new_client_does_not_get_the_snapshot_of_one_that_left_long_ago() -> N
 
 
 def test_empty_lines_are_sent_while_the_next_snapshot_is_far_off(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The page takes a silent node for hung, and would load all resources again."""
+    """The page treats a silent node as hung, and would reload all resources."""
     monkeypatch.setattr(watch, "EVERY_S", 3600)
     monkeypatch.setattr(watch, "EVERY_MAX_S", 3600)
     monkeypatch.setattr(watch, "KEEPALIVE_S", 0.01)

@@ -1,9 +1,9 @@
 """
-Fixtures for the agent's tests: a real state machine, the agents of several nodes, and virtual time.
+Test harness for the agent: a real state machine, the agents of several nodes, and virtual time.
 
-When no callback is ready, the loop's clock jumps to the next timer. An `AgentCluster` applies the agents' proposals a
-few milliseconds later, as a cluster would, and notifies every agent of the changed assignments. `Actor` is a kind whose
-handlers follow the test's script.
+No test really sleeps: when no callback is ready, the loop's clock jumps to the next timer. An `AgentCluster` applies
+the agents' proposals a few milliseconds later, as a cluster would, and notifies every agent of changed assignments.
+`Actor` is a kind whose handlers follow the test's script.
 """
 
 from __future__ import annotations
@@ -87,13 +87,13 @@ class LoopClock:
 
 
 def run_scenario(scenario: Callable[[], Awaitable[None]]) -> None:
-    """Run *scenario* in virtual time."""
+    """Run the scenario in virtual time."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         runner.run(scenario())
 
 
 async def until(condition: Callable[[], bool], timeout_s: float = 60) -> None:
-    """Look each millisecond at first, and less often later: a look takes the processor as long in virtual time."""
+    """Poll every millisecond at first and less often later, because each poll costs real CPU time."""
     began = asyncio.get_running_loop().time()
     async with asyncio.timeout(timeout_s):
         while not condition():
@@ -103,7 +103,8 @@ async def until(condition: Callable[[], bool], timeout_s: float = 60) -> None:
 
 def refusing(kind: type) -> Callable[[Command], bool]:
     """
-    Return a function for `AgentCluster.refuse` that rejects commands of *kind* before they are proposed.
+    Return a function for `AgentCluster.refuse` that makes the engine reject commands of *kind* before they are
+    proposed.
     """
 
     def refuse(command: Command) -> bool:
@@ -168,7 +169,7 @@ class AgentNode:
     A node's agent and the objects that it shares with the engine's thread, without that thread.
 
     Attributes:
-        reachable: Whether a majority answers the node.
+        reachable: Whether the node has quorum.
         failure: The error with which its engine has stopped.
         asked: How many commands its agent has proposed.
     """
@@ -291,7 +292,7 @@ class AgentCluster:
         return outcome.answer
 
     def _note_budgets(self, outcome: Outcome) -> None:
-        """Update each node's shares, and name the changed budgets to its agent, as its engine's thread would."""
+        """Update each node's shares and notify its agent of changed budgets, as the engine's thread would."""
         loop = asyncio.get_running_loop()
         touched = dict(self.state.index.touched)
         for node in self.nodes.values():
@@ -309,7 +310,7 @@ class AgentCluster:
                     loop.call_soon(node.agent.budgets_changed, [group])
 
     def lead(self, every_s: float = 0.02) -> asyncio.Task[None]:
-        """End holdbacks, hours of sessions and quarantines when they are over, as a leader does, from now on."""
+        """From now on, end cooldowns, session hours and quarantines when they expire, as a leader does."""
 
         async def leading() -> None:
             while True:

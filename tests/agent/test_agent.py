@@ -1,4 +1,4 @@
-"""The agent makes what a node holds agree with what the state says, under virtual time."""
+"""The agent reconciles a node's handles with the state. Tests run in virtual time."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.agent.agent_cluster import Actor, AgentCluster, refusing, run_scenari
 from tests.core.build import numbered
 
 
-def test_what_is_assigned_is_opened_and_reported_open() -> None:
+def test_assigned_resource_is_opened_and_reported_open() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a")
@@ -35,7 +35,7 @@ def test_what_is_assigned_is_opened_and_reported_open() -> None:
     run_scenario(scenario)
 
 
-def test_what_is_removed_is_closed_before_its_release_is_proposed() -> None:
+def test_removed_resource_is_closed_before_its_release_is_proposed() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a")
@@ -55,7 +55,7 @@ def test_what_is_removed_is_closed_before_its_release_is_proposed() -> None:
     run_scenario(scenario)
 
 
-def test_the_objects_of_a_closed_handler_are_freed_without_the_collector() -> None:
+def test_closed_handler_is_freed_without_the_gc() -> None:
     """The collector leaves old objects alone for ten minutes."""
     connections = weakref.WeakSet()
 
@@ -105,7 +105,7 @@ def test_known_conditions_are_not_reported() -> None:
     run_scenario(scenario)
 
 
-def test_a_release_that_was_lost_is_proposed_again() -> None:
+def test_lost_release_is_proposed_again() -> None:
     """Releases are level-triggered: one is proposed until the state shows it."""
 
     async def scenario() -> None:
@@ -124,7 +124,7 @@ def test_a_release_that_was_lost_is_proposed_again() -> None:
     run_scenario(scenario)
 
 
-def test_without_a_majority_a_report_is_repeated_and_the_log_says_so(caplog: pytest.LogCaptureFixture) -> None:
+def test_report_is_retried_and_logged_without_quorum(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a")
@@ -142,7 +142,7 @@ def test_without_a_majority_a_report_is_repeated_and_the_log_says_so(caplog: pyt
     ]
 
 
-def test_a_node_that_was_stopped_warns_of_no_proposal(caplog: pytest.LogCaptureFixture):
+def test_stopped_node_logs_no_proposal_warning(caplog: pytest.LogCaptureFixture):
     """Its last reports may find no engine any more, and that is no problem."""
 
     async def scenario() -> None:
@@ -159,10 +159,10 @@ def test_a_node_that_was_stopped_warns_of_no_proposal(caplog: pytest.LogCaptureF
     assert caplog.records == []
 
 
-def test_a_node_that_stops_by_itself_repeats_no_proposal_and_logs_that(
+def test_self_stopping_node_logs_and_drops_pending_proposals(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """The other nodes take over its resources when its lease is over."""
+    """The other nodes take over its resources when its lease expires."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -182,8 +182,8 @@ def test_a_node_that_stops_by_itself_repeats_no_proposal_and_logs_that(
 
 
 @pytest.mark.parametrize("kind", [Report, Release])
-def test_a_command_that_cannot_be_proposed_does_not_keep_others_from_being_proposed(kind: type) -> None:
-    """Only an error that means that the node stops ends the proposing."""
+def test_failed_proposal_does_not_block_others(kind: type) -> None:
+    """Proposing stops only on an error that stops the node."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -203,7 +203,7 @@ def test_a_command_that_cannot_be_proposed_does_not_keep_others_from_being_propo
     run_scenario(scenario)
 
 
-def test_what_moves_on_before_it_was_opened_is_released_all_the_same() -> None:
+def test_resource_moved_before_opening_is_still_released() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a", open_concurrency=1)
@@ -283,7 +283,7 @@ def test_a_new_definition_is_opened_under_a_new_token() -> None:
     run_scenario(scenario)
 
 
-def test_taken_by_force_is_cut_and_reported_gone() -> None:
+def test_forcibly_released_handle_is_fenced_and_reported_closed() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         a = cluster.add_node("a")
@@ -303,7 +303,7 @@ def test_taken_by_force_is_cut_and_reported_gone() -> None:
 # --- leases ----------------------------------------------------------------------------------------------------------
 
 
-def test_fenced_means_that_everything_is_cut_and_nothing_is_released() -> None:
+def test_fencing_closes_everything_and_releases_nothing() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a")
@@ -323,7 +323,7 @@ def test_fenced_means_that_everything_is_cut_and_nothing_is_released() -> None:
     run_scenario(scenario)
 
 
-def test_a_lease_that_goes_on_brings_everything_back_under_the_same_tokens() -> None:
+def test_restored_lease_reopens_resources_under_the_same_tokens() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a")
@@ -341,7 +341,7 @@ def test_a_lease_that_goes_on_brings_everything_back_under_the_same_tokens() -> 
     run_scenario(scenario)
 
 
-def test_nothing_is_opened_under_a_lease_that_is_over_even_before_anybody_says_so() -> None:
+def test_nothing_opens_after_lease_expiry_even_before_notification() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a")
@@ -355,7 +355,7 @@ def test_nothing_is_opened_under_a_lease_that_is_over_even_before_anybody_says_s
     run_scenario(scenario)
 
 
-def test_a_new_incarnation_drops_what_the_old_one_had_without_releasing_it() -> None:
+def test_new_incarnation_drops_old_handles_without_releasing_them() -> None:
     """The old lease was over, so other nodes may hold the resources. A Release from this node would be wrong."""
 
     async def scenario() -> None:
@@ -376,7 +376,7 @@ def test_a_new_incarnation_drops_what_the_old_one_had_without_releasing_it() -> 
     run_scenario(scenario)
 
 
-def test_a_new_incarnation_waits_for_the_old_handle_of_the_same_resource_to_be_gone() -> None:
+def test_new_incarnation_waits_for_the_old_handle_to_close() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a")
@@ -430,7 +430,7 @@ def test_a_handler_that_raises_shows_as_retrying_and_is_run_again_under_its_toke
     run_scenario(scenario)
 
 
-def test_a_handler_that_returns_by_itself_is_run_again() -> None:
+def test_handler_that_returns_is_restarted() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a")
@@ -447,7 +447,7 @@ def test_a_handler_that_returns_by_itself_is_run_again() -> None:
     run_scenario(scenario)
 
 
-def test_temporary_says_when_to_try_again() -> None:
+def test_temporary_error_sets_the_retry_delay() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a")
@@ -468,7 +468,7 @@ def test_temporary_says_when_to_try_again() -> None:
     run_scenario(scenario)
 
 
-def test_permanent_is_not_tried_again_until_the_definition_changes() -> None:
+def test_permanent_error_is_not_retried_until_the_definition_changes() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a")
@@ -518,10 +518,10 @@ class Mute(Exception):
     ],
     ids=lambda value: type(value).__name__ if isinstance(value, Exception) else "",
 )
-def test_an_error_whose_text_cannot_be_encoded_is_reported_and_so_are_others(
+def test_unencodable_error_does_not_block_reports(
     error: Exception, detail: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Half a character cannot be encoded, and an error may even fail to give its text."""
+    """A lone surrogate cannot be encoded, and an error's `__str__` may itself raise."""
     # The error's own traceback cannot be encoded either, and what is captured goes to another process.
     caplog.set_level(logging.CRITICAL, logger="pydrm")
 
@@ -545,7 +545,7 @@ def test_an_error_whose_text_cannot_be_encoded_is_reported_and_so_are_others(
     run_scenario(scenario)
 
 
-def test_a_cancellation_that_the_handler_lets_out_is_a_failure_like_any_other() -> None:
+def test_escaped_cancellation_counts_as_a_failure() -> None:
     """If it counted as the end of the hold, the resource would be opened again at once, for ever."""
 
     async def scenario() -> None:
@@ -565,7 +565,7 @@ def test_a_cancellation_that_the_handler_lets_out_is_a_failure_like_any_other() 
     run_scenario(scenario)
 
 
-def test_a_handler_that_was_open_for_long_is_tried_again_soon() -> None:
+def test_long_lived_handler_is_retried_quickly() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a")
@@ -589,8 +589,8 @@ def test_a_handler_that_was_open_for_long_is_tried_again_soon() -> None:
     run_scenario(scenario)
 
 
-def test_a_handler_that_reports_open_again_has_been_open_since_the_first_time() -> None:
-    """A handler may call `ready` with each message, to give a new remark."""
+def test_repeated_open_report_keeps_the_first_open_time() -> None:
+    """A handler may call `ready` on each message to update its detail."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -624,7 +624,7 @@ async def refuse_cancellation(until: asyncio.Event) -> None:
             continue
 
 
-def test_a_handler_that_refuses_to_end_is_stuck_and_its_resource_goes_to_nobody_else(
+def test_handler_that_ignores_cancellation_is_stuck_and_keeps_its_resource(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def scenario() -> None:
@@ -682,7 +682,7 @@ def test_a_handler_that_swallows_its_cancellation_and_returns_has_ended() -> Non
     run_scenario(scenario)
 
 
-def test_a_close_that_takes_too_long_is_cut_off() -> None:
+def test_slow_close_is_force_closed() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a", close_timeout_s=1.0)
@@ -707,7 +707,7 @@ def test_a_close_that_takes_too_long_is_cut_off() -> None:
     run_scenario(scenario)
 
 
-def test_close_ends_all_at_once_and_opens_nothing_more() -> None:
+def test_close_stops_all_handlers_and_opens_no_more() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a")
@@ -728,7 +728,8 @@ def test_close_ends_all_at_once_and_opens_nothing_more() -> None:
 
 def test_closing_many_handles_lets_the_loop_run_in_between() -> None:
     """
-    If all closes began in one turn of the loop, the engine would get no answer meanwhile, and would let the lease end.
+    Starting all closes in one loop iteration would make the app look unresponsive, and the engine would let the lease
+    expire.
     """
 
     async def scenario() -> None:
@@ -757,7 +758,7 @@ def test_closing_many_handles_lets_the_loop_run_in_between() -> None:
     run_scenario(scenario)
 
 
-def test_other_tasks_have_their_turn_while_many_handles_open() -> None:
+def test_opening_many_handles_yields_to_other_tasks() -> None:
     """A websocket must get its messages while thousands of others are opened."""
 
     async def scenario() -> None:
@@ -784,7 +785,7 @@ def test_other_tasks_have_their_turn_while_many_handles_open() -> None:
 
 
 def test_the_agent_has_one_table_of_all_handles() -> None:
-    """Tables of one length grow at the same moment: with two, that of the 87,382nd handle took up to 40 ms."""
+    """Tables of equal size resize at the same moment: with two, adding the 87,382nd handle took up to 40 ms."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -799,7 +800,7 @@ def test_the_agent_has_one_table_of_all_handles() -> None:
     run_scenario(scenario)
 
 
-def test_close_says_how_many_do_not_go() -> None:
+def test_close_returns_the_number_of_stuck_handles() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a", close_timeout_s=0.5)
@@ -824,7 +825,7 @@ def test_close_says_how_many_do_not_go() -> None:
 # --- pace ------------------------------------------------------------------------------------------------------------
 
 
-def test_only_so_many_are_opened_at_once() -> None:
+def test_concurrent_opens_are_limited() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a", open_concurrency=8)
@@ -838,7 +839,7 @@ def test_only_so_many_are_opened_at_once() -> None:
     run_scenario(scenario)
 
 
-def test_few_are_opened_at_once_while_the_lease_runs_short() -> None:
+def test_opens_are_throttled_while_the_lease_is_low() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a", open_concurrency=64)
@@ -854,7 +855,7 @@ def test_few_are_opened_at_once_while_the_lease_runs_short() -> None:
     run_scenario(scenario)
 
 
-def test_handlers_that_never_say_ready_do_not_keep_others_from_being_opened() -> None:
+def test_handlers_that_never_become_ready_do_not_block_others() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a", open_concurrency=2)
@@ -871,8 +872,8 @@ def test_handlers_that_never_say_ready_do_not_keep_others_from_being_opened() ->
     run_scenario(scenario)
 
 
-def test_a_node_that_drains_keeps_each_resource_without_a_holder_for_a_moment_only() -> None:
-    """The node hands over one window at a time, and goes on as the receivers report the resources open."""
+def test_drain_leaves_each_resource_unheld_only_briefly() -> None:
+    """The node hands over one window at a time and continues as the receivers report the resources open."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -895,7 +896,7 @@ def test_a_node_that_drains_keeps_each_resource_without_a_holder_for_a_moment_on
     run_scenario(scenario)
 
 
-def test_a_drain_goes_on_although_the_receivers_handlers_hang() -> None:
+def test_drain_continues_when_the_receivers_handlers_hang() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         cluster.add_node("a")
@@ -914,7 +915,7 @@ def test_a_drain_goes_on_although_the_receivers_handlers_hang() -> None:
     run_scenario(scenario)
 
 
-def test_reports_of_many_handles_travel_together() -> None:
+def test_reports_are_batched() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         cluster.add_node("a")
@@ -972,7 +973,7 @@ def test_a_former_holder_does_not_wait_for_reports_of_others() -> None:
 
 
 def test_a_drain_does_not_wait_until_a_receiver_has_opened_everything_else() -> None:
-    """A node goes on handing over when half of a group is reported open, so these reports must come soon."""
+    """A node continues its handover when half of a batch is reported open, so these reports must be prompt."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -999,7 +1000,7 @@ def test_a_drain_does_not_wait_until_a_receiver_has_opened_everything_else() -> 
     run_scenario(scenario)
 
 
-def test_what_the_state_knows_already_is_not_reported() -> None:
+def test_unchanged_status_is_not_reported() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a")
@@ -1015,7 +1016,7 @@ def test_what_the_state_knows_already_is_not_reported() -> None:
     run_scenario(scenario)
 
 
-def test_in_a_minority_it_goes_on_trying_to_say_what_it_must() -> None:
+def test_reports_are_retried_in_a_minority_partition() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node = cluster.add_node("a")
@@ -1030,7 +1031,7 @@ def test_in_a_minority_it_goes_on_trying_to_say_what_it_must() -> None:
     run_scenario(scenario)
 
 
-def test_releases_of_many_handles_travel_together() -> None:
+def test_releases_are_batched() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         cluster.add_node("a", close_concurrency=64)

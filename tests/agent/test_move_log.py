@@ -1,4 +1,4 @@
-"""For how long resources have had no holder."""
+"""How long resources have been unheld."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pydrm.core.state.changes import Cause
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 
 
-def test_the_resource_that_has_waited_the_longest_counts():
+def test_longest_waiting_resource_determines_the_duration():
     moves = MoveTracker("a", MoveLog("a"))
     held = Holder("a", 1, token=7, revision=1)
     assert moves.unheld_s(100.0) == 0
@@ -24,7 +24,7 @@ def test_the_resource_that_has_waited_the_longest_counts():
     assert moves.unheld_s(130.0) == 0
 
 
-def test_a_snapshot_does_not_begin_the_time_anew():
+def test_snapshot_does_not_reset_the_wait_time():
     moves = MoveTracker("a", MoveLog("a"))
     moves.note(Assignment("r1", 0, Phase.WAITING), Cause.ADDED, 100.0)
 

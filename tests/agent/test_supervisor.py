@@ -1,7 +1,4 @@
-"""
-`Supervisor`: what becomes of the lease rule on the engine's thread, with a cluster, an app and a clock that stand
-still.
-"""
+"""`Supervisor`: the lease rule on the engine's thread, with a fake cluster, app and clock."""
 
 from __future__ import annotations
 
@@ -62,7 +59,7 @@ class StandingClock:
 
 
 class App:
-    """The app's loop, and what is told there; it does what was posted when the test lets it."""
+    """The app's loop and the notifications it receives. Posted calls run when the test allows it."""
 
     def __init__(self) -> None:
         self.told: list[tuple[str, object]] = []
@@ -100,10 +97,10 @@ class App:
 
 class Scenario:
     """
-    Node a's supervisor; it is its engine's `Port` as well, and the log.
+    Node a's supervisor. Also acts as its engine's `Port` and as the log.
 
     Attributes:
-        submitted: What the supervisor has put into the log and what `commit` has not applied yet.
+        submitted: Commands that the supervisor has submitted and `commit` has not applied yet.
     """
 
     def __init__(self, built: Cluster | None = None, *, fence: Fence | None = None) -> None:
@@ -180,7 +177,7 @@ class Scenario:
         return outcome
 
     def after(self, command: Command) -> list[tuple[str, object]]:
-        """Apply *command* and tick; return all that the app was told."""
+        """Apply *command* and tick. Return the app's notifications."""
         self.apply(command)
         self.tick()
         return self.told
@@ -191,14 +188,14 @@ class Scenario:
         self.apply(Expire("a", node.incarnation, node.count))
 
     def commit(self) -> list[Command]:
-        """All that was submitted is applied."""
+        """Apply all submitted commands."""
         submitted, self.submitted = self.submitted, []
         for command in submitted:
             self.apply(command)
         return submitted
 
     def live(self, seconds: float, *, step_s: float = 0.05) -> None:
-        """Everything works for a while."""
+        """Run normally for a while."""
         end = self.now + seconds
         while self.now < end:
             self.tick(step_s)
@@ -206,7 +203,7 @@ class Scenario:
         self.tick()
 
     def wait(self, seconds: float, *, step_s: float = 0.01, up_to_date: bool = True) -> None:
-        """Nothing is applied for a while; the supervisor ticks on."""
+        """Keep ticking for a while without applying anything."""
         end = self.now + seconds
         while self.now < end - step_s / 2:
             self.tick(step_s, up_to_date=up_to_date)
@@ -226,7 +223,7 @@ def joined(**options: object) -> Scenario:
 # --- forming, joining, renewing --------------------------------------------------------------------------------------
 
 
-def test_the_leader_forms_the_cluster_until_it_is_formed():
+def test_leader_retries_forming_until_it_succeeds():
     """The voters come from the data directory; a lost proposal is made again."""
     scenario = Scenario(Cluster())
     scenario.tick()
@@ -245,7 +242,7 @@ def test_the_leader_forms_the_cluster_until_it_is_formed():
 
 
 def test_the_kinds_of_the_resources_are_loaded_before_the_node_joins():
-    """Otherwise its first resources would wait until they are. One that cannot be loaded keeps no node from joining."""
+    """Otherwise its first resources would wait for the import. A kind that fails to load does not prevent the join."""
     scenario = Scenario(cluster("b", resources=["r1", "r2"]))
     loaded = []
 
@@ -277,7 +274,7 @@ def test_a_node_joins_although_a_kind_cannot_be_imported():
 
 
 def recovering() -> Scenario:
-    """Node a goes on alone with what it has."""
+    """Start a recovery on node a alone."""
     scenario = Scenario(cluster("b", resources=["r1"]))
     begun = decide_begin_recovery(scenario.state, node="a", replica_id="replica-a", cluster_id="orders-again")
     for change in begun.changes:
@@ -294,7 +291,7 @@ def ends(scenario: Scenario, seconds: float, *, leads_since: float | None = STAR
 
 
 def test_a_recovery_is_ended_when_the_leader_has_led_for_one_lease():
-    """Until it is ended; a lost proposal is made again."""
+    """The command is retried until the recovery has ended."""
     scenario = recovering()
     end = EndRecovery("orders-again")
 
@@ -306,7 +303,7 @@ def test_a_recovery_is_ended_when_the_leader_has_led_for_one_lease():
     assert ends(scenario, 5.0) == []
 
 
-def test_only_who_leads_ends_a_recovery_and_each_leader_waits_anew():
+def test_only_the_leader_ends_recovery_and_each_leader_restarts_the_wait():
     """The former leader may not have known of the recovery."""
     scenario = recovering()
 
@@ -315,12 +312,12 @@ def test_only_who_leads_ends_a_recovery_and_each_leader_waits_anew():
     assert ends(scenario, 12.2, leads_since=START + 10.0) == [EndRecovery("orders-again")]
 
 
-def test_where_nothing_was_recovered_nothing_is_ended():
+def test_recovery_is_not_ended_if_none_is_in_progress():
     assert ends(Scenario(), 10.0) == []
 
 
 def test_a_node_joins_and_renews():
-    """Its lease is known to it before it is told; the app's requests are made in its name from then on."""
+    """The lease is set before the app is notified. From then on, the app's requests use the new incarnation."""
     scenario = Scenario()
     scenario.tick()
     submitted = scenario.commit()
@@ -361,8 +358,8 @@ def test_reports_of_other_nodes_wake_the_agent_only_while_resources_move():
     assert (at_rest, moving) == ([], [("changed", [])])
 
 
-def test_it_says_when_it_is_to_be_on_time():
-    """Its renewals and the end of its lease; if it leads, the end of the others' too."""
+def test_supervisor_reports_its_next_deadline():
+    """Deadlines are its renewals and its lease expiry, plus the expiry of other leases if it leads."""
     outside = Scenario().supervisor.next_at(START)
     scenario = joined()
     scenario.apply(join("b", nonce="b"))
@@ -385,8 +382,8 @@ def test_it_says_when_it_is_to_be_on_time():
     assert cut == scenario.now
 
 
-def test_a_node_that_resigned_renews_no_more():
-    """Its lease ends by a Resign, or by itself."""
+def test_resigned_node_stops_renewing():
+    """Its lease ends by a Resign or by expiry."""
     scenario = joined()
     scenario.supervisor.resign()
 
@@ -396,7 +393,7 @@ def test_a_node_that_resigned_renews_no_more():
     assert scenario.lease.valid(scenario.now)
 
 
-def test_what_keeps_a_node_from_joining_can_be_read():
+def test_join_blocker_is_exposed():
     """A former process of it, on another directory, may still be alive."""
     scenario = Scenario(cluster("a"))
     scenario.tick()
@@ -408,8 +405,8 @@ def test_what_keeps_a_node_from_joining_can_be_read():
     assert scenario.lease.incarnation == 0
 
 
-def test_a_node_whose_app_stalls_renews_no_more_until_it_answers_again():
-    """It could not be told to close anything, so it must not keep it."""
+def test_renewals_pause_while_the_app_is_stalled():
+    """The app could not be told to close its resources, so the node must not keep them."""
     scenario = joined()
     scenario.live(1.0)
     scenario.app.busy = True
@@ -432,8 +429,8 @@ def test_a_node_whose_app_stalls_renews_no_more_until_it_answers_again():
     assert scenario.told == [("fenced", "the lease ran out"), ("unfenced", None)]
 
 
-def test_an_app_that_is_busy_for_less_than_that_costs_nothing():
-    """That is what the engine has a thread of its own for."""
+def test_brief_app_stall_does_not_affect_renewals():
+    """This is why the engine has its own thread."""
     scenario = joined()
     scenario.app.busy = True
 
@@ -442,7 +439,7 @@ def test_an_app_that_is_busy_for_less_than_that_costs_nothing():
     assert scenario.lease.valid(scenario.now)
 
 
-def test_a_node_that_hears_no_leader_renews_no_more():
+def test_renewals_stop_without_a_leader():
     """It could not learn that it lost something."""
     scenario = joined()
 
@@ -454,8 +451,8 @@ def test_a_node_that_hears_no_leader_renews_no_more():
 # --- what the agent is told ------------------------------------------------------------------------------------------
 
 
-def test_the_agent_is_told_once_in_a_tick_what_changed_for_this_node():
-    """Only keys: it looks for itself at what is so then. What others hold is not its business."""
+def test_agent_is_notified_of_changes_once_per_tick():
+    """Only keys are passed, and the agent reads the current state itself. Other nodes' resources are left out."""
     scenario = joined()
     scenario.apply(join("b", nonce="b"))
     scenario.apply(add("one", "two", "three", "four"))
@@ -471,8 +468,8 @@ def test_the_agent_is_told_once_in_a_tick_what_changed_for_this_node():
     assert scenario.told == []
 
 
-def test_the_agent_is_told_of_what_is_taken_from_this_node():
-    """When it must close it, and when it has nothing to do with it any more; not of what becomes of it then."""
+def test_agent_is_notified_of_revoked_resources():
+    """It is notified when it must close the resource and when its claim ends, but not of later changes."""
     scenario = joined()
     scenario.apply(add("one"))
     scenario.apply(join("b", nonce="b"))
@@ -488,8 +485,8 @@ def test_the_agent_is_told_of_what_is_taken_from_this_node():
     assert told == [[("changed", [("one", 0)])], [("changed", [("one", 0)])], []]
 
 
-def test_the_agent_is_not_told_of_what_it_has_said_itself():
-    """It changes nothing that it has to do, and there is one for each resource that is opened."""
+def test_agent_is_not_notified_of_its_own_reports():
+    """A report requires no action, and there is one for each opened resource."""
     scenario = joined()
     scenario.apply(add("one"))
     scenario.tick()
@@ -502,8 +499,8 @@ def test_the_agent_is_not_told_of_what_it_has_said_itself():
     assert told == []
 
 
-def test_the_agent_is_told_of_what_is_forced_from_this_node():
-    """It is excluded from it until its handle is gone, and so is still concerned."""
+def test_agent_is_notified_of_forced_releases():
+    """The node stays excluded until its handle is closed, so the resource still concerns it."""
     scenario = joined()
     scenario.apply(add("one"))
     scenario.apply(join("b", nonce="b"))
@@ -522,7 +519,7 @@ def test_the_agent_is_told_of_what_is_forced_from_this_node():
 # --- ending the leases of others -------------------------------------------------------------------------------------
 
 
-def test_the_agent_is_told_once_in_a_tick_whose_budgets_are_other_ones():
+def test_agent_is_notified_of_budget_changes_once_per_tick():
     scenario = joined()
 
     for number in range(50):
@@ -533,7 +530,7 @@ def test_the_agent_is_told_once_in_a_tick_whose_budgets_are_other_ones():
     assert scenario.told == [("budgeted", ["x", "y"])]
 
 
-def test_after_a_snapshot_the_agent_is_told_of_budgets_that_are_there_and_of_those_that_are_gone():
+def test_agent_is_notified_of_current_and_removed_budgets_after_a_snapshot():
     scenario = joined()
     scenario.after(SetBudget("old", connections=1))
     evolve(scenario.state, BudgetDropped("old"))
@@ -546,7 +543,7 @@ def test_after_a_snapshot_the_agent_is_told_of_budgets_that_are_there_and_of_tho
 
 
 def test_the_leader_ends_a_lease_that_was_not_renewed():
-    """And nobody else does."""
+    """Followers do not."""
     scenario = joined()
     scenario.apply(join("b", nonce="b"))
     scenario.wait(2.1)
@@ -559,8 +556,8 @@ def test_the_leader_ends_a_lease_that_was_not_renewed():
     assert Expire("b", 2, 0) in scenario.submitted
 
 
-def test_the_leader_goes_on_with_placement_where_it_was_left_one_step_after_the_other():
-    """Two at a time in the log, and a renewal behind them would wait for both."""
+def test_leader_continues_pending_placement_step_by_step():
+    """With two steps in the log at once, a renewal behind them would wait for both."""
     scenario = joined()
     scenario.cluster.apply(add(*numbered(2 * STEP_ASSIGNMENTS_MAX + 1)))
 
@@ -578,8 +575,8 @@ def test_the_leader_goes_on_with_placement_where_it_was_left_one_step_after_the_
 
 
 @pytest.mark.parametrize(("took_s", "rests"), [(0.05, False), (0.3, True)])
-def test_after_a_slow_step_of_placement_the_leader_waits_as_long_again(took_s: float, rests: bool):
-    """On a crowded machine renewals get through meanwhile."""
+def test_leader_pauses_for_the_duration_of_a_slow_placement_step(took_s: float, rests: bool):
+    """On an overloaded machine this lets renewals through."""
     scenario = joined()
     scenario.cluster.apply(add(*numbered(2 * STEP_ASSIGNMENTS_MAX + 1)))
     began, outcome = scenario.now, scenario.cluster.apply(Place())
@@ -593,7 +590,7 @@ def test_after_a_slow_step_of_placement_the_leader_waits_as_long_again(took_s: f
     assert (sooner, scenario.submitted.count(Place())) == (not rests, 1)
 
 
-def test_a_step_of_placement_that_was_lost_is_asked_for_again():
+def test_lost_placement_step_is_retried():
     scenario = joined()
     scenario.cluster.apply(add(*numbered(STEP_ASSIGNMENTS_MAX + 1)))
     scenario.tick(leads=True, applied=7)
@@ -604,7 +601,7 @@ def test_a_step_of_placement_that_was_lost_is_asked_for_again():
     assert Place() in scenario.submitted
 
 
-def test_a_leader_with_nothing_to_place_does_not_ask_for_it():
+def test_leader_proposes_no_placement_when_none_is_pending():
     """An idle log stays idle."""
     scenario = joined()
     scenario.apply(add("one"))
@@ -631,8 +628,8 @@ def test_the_protocol_is_raised_when_all_voters_have_joined():
 # --- fencing ---------------------------------------------------------------------------------------------------------
 
 
-def test_when_the_lease_runs_out_the_app_is_told():
-    """Its connections are cut meanwhile, by `lease_end`."""
+def test_app_is_notified_of_lease_expiry():
+    """Meanwhile `lease_end` force-closes its connections."""
     scenario = joined()
     scenario.fence.opened(7, 1, guarded=True)
     scenario.wait(1.69)
@@ -644,7 +641,7 @@ def test_when_the_lease_runs_out_the_app_is_told():
     assert scenario.told == [("fenced", "the lease ran out")]
 
 
-def test_a_node_whose_lease_was_ended_by_the_cluster_joins_anew():
+def test_node_rejoins_after_the_cluster_expires_its_lease():
     """Another node may hold its resources from now on."""
     scenario = joined()
 
@@ -656,8 +653,8 @@ def test_a_node_whose_lease_was_ended_by_the_cluster_joins_anew():
     assert scenario.clients == [("a", 1), ("a", 2)]
 
 
-def test_a_lease_that_goes_on_is_told():
-    """A renewal that was made after the end came through; the incarnation is the same."""
+def test_restored_lease_is_reported():
+    """A renewal sent after the expiry was committed, under the same incarnation."""
     scenario = joined()
     scenario.wait(1.8)
 
@@ -667,8 +664,8 @@ def test_a_lease_that_goes_on_is_told():
     assert scenario.lease.incarnation == 1
 
 
-def test_a_renewal_from_before_the_cut_does_not_hide_that_all_was_cut():
-    """This thread stood still. The lease was extended when it went on, but the connections are gone."""
+def test_renewal_sent_before_fencing_does_not_hide_the_fencing():
+    """This thread stalled. The lease was extended when it resumed, but the connections are gone."""
     scenario = joined()
     scenario.tick(0.5)
     scenario.clock.seconds = START + 1.8
@@ -686,8 +683,8 @@ def errors(caplog: pytest.LogCaptureFixture) -> list[str]:
     return [record.getMessage() for record in caplog.records if record.levelno >= logging.ERROR]
 
 
-def test_handlers_that_cannot_be_cut_are_reported_once(caplog: pytest.LogCaptureFixture):
-    """With on_unfenced="token" the process goes on, and the third party refuses old tokens."""
+def test_unguarded_handlers_are_reported_once(caplog: pytest.LogCaptureFixture):
+    """With on_unfenced="token" the process keeps running, and the third party rejects stale tokens."""
     scenario = joined()
     scenario.fence.opened(7, 1, guarded=False)
     scenario.fence.opened(8, 1, guarded=True)
@@ -700,7 +697,7 @@ def test_handlers_that_cannot_be_cut_are_reported_once(caplog: pytest.LogCapture
     ]
 
 
-def test_a_callback_that_goes_on_after_the_lease_is_reported_with_resource_and_token(caplog: pytest.LogCaptureFixture):
+def test_callback_running_past_lease_expiry_is_reported_with_resource_and_token(caplog: pytest.LogCaptureFixture):
     """It was called while the lease was valid. Only the app can end it."""
     scenario = joined()
     for token in (7, 8, 9):
@@ -715,7 +712,7 @@ def test_a_callback_that_goes_on_after_the_lease_is_reported_with_resource_and_t
     assert [(record.resource, record.token) for record in ours] == [("r7", 7), ("r9", 9)]
 
 
-def test_a_lease_that_ran_out_and_is_ended_by_the_cluster_later_is_told_of_once(caplog: pytest.LogCaptureFixture):
+def test_local_and_cluster_expiry_of_one_lease_are_reported_once(caplog: pytest.LogCaptureFixture):
     """The event loop is blocked for all that time, so the callback is still there."""
     scenario = joined()
     scenario.fence.opened(7, 1, guarded=True)
@@ -729,8 +726,8 @@ def test_a_lease_that_ran_out_and_is_ended_by_the_cluster_later_is_told_of_once(
     assert told == ["node.fenced", "callback.late"]
 
 
-def test_the_end_of_a_lease_is_told_also_where_all_was_closed_in_time(caplog: pytest.LogCaptureFixture):
-    """Otherwise the log of a node that was cut off has nothing of it."""
+def test_expiry_is_reported_even_if_everything_closed_in_time(caplog: pytest.LogCaptureFixture):
+    """Otherwise a partitioned node's logs would not mention it."""
     scenario = joined(built=cluster(resources=["r1", "r2"]))
     scenario.wait(5.0)
 
@@ -741,7 +738,7 @@ def test_the_end_of_a_lease_is_told_also_where_all_was_closed_in_time(caplog: py
     assert told == ["lease lost (the lease ran out): closing 2 resources node=a"]
 
 
-def test_a_lease_that_goes_on_leaves_nothing_to_report(caplog: pytest.LogCaptureFixture):
+def test_restored_lease_leaves_nothing_to_report(caplog: pytest.LogCaptureFixture):
     scenario = joined()
     scenario.fence.opened(7, 1, guarded=False)
     scenario.wait(1.75, up_to_date=False)
@@ -754,7 +751,7 @@ def test_a_lease_that_goes_on_leaves_nothing_to_report(caplog: pytest.LogCapture
     assert errors(caplog) == []
 
 
-def test_another_process_under_this_name_ends_this_one():
+def test_process_stops_when_another_takes_over_its_name():
     """It has joined on the same directory, whose lock this one has lost."""
     scenario = joined()
     foreign = join("a", nonce="of another process", replaces=1, directory="directory-a")
@@ -770,8 +767,8 @@ def test_another_process_under_this_name_ends_this_one():
     assert not [command for command in scenario.submitted if isinstance(command, Join | Renew)]
 
 
-def test_former_processes_of_this_node_end_nobody():
-    """Their Joins come by when the log is replayed."""
+def test_former_processes_of_the_node_do_not_stop_this_one():
+    """Their Joins appear when the log is replayed."""
     scenario = Scenario()
     scenario.apply(join("a", nonce="of a former process", directory="directory-a"))
 
@@ -785,7 +782,7 @@ def test_former_processes_of_this_node_end_nobody():
 
 
 class NotedFence(Fence):
-    """Notes whether the lease was valid whenever it was asked what is left."""
+    """Records whether the lease was valid each time it is queried for remaining handles."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -797,7 +794,7 @@ class NotedFence(Fence):
         return super().tokens()
 
 
-def test_a_node_that_stops_ends_its_lease_before_it_looks_what_is_left():
+def test_stopping_node_ends_its_lease_before_checking_for_remaining_handles():
     """A handler that connects at that moment is known to the fence, or sees that the lease is over."""
     fence = NotedFence()
     scenario = joined(fence=fence)
@@ -814,7 +811,7 @@ def test_a_node_that_stops_ends_its_lease_before_it_looks_what_is_left():
 
 
 def test_a_node_that_stops_waits_until_its_handles_are_gone():
-    """Its data directory's lock goes next, and then its successor may hold the same."""
+    """The data directory's lock is released next, after which a successor may hold the same resources."""
     scenario = joined()
     scenario.fence.opened(7, 1, guarded=True)
 
@@ -832,7 +829,7 @@ def test_a_node_that_stops_waits_until_its_handles_are_gone():
 
 
 def test_a_node_that_stops_waits_for_the_whole_margin():
-    """By then the process has ended for what cannot be cut, and the sockets of all others are shut."""
+    """By then the process has exited if any handler is unguarded, and all guarded sockets are shut down."""
     scenario = joined()
     scenario.fence.opened(7, 1, guarded=False)
 

@@ -1,4 +1,4 @@
-"""A command that names no node asks the one in PYDRM_ADMIN: in a test, a port where nothing answers."""
+"""Commands default to the node in PYDRM_ADMIN, which tests point at an unused port."""
 
 from __future__ import annotations
 

@@ -99,7 +99,7 @@ def test_an_option_after_the_sub_command_wins_over_the_same_one_before_it() -> N
     assert (arguments.admin, arguments.json, arguments.timeout) == ("b:1", True, 10.0)
 
 
-def test_a_command_loads_no_other_one_and_no_engine() -> None:
+def test_command_imports_no_other_command_and_no_engine() -> None:
     """`pydrm status` must start fast."""
     code = "import sys; from pydrm.cli import main; main.make_parser(['status', '--json']); print(*sys.modules)"
 
@@ -125,7 +125,7 @@ def test_commands_that_share_a_module_load_nothing_slow() -> None:
     assert not {"attrs", "aiohttp", "msgspec", "pydrm.core", "pydrm.results"}.intersection(loaded)
 
 
-def test_the_page_has_each_command_once_and_in_the_order_of_the_help() -> None:
+def test_docs_list_each_command_once_in_help_order() -> None:
     page = (Path(__file__).parents[2] / "docs" / "cli.md").read_text(encoding="utf-8")
     rows = re.findall(r"^\| `(pydrm [^`]+)` \|", page.partition("\n## Exit codes")[0], re.MULTILINE)
     runnable = [

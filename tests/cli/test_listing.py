@@ -1,4 +1,4 @@
-"""What all listings can do: select, repeat, and tell that there is no majority."""
+"""Features of all listings: filters, repetition and the no-quorum warning."""
 
 from __future__ import annotations
 
@@ -45,13 +45,13 @@ def test_resources_are_selected(arguments: list[str], ids: list[str], capsys: py
 
 
 def test_a_state_that_does_not_exist_is_refused() -> None:
-    """Otherwise a slip would look like an empty list."""
+    """Otherwise a typo would look like an empty list."""
     with pytest.raises(SystemExit):
         main(["resources", "--state", "opne"])
 
 
 @pytest.mark.parametrize("listing", LISTINGS)
-def test_a_listing_without_a_majority_says_so_on_stderr(listing: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_listing_without_quorum_warns_on_stderr(listing: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     with served(cluster(has_majority=False)) as url:
         assert main([*listing, "--json", "--admin", url]) == Exit.OK
 
@@ -80,7 +80,7 @@ def test_a_listing_is_repeated_until_it_is_interrupted(
     assert capsys.readouterr().out == f"{once}\n" * 3
 
 
-def test_a_listing_of_a_file_is_repeated_whatever_is_wrong_with_the_file(
+def test_repeated_file_listing_survives_file_errors(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A node may replace its certificate while somebody watches it."""

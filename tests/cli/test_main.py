@@ -1,4 +1,4 @@
-"""`pydrm` in processes whose output goes to odd places: it never ends in a traceback."""
+"""`pydrm` never ends in a traceback, however its standard streams are set up."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.cli.served import served
 
 
 @pytest.mark.parametrize(("redirection", "code"), [("", 0), (">&-", 0), ("2>&-", 0), ("> /dev/full", 1), ("| true", 0)])
-def test_no_output_ends_in_a_traceback(redirection: str, code: int) -> None:
+def test_no_stdout_condition_causes_a_traceback(redirection: str, code: int) -> None:
     if "full" in redirection and not Path("/dev/full").exists():
         pytest.skip("this system has no /dev/full")
     manager = FakeManager()
@@ -32,7 +32,7 @@ def test_no_output_ends_in_a_traceback(redirection: str, code: int) -> None:
 
 
 @pytest.mark.parametrize("words", ["--version", "--help", "status --help"])
-def test_help_and_version_end_in_no_traceback_either(words: str) -> None:
+def test_help_and_version_cause_no_traceback_on_broken_stdout(words: str) -> None:
     full = "/dev/full" if Path("/dev/full").exists() else "/dev/null"
     line = f"'{sys.executable}' -m pydrm {words} > {full}; '{sys.executable}' -m pydrm {words} | true"
 
@@ -43,7 +43,7 @@ def test_help_and_version_end_in_no_traceback_either(words: str) -> None:
 
 
 @pytest.mark.parametrize("words", ["add -", "send r1 -", "webhooks publish orders -"])
-def test_a_closed_stdin_is_an_empty_one(words: str) -> None:
+def test_closed_stdin_is_treated_as_empty(words: str) -> None:
     manager = FakeManager()
     manager.kept["r1"] = Resource("r1", kind="feed")
 
@@ -54,7 +54,7 @@ def test_a_closed_stdin_is_an_empty_one(words: str) -> None:
     assert "Traceback" not in ended.stderr
 
 
-def test_a_word_that_is_not_utf_8_is_no_id(unanswered: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_non_utf_8_argument_is_not_a_valid_id(unanswered: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["remove", "btc\udcff", "--admin", unanswered]) == Exit.INVALID
 
     assert capsys.readouterr().err == "pydrm remove: id: must be the id of a resource, not 'btc\\udcff'\n"

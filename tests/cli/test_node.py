@@ -96,7 +96,7 @@ class Node:
         raise TimeoutError(f"r1 is {shown['state']}")
 
     def _wait_until_it_listens(self, deadline: float) -> None:
-        """Commands that ask too early would take the processor that the node needs to start."""
+        """Commands that poll too early would take CPU time from the starting node."""
         host, _, port = self._admin.rpartition(":")
         while time.monotonic() < deadline:
             with contextlib.suppress(OSError), socket.create_connection((host, int(port)), timeout=1):
@@ -127,7 +127,7 @@ def ended(process: subprocess.Popen[str]) -> tuple[int, str, str]:
     return process.returncode, out, err
 
 
-def test_a_node_runs_an_app_and_is_asked_from_outside(node: Node) -> None:
+def test_node_runs_an_app_and_serves_the_cli(node: Node) -> None:
     """A resource is added, opened under a token, listed and removed, and the node is stopped."""
     process = node.start("--app", "myapp:set_up")
 
@@ -149,7 +149,7 @@ def test_a_node_runs_an_app_and_is_asked_from_outside(node: Node) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_ends_a_node_with_success(node: Node, number: signal.Signals) -> None:
+def test_signal_exits_the_node_with_status_zero(node: Node, number: signal.Signals) -> None:
     process = node.start("--app", "myapp:set_up")
     node.hold("quiet")
 

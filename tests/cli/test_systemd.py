@@ -55,7 +55,7 @@ def test_a_node_is_ready_when_it_has_joined_and_stops_after_a_signal(
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has abstract addresses")
-def test_an_abstract_address_is_reached(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_abstract_socket_address_is_supported(monkeypatch: pytest.MonkeyPatch) -> None:
     name = f"pydrm-test-{os.getpid()}"
     monkeypatch.setenv("NOTIFY_SOCKET", f"@{name}")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
@@ -67,13 +67,13 @@ def test_an_abstract_address_is_reached(monkeypatch: pytest.MonkeyPatch) -> None
         assert told(listener) == ["READY=1"]
 
 
-def test_a_manager_that_is_gone_is_no_error(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_missing_service_manager_is_not_an_error(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "nobody"))
 
     notify("READY=1")
 
 
-def test_the_watchdog_hears_of_a_loop_again_and_again_as_long_as_it_works(
+def test_watchdog_is_pinged_while_the_loop_is_responsive(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, service_manager: socket.socket
 ) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
@@ -89,9 +89,7 @@ def test_the_watchdog_hears_of_a_loop_again_and_again_as_long_as_it_works(
 
 
 @pytest.mark.parametrize("wanted", [{}, {"WATCHDOG_USEC": "2000", "WATCHDOG_PID": "1"}])
-def test_without_a_watchdog_for_this_process_there_is_nothing_to_keep_up(
-    monkeypatch: pytest.MonkeyPatch, wanted: dict[str, str]
-) -> None:
+def test_no_pings_without_a_watchdog_for_this_process(monkeypatch: pytest.MonkeyPatch, wanted: dict[str, str]) -> None:
     """The variables of another process may have been inherited."""
     monkeypatch.delenv("WATCHDOG_USEC", raising=False)
     for name, value in wanted.items():

@@ -1,4 +1,4 @@
-"""What people type who do not know the commands by heart: each error names the cause and the way out."""
+"""Mistyped commands: each error names the cause and the remedy."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.cli.served import served
 
 
 def refused(capsys: pytest.CaptureFixture[str], line: str) -> str:
-    """Return what `pydrm` says of *line*, which cannot be understood."""
+    """Return the error that `pydrm` prints for the invalid *line*."""
     with pytest.raises(SystemExit) as ended:
         main(line.split())
     assert ended.value.code == Exit.USAGE
@@ -39,13 +39,11 @@ def refused(capsys: pytest.CaptureFixture[str], line: str) -> str:
         ("frobnicate", "`pydrm --help` lists all"),
     ],
 )
-def test_a_wrong_word_is_answered_with_the_command_that_was_meant(
-    line: str, way_out: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_mistyped_command_gets_a_suggestion(line: str, way_out: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert way_out in refused(capsys, line)
 
 
-def test_the_plural_and_the_singular_lead_to_each_command(capsys: pytest.CaptureFixture[str]) -> None:
+def test_commands_accept_singular_and_plural(capsys: pytest.CaptureFixture[str]) -> None:
     for command in COMMANDS:
         other = command.removesuffix("s") if command.endswith("s") else f"{command}s"
         assert f"did you mean `pydrm {command}`?" in refused(capsys, other)
@@ -60,7 +58,7 @@ def test_help_is_a_command_too(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.parametrize("command", [["add"], ["apply"], ["check"], ["recover", "--force-new-cluster"], ["snapshot"]])
-def test_an_unset_variable_of_the_shell_is_no_path(command: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_unset_shell_variable_is_not_accepted_as_a_path(command: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     """`pydrm recover "$DATA"` would take the working directory."""
     with pytest.raises(SystemExit) as ended:
         main([*command, ""])
@@ -83,9 +81,7 @@ READERS = [
 
 
 @pytest.mark.parametrize("command", READERS, ids=" ".join)
-def test_a_file_of_another_kind_is_named_with_what_is_wrong(
-    command: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_wrong_file_type_is_reported(command: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     pytest.importorskip("cryptography")
     binary = tmp_path / "binary"
     binary.write_bytes(bytes(range(256)))
@@ -98,7 +94,7 @@ def test_a_file_of_another_kind_is_named_with_what_is_wrong(
     assert "https://" not in said
 
 
-def test_nothing_to_add_or_to_list_is_said(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_empty_input_and_empty_listing_are_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     empty = tmp_path / "feeds.json"
     empty.touch()
     with served(FakeManager()) as url:
@@ -122,7 +118,7 @@ def test_nothing_to_add_or_to_list_is_said(tmp_path: Path, capsys: pytest.Captur
         "LC_ALL=C PYTHONIOENCODING=ascii {}",
     ],
 )
-def test_no_terminal_and_no_locale_end_in_a_traceback(command: str, way: str) -> None:
+def test_no_terminal_or_locale_setting_causes_a_traceback(command: str, way: str) -> None:
     line = way.format(f"{sys.executable} -m pydrm {command}")
     with served(FakeManager()) as url:
         ended = subprocess.run(

@@ -73,7 +73,7 @@ def test_resources_are_added_changed_and_removed_as_by_a_manager() -> None:
     assert manager.kept == {"r1": R1}
 
 
-def test_events_and_data_arrive_as_they_are() -> None:
+def test_events_and_data_arrive_unchanged() -> None:
     manager = FakeManager()
     manager.kept = {"r1": R1}
     with served(manager) as url, Client(url) as client:
@@ -124,8 +124,8 @@ def test_errors_are_those_of_a_manager() -> None:
         Client(url).force_release("r1", reason="it hangs")
 
 
-def test_a_node_that_cannot_be_reached_is_passed_over(nobody: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing was sent to it, so the next one may be asked for anything."""
+def test_unreachable_node_is_skipped(nobody: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nothing was sent to it, so any call can be retried on the next node."""
     manager = FakeManager()
     manager.kept = {"r1": R1}
     with served(manager) as url:
@@ -137,7 +137,7 @@ def test_a_node_that_cannot_be_reached_is_passed_over(nobody: str, monkeypatch: 
     assert unsent.value.unsent
 
 
-def test_only_what_may_be_repeated_is_repeated_at_the_next_node() -> None:
+def test_only_idempotent_calls_are_retried_on_the_next_node() -> None:
     """The first node may have sent the data, or published the event, before it died."""
     manager = FakeManager()
     manager.kept = {"r1": R1}
@@ -197,7 +197,7 @@ def test_a_short_timeout_is_enough_to_get_past_a_frozen_node(monkeypatch: pytest
     assert frozen.now_s < 3
 
 
-def test_after_a_call_that_cannot_be_repeated_the_next_one_starts_at_another_node() -> None:
+def test_call_after_a_failed_non_idempotent_one_starts_at_another_node() -> None:
     manager = FakeManager()
     manager.kept = {"r1": R1}
     with silent() as (dying, seen), served(manager) as url:
@@ -209,7 +209,7 @@ def test_after_a_call_that_cannot_be_repeated_the_next_one_starts_at_another_nod
         assert len(seen) == 1
 
 
-def test_the_time_limit_of_a_call_is_that_of_the_client_or_its_own() -> None:
+def test_per_call_timeout_overrides_the_client_timeout() -> None:
     manager = FakeManager()
     with served(manager) as url:
         client = Client(url, timeout="5s")
@@ -229,7 +229,7 @@ def test_the_time_limit_of_a_call_is_that_of_the_client_or_its_own() -> None:
         ([], "must have the address of a node"),
     ],
 )
-def test_an_address_that_is_none_is_refused_at_once(admin: str, words: str) -> None:
+def test_invalid_address_is_rejected_immediately(admin: str, words: str) -> None:
     with pytest.raises(ConfigurationError, match=words) as refused:
         Client(admin)
 
@@ -240,7 +240,7 @@ def test_the_client_is_among_the_public_names() -> None:
     assert pydrm.Client is Client
 
 
-def test_a_client_follows_the_history_and_goes_on_at_another_node() -> None:
+def test_history_following_resumes_on_another_node() -> None:
     first, second = FakeManager(), FakeManager()
     first.given = [("r1", "a"), ("r2", "a")]
     second.given = [*first.given, ("r1", "b"), ("r2", "b"), ("r1", "c")]

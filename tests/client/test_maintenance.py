@@ -1,4 +1,4 @@
-"""Changes that an operator has planned, asked for by `Client`."""
+"""Maintenance calls through `Client`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pydrm.client.failover import NodeResponse, Nodes
 LISTING_S = 1.0
 
 
-def test_a_node_that_needs_long_to_list_its_resources_is_seldom_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_node_is_polled_less_often(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a node with 100,000 resources would list them for most of the time, and hand them over late."""
     now_s = [0.0]
     listings: list[float] = []

@@ -1,4 +1,4 @@
-"""The limits of budgets, checked."""
+"""Validation of budget limits."""
 
 from __future__ import annotations
 
@@ -68,5 +68,5 @@ def test_budgets_of_a_configuration_are_tables_by_group() -> None:
         ("http://[", ""),
     ],
 )
-def test_the_host_in_the_name_of_a_budget_is_found(name: str, host: str) -> None:
+def test_host_is_extracted_from_a_budget_name(name: str, host: str) -> None:
     assert host_in(name) == host

@@ -108,7 +108,7 @@ def test_each_setting_is_an_argument_of_the_manager_and_described(setting: str) 
     assert re.search(rf"^\| .*`{setting}`.* \|", manual, re.MULTILINE)
 
 
-def test_the_library_for_websockets_is_one_of_two() -> None:
+def test_websocket_library_has_two_valid_values() -> None:
     assert Config.load(cluster="orders", node="a").websocket_transport == "websockets"
     environ = {"PYDRM_WEBSOCKET_TRANSPORT": "picows"}
     assert Config.load(cluster="orders", node="a", environ=environ).websocket_transport == "picows"
@@ -133,7 +133,7 @@ def test_a_whole_file_is_read_as_it_is_written(tmp_path: Path) -> None:
     )
 
 
-def test_two_names_are_enough_for_a_cluster_of_one() -> None:
+def test_cluster_and_node_name_suffice_for_a_single_node() -> None:
     """It lives in memory. No node connects to it, so any free port will do."""
     config = Config.load(cluster="orders", node="a")
 
@@ -145,7 +145,7 @@ def test_a_missing_name_is_refused_with_the_places_where_it_may_be_given() -> No
         Config.load(environ={"PYDRM_NODE": "a"})
 
 
-def test_arguments_win_over_the_environment_and_that_over_the_file(tmp_path: Path) -> None:
+def test_arguments_override_environment_which_overrides_file(tmp_path: Path) -> None:
     path = written(tmp_path, FILE)
     environ = {"PYDRM_ADMIN": "127.0.0.1:8002", "PYDRM_LEASE_TTL": "5", "PYDRM_DATA_DIR": "elsewhere"}
 
@@ -209,8 +209,8 @@ def test_a_url_in_pydrm_admin_does_not_change_where_a_node_listens(admin: str, t
     assert config.admin == "127.0.0.1:8001"
 
 
-def test_a_whole_number_may_have_a_point() -> None:
-    """A budget of 50.0 connections comes from a spreadsheet or from JavaScript."""
+def test_integer_can_be_written_as_a_float() -> None:
+    """Spreadsheets and JavaScript can produce a budget of 50.0 connections."""
     budgets = {"api.example.com": {"connections": 50.0}}
 
     config = Config.load(environ={}, cluster="orders", node="a", give_up_after=3.0, budgets=budgets)
@@ -219,7 +219,7 @@ def test_a_whole_number_may_have_a_point() -> None:
     assert (repr(config.give_up_after), repr(budget.connections)) == ("3", "50")
 
 
-def test_a_port_alone_is_one_of_this_machine_as_it_is_for_the_commands(tmp_path: Path) -> None:
+def test_bare_port_means_localhost(tmp_path: Path) -> None:
     in_file = Config.load(written(tmp_path, FILE.replace('"127.0.0.1:8001"', "8009")))
     as_variable = Config.load(environ={"PYDRM_ADMIN": "8009"}, cluster="orders", node="a")
     as_argument = Config.load(admin="8009", cluster="orders", node="a")
@@ -410,7 +410,7 @@ def test_a_replica_that_has_lost_its_peers_is_accepted_with_a_warning(
 
 
 @pytest.mark.parametrize("missing", ["tls_cert", "tls_key", "tls_ca"])
-def test_some_files_of_tls_without_the_others_are_refused(missing: str) -> None:
+def test_incomplete_set_of_tls_files_is_rejected(missing: str) -> None:
     files = {"tls_cert": "a.pem", "tls_key": "a.key", "tls_ca": "ca.pem"}
     del files[missing]
 
@@ -421,7 +421,7 @@ def test_the_admin_api_has_tls_only_with_the_three_files() -> None:
     assert "needs tls_cert, tls_key, tls_ca" in refused(field="admin_tls", **voter(admin_tls=True))
 
 
-def test_insecure_is_a_switch_that_contradicts_tls() -> None:
+def test_insecure_is_a_boolean_that_conflicts_with_tls() -> None:
     files = {"tls_cert": "a.pem", "tls_key": "a.key", "tls_ca": "ca.pem"}
 
     assert Config.load(**voter(insecure=True)).insecure
@@ -497,7 +497,7 @@ def test_a_file_is_read_as_notepad_and_powershell_save_it(tmp_path: Path, encodi
     assert Config.load(path).cluster == "orders"
 
 
-def test_a_file_in_another_encoding_is_refused_with_the_way_out(tmp_path: Path) -> None:
+def test_other_encoding_is_rejected_with_a_remedy(tmp_path: Path) -> None:
     path = tmp_path / "a.toml"
     path.write_bytes('[pydrm] # für uns\ncluster = "orders"\nnode = "a"'.encode("latin-1"))
 
@@ -505,7 +505,7 @@ def test_a_file_in_another_encoding_is_refused_with_the_way_out(tmp_path: Path) 
         Config.load(path)
 
 
-def test_what_an_env_file_adds_is_no_part_of_a_value(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_env_file_artifacts_are_stripped_from_values(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     variables = {
         f"{MARK}PYDRM_CLUSTER": "orders\r",
@@ -544,7 +544,7 @@ def test_a_tilde_is_the_home_directory(tmp_path: Path, monkeypatch: pytest.Monke
 
 @pytest.mark.parametrize("target", ["missing", "empty", "in use"])
 @pytest.mark.parametrize(("given", "meant"), [("~/a", "home/a"), ("var/a\r", "var/a"), ('"a"', "a")])
-def test_data_at_the_place_where_an_older_version_put_it_is_used(
+def test_legacy_data_location_is_still_used(
     given: str,
     meant: str,
     target: str,
@@ -607,7 +607,7 @@ def test_a_group_without_quotes_in_the_file_is_one_group(tmp_path: Path) -> None
         ),
     ],
 )
-def test_a_near_miss_is_refused_with_the_way_out(content: str, words: str, tmp_path: Path) -> None:
+def test_near_miss_is_rejected_with_a_suggestion(content: str, words: str, tmp_path: Path) -> None:
     path = tmp_path / "a.toml"
     path.write_text(content)
 
@@ -617,7 +617,7 @@ def test_a_near_miss_is_refused_with_the_way_out(content: str, words: str, tmp_p
     assert words in str(refused.value)
 
 
-def test_a_path_that_begins_with_the_name_of_no_user_is_a_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_tilde_with_an_unknown_user_is_a_literal_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "~no-such-user.toml").write_text('[pydrm]\ncluster = "orders"\nnode = "a"\ndata_dir = "~data"\n')
 
@@ -626,7 +626,7 @@ def test_a_path_that_begins_with_the_name_of_no_user_is_a_path(tmp_path: Path, m
     assert config.data_dir == Path("~data")
 
 
-def test_a_variable_without_a_value_is_not_given():
+def test_variable_without_a_value_is_unset():
     """python-dotenv has None for a line without "="."""
     config = Config.load(None, {"FOO": None, "PYDRM_NODE": "a", "PYDRM_BIND": None}, cluster="orders")  # type: ignore[dict-item]
 
@@ -637,7 +637,7 @@ def test_any_number_is_a_duration():
     assert Config.load(None, {}, cluster="orders", node="a", lease_ttl=Decimal("2.5")).lease_ttl == 2.5
 
 
-def test_labels_are_a_table_or_a_text_in_the_environment() -> None:
+def test_labels_are_a_mapping_or_an_environment_string() -> None:
     labels = {"region": "eu", "zone": "1"}
 
     assert Config.load(cluster="orders", node="a", labels=labels).labels == labels
@@ -647,7 +647,7 @@ def test_labels_are_a_table_or_a_text_in_the_environment() -> None:
 
 
 @pytest.mark.parametrize("labels", ["eu", ["eu"], {"region": 1}, {"": "eu"}, {"region": "x" * 65}])
-def test_other_labels_are_refused(labels: object) -> None:
+def test_invalid_labels_are_rejected(labels: object) -> None:
     assert "must be a table" in refused(field="labels", cluster="orders", node="a", labels=labels)
 
 

@@ -1,9 +1,9 @@
 """
 Simulated processes that open and close handles, as nodes would.
 
-A `Process` is one incarnation. It keeps the rules of an agent and uses every freedom that they leave: it opens late,
-under any token that it ever got, and closes late. Its proposals are delivered late, in any order, several times or
-never. `World.faults` finds resources that two processes have open at once.
+A `Process` is one incarnation. It follows the agent's rules as loosely as they allow: it opens late, under any token it
+ever received, and closes late. Its proposals are delivered late, out of order, repeatedly or never. `World.faults`
+finds resources that two processes have open at once.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class Process:
         return RequestId(self.node, self.incarnation, self.sequence, floor=max(1, self.sequence - 5))
 
     def fence(self, count: int) -> None:
-        """The lease of renewal *count* is over: everything is aborted, whatever else was going on."""
+        """Abort all handles, because the lease of renewal *count* has expired."""
         self.fenced_at = max(self.fenced_at, count)
         self.open.clear()
         self.stuck.clear()
@@ -130,7 +130,7 @@ class World:
                 pass
 
     def _check_wishes(self) -> None:
-        """Every acknowledged add and remove is in the records, at any moment."""
+        """Check that the records reflect every acknowledged add and remove."""
         managed = {}
         for id, record in self.state.records.items():
             removing = self.state.assignments[id, 0].phase is Phase.REMOVING
@@ -149,7 +149,7 @@ class World:
             self.answers[request.id] = outcome.answer
 
     def _tell_processes(self) -> None:
-        """Tell each process what an applied entry means for it: that it is dead, or has new handles."""
+        """Notify each process of the effects of an applied entry: its death, or new handles."""
         for process in self.processes:
             if process.runs and not self.state.is_current((process.node, process.incarnation)):
                 # The lease rule: by the time this is applied its lease is over, so it has fenced itself.
@@ -188,7 +188,7 @@ class World:
         return [process for process in self.processes if process.runs]
 
     def start(self, node: str, directory: str, *, nonce: str) -> Outcome:
-        """A process of that name starts and joins; on the directory's lock, so no other runs on it."""
+        """Start and join a process under that name. It holds the directory lock, so no other process runs there."""
         assert all(p.directory != directory for p in self.running())
         old = self.state.nodes.get(node)
         replaces = old.incarnation if old else 0
@@ -205,7 +205,7 @@ class World:
         return process.runs and not process.leaving and node.count > process.fenced_at
 
     def can_open(self, process: Process) -> list[int]:
-        """Every token it could open if it knew nothing newer: far more than it should."""
+        """Return every token that the process could open with a stale view of the state."""
         if not self.lease_holds(process):
             return []
         return [token for token in process.given if token not in process.given_up and token not in process.open]
@@ -233,7 +233,7 @@ class World:
         return Release(process.node, process.incarnation, handles)
 
     def hopeless(self, process: Process) -> list[int]:
-        """With overlap: tokens that it was to open beside the holder and that will be released before they count."""
+        """With overlap: return the target tokens that will be released before they become the holder's."""
         tokens = []
         for key in self.state.held_by(process.node, process.incarnation):
             assignment = self.state.assignments[key]
@@ -254,14 +254,14 @@ class World:
         return Renew(process.node, process.incarnation, process.count, LEASE_TTL_MS)
 
     def expire(self, node: str) -> Expire:
-        """A voter saw no renewal for a whole ttl; the node itself stopped a margin before that."""
+        """Expire the lease: a voter saw no renewal for a full TTL, and the node fenced itself a margin earlier."""
         record = self.state.nodes[node]
         process = self.process(node, record.incarnation)
         process.fence(record.count)
         return Expire(node, record.incarnation, record.count)
 
     def resign(self, process: Process) -> Command:
-        """Everything is closed and nothing is opened again; only then the lease is given back."""
+        """Close all handles permanently, then give up the lease."""
         process.leaving = True
         process.open.clear()
         process.stuck.clear()
@@ -270,7 +270,7 @@ class World:
     # --- judging
 
     def faults(self) -> list[str]:
-        """The ids of resources that two processes have open now, unless a test asked for that."""
+        """Return the ids of resources that two processes have open, unless the test allowed it."""
         holders: dict[str, list[str]] = {}
         for process in self.running():
             for token, resource in process.open.items():
@@ -282,7 +282,7 @@ class World:
         ]
 
     def settle(self) -> None:
-        """Every process does what the state asks, as far as it can, until nothing changes any more."""
+        """Let every process reconcile with the state until nothing changes."""
         self.eager.clear()
         for _ in range(ROUNDS_MAX):
             if not self._one_round():

@@ -1,9 +1,8 @@
 """
-Builders for the tests of `core`, so that the tests read like sentences.
+State builders for the tests of `core`.
 
-`Cluster` applies the commands that nodes would propose, with the incarnations, tokens and counts that the state shows
-at that moment. Functions such as `renew` build single commands, with any values. `Cluster` checks the invariants after
-each command, so the tests need not.
+`Cluster` applies the commands that nodes would propose, using the current incarnations, tokens and counts, and checks
+the invariants after each one. Functions such as `renew` build single commands with arbitrary values.
 """
 
 from __future__ import annotations
@@ -186,7 +185,7 @@ class Cluster:
         return self.state.index.permits.get(group, 0)
 
     def settle(self) -> list[str]:
-        """Let nodes open and close and placement go on until nothing is under way; which resources changed hands."""
+        """Run handoffs and placement to completion. Return the resources that changed holder."""
         moved = []
         for _ in range(100):
             if unfinished(self.state):
@@ -248,7 +247,7 @@ class Cluster:
         return {name: self.state.index.load.get(name, 0) for name, node in self.state.nodes.items() if node.lives}
 
     def counts(self) -> list[int]:
-        """How much each node has, most first."""
+        """Return the number of resources on each node, in descending order."""
         return sorted(self.loads().values(), reverse=True)
 
 
@@ -305,7 +304,7 @@ def changed_by(outcome: Outcome) -> list[str]:
 
 
 def calls(machine: Cluster, command: Command) -> int:
-    """How many functions are called for *command*: the same on every machine."""
+    """Count the function calls for *command*, a machine-independent measure of cost."""
     return len(called(machine, command))
 
 
@@ -326,7 +325,7 @@ def called(machine: Cluster, command: Command) -> list[str]:
 
 
 def refused(outcome: Outcome) -> Reason | None:
-    """The reason of a refusal, or None. A refused command must not have changed anything."""
+    """Return the reason for a rejection, or None. A rejected command must not have changed anything."""
     if isinstance(outcome.answer, Refused):
         assert outcome.changes == ()
         return outcome.answer.reason
@@ -349,7 +348,7 @@ def opening_at_b() -> Cluster:
 
 
 def through_bytes(state: State) -> State:
-    """A state made of a picture of *state*, as a file would have it."""
+    """Return a copy of *state*, restored from a serialized snapshot."""
     picture = take(state)
     restoring = Restoring(msgspec.msgpack.decode(msgspec.msgpack.encode(picture.head), type=Head))
     for section in Section:

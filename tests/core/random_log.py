@@ -1,8 +1,8 @@
 """
-Long random logs, each made by one seed, for tests that compare replicas.
+Long seeded random logs for tests that compare replicas.
 
-Run as a program it is one replica of its own: it reads a pickled log and prints the state's digest after
-each request, and at the end the ids of the resources in the order in which the table gives them.
+Run as a program, this module acts as a replica: it reads a pickled log, prints the state's digest after each request,
+and finally prints the resource ids in table order.
 """
 
 from __future__ import annotations
@@ -117,10 +117,10 @@ STEP_MAX = 7  # So small that steps often stop in the middle of something.
 
 class RandomLog:
     """
-    Commands that nodes and operators might send for *state*. Most make sense; some are out of date or repeated.
+    Commands that nodes and operators might send for *state*. Most are valid; some are stale or repeated.
 
     Args:
-        newest: All nodes can apply the newest protocol, so it soon comes into force. Otherwise few logs get so far.
+        newest: All nodes support the newest protocol, so it soon becomes active. Otherwise few logs reach it.
     """
 
     def __init__(self, seed: int, *, newest: bool = False) -> None:

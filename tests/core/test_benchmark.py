@@ -1,4 +1,4 @@
-"""The benchmark of the core runs. Its figures are for people, on a machine at rest."""
+"""Smoke test of the core benchmark. Its figures are only meaningful on an idle machine."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""
-The codec: what goes in comes out, and whatever else comes in is refused with `CodecError`, and only with it.
-"""
+"""The codec: valid values round-trip, and invalid input raises only `CodecError`."""
 
 from __future__ import annotations
 
@@ -302,7 +300,7 @@ def name_of(value: object) -> str:
 
 
 @pytest.mark.parametrize("command", COMMANDS, ids=name_of)
-def test_a_command_comes_out_as_it_went_in(command: Command):
+def test_command_round_trip(command: Command):
     """With its request id, and without."""
     requests = [Request(command), Request(command, RequestId("a", 4, 2**40, 17))]
 
@@ -310,8 +308,8 @@ def test_a_command_comes_out_as_it_went_in(command: Command):
 
 
 @pytest.mark.parametrize("command", COMMANDS, ids=name_of)
-def test_a_request_made_of_an_encoded_command_is_the_same(command: Command):
-    """Byte for byte, whichever of the two ways it was made in."""
+def test_request_built_from_an_encoded_command_is_identical(command: Command):
+    """Both ways of building it give identical bytes."""
     id = RequestId("a", 4, 2**40, 17)
 
     assert request_of(encode_command(command), id) == encode_request(Request(command, id))
@@ -329,14 +327,14 @@ def test_a_request_made_of_an_encoded_command_is_the_same(command: Command):
     ],
     ids=lambda command: type(command).__name__,
 )
-def test_a_command_that_could_not_be_decoded_is_not_encoded(command: Command):
-    """In the log it would stop every replica for good."""
+def test_undecodable_command_is_not_encoded(command: Command):
+    """In the log it would permanently stop every replica."""
     with pytest.raises(CodecError, match=type(command).__name__):
         encode_command(command)
 
 
-def test_each_command_has_the_number_that_it_always_had():
-    """All commands that there are, each under its own number; nothing else is in the log."""
+def test_command_numbers_are_stable():
+    """Every command has its own number, and nothing else appears in the log."""
     written = {
         type(command): msgspec.msgpack.decode(encode_entry([encode_request(Request(command))]))[0][0]
         for command in COMMANDS
@@ -354,8 +352,8 @@ def test_requests_of_one_entry_keep_their_order():
     assert decode_entry(encode_entry([])) == []
 
 
-def test_a_command_without_a_field_that_has_a_default_is_read():
-    """So a field can be added: what an older version wrote has none."""
+def test_missing_field_decodes_to_its_default():
+    """This allows adding fields that older versions do not write."""
     written = msgspec.msgpack.encode([(2, None, {"node": "a", "nonce": "n", "replaces": 0, "lease_ttl_ms": 2000})])
 
     assert decode_entry(written) == [Request(Join("a", "n", 0, 2000))]
@@ -384,22 +382,22 @@ def test_a_command_of_a_newer_version_is_refused_and_its_number_named():
     ],
 )
 def test_an_entry_of_another_shape_is_refused(entry: object):
-    """Whatever is missing or of another type."""
+    """Covers missing fields and wrong types."""
     with pytest.raises(CodecError):
         decode_entry(msgspec.msgpack.encode(entry))
 
 
 @pytest.mark.parametrize("data", hostile)
 def test_a_hostile_entry_is_refused(data: bytes):
-    """Lengths that lie, nesting without end, text that is none: an error, not a crash and not gigabytes."""
+    """False lengths, unbounded nesting and invalid text raise an error, without a crash or a huge allocation."""
     with pytest.raises(CodecError):
         decode_entry(data)
 
 
 @settings(derandomize=True, deadline=None, max_examples=300)
 @given(st.binary(max_size=200))
-def test_an_entry_of_any_bytes_is_read_or_refused(data: bytes):
-    """Nothing but CodecError comes out."""
+def test_arbitrary_entry_bytes_are_decoded_or_rejected(data: bytes):
+    """Only CodecError may be raised."""
     try:
         decode_entry(data)
     except CodecError:
@@ -409,7 +407,7 @@ def test_an_entry_of_any_bytes_is_read_or_refused(data: bytes):
 @settings(derandomize=True, deadline=None, max_examples=500)
 @given(st.sampled_from(COMMANDS), st.data())
 def test_a_damaged_entry_is_read_or_refused(command: Command, data: st.DataObject):
-    """So close to a real one that it gets deep into the reading."""
+    """Nearly valid input reaches deep into the decoder."""
     entry = bytearray(encode_entry([encode_request(Request(command, RequestId("a", 4, 20, 17)))]))
     for place in data.draw(st.lists(st.integers(0, len(entry) - 1), min_size=1, max_size=3)):
         entry[place] = data.draw(st.integers(0, 255))
@@ -434,7 +432,7 @@ def test_an_entry_is_split_into_its_requests_if_all_of_them_can_be_read():
 
 
 @pytest.mark.parametrize("frame", FRAMES, ids=name_of)
-def test_a_frame_comes_out_as_it_went_in(frame: Frame):
+def test_frame_round_trip(frame: Frame):
     """From bytes, and from a view of a larger buffer."""
     data = encode_frame(frame)
 
@@ -442,8 +440,7 @@ def test_a_frame_comes_out_as_it_went_in(frame: Frame):
     assert decode_frame(memoryview(b"<" + data + b">")[1:-1]) == frame
 
 
-def test_every_frame_that_there_is_was_tried():
-    """The test of the test."""
+def test_every_frame_type_is_covered():
     assert {type(frame) for frame in FRAMES} == set(get_args(Frame))
 
 
@@ -457,7 +454,7 @@ def test_a_hello_without_members_is_read():
 
 
 def test_a_hello_of_a_later_wire_format_is_read():
-    """It has fields that are unknown here. Only a node whose Hello was read can be told why it is refused."""
+    """It has unknown fields. A node can only be told why it is rejected if its Hello can be decoded."""
     fields = [1, 8, "orders", "a", "voter", "replica-a", "", 1, "nonce", "a:7000", ["a"], [], 0, 7]
     fields += [5, 0, 0, 0, "", False, False, "new", {"newer": 1}]
 
@@ -483,8 +480,8 @@ def test_a_hostile_frame_is_refused(data: bytes):
 @settings(derandomize=True, deadline=None, max_examples=500)
 @given(st.binary(max_size=200))
 @example(b"\x9a\x01" + b"\xff" * 60)
-def test_a_frame_of_any_bytes_is_read_or_refused(data: bytes):
-    """Nothing but CodecError comes out."""
+def test_arbitrary_frame_bytes_are_decoded_or_rejected(data: bytes):
+    """Only CodecError may be raised."""
     try:
         decode_frame(data)
     except CodecError:
@@ -494,7 +491,7 @@ def test_a_frame_of_any_bytes_is_read_or_refused(data: bytes):
 @settings(derandomize=True, deadline=None, max_examples=500)
 @given(st.sampled_from(FRAMES), st.data())
 def test_a_damaged_frame_is_read_or_refused(frame: Frame, data: st.DataObject):
-    """So close to a real one that it gets deep into the reading."""
+    """Nearly valid input reaches deep into the decoder."""
     written = bytearray(encode_frame(frame))
     for place in data.draw(st.lists(st.integers(0, len(written) - 1), min_size=1, max_size=3)):
         written[place] = data.draw(st.integers(0, 255))
@@ -507,7 +504,7 @@ def test_a_damaged_frame_is_read_or_refused(frame: Frame, data: st.DataObject):
 # --- resources -------------------------------------------------------------------------------------------------------
 
 
-def test_a_resource_comes_out_of_its_definition_as_it_went_in():
+def test_resource_round_trips_through_its_definition():
     """With all its fields, whatever JSON they are."""
     resource = Resource(
         "trädes", kind="websocket", weight=7, overlap=True, url="wss://x", headers={"a": [1, 2.5, None, True, "ü"]}
@@ -548,8 +545,8 @@ def test_a_definition_of_the_largest_size_is_kept():
 # --- small files -----------------------------------------------------------------------------------------------------
 
 
-def test_json_for_people_comes_out_as_it_went_in():
-    """Indented, with a line end."""
+def test_readable_json_round_trip():
+    """The output is indented and ends with a newline."""
     value = {"name": "ä", "members": {"a": "1"}}
 
     assert encode_json(value) == '{\n  "name": "ä",\n  "members": {\n    "a": "1"\n  }\n}\n'.encode()
@@ -564,7 +561,7 @@ def test_json_of_another_shape_is_refused(data: bytes):
 
 
 @pytest.mark.parametrize("data", [b'{"a": "\xff"}', b'{"a": ' + b"[" * 100_000])
-def test_json_whose_text_is_none_or_that_is_nested_without_end_is_refused(data: bytes):
-    """Damage of a disk can look like anything."""
+def test_json_with_invalid_text_or_excessive_nesting_is_rejected(data: bytes):
+    """Disk corruption can produce any bytes."""
     with pytest.raises(CodecError):
         decode_json(data, dict[str, object])

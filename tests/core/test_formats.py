@@ -1,8 +1,8 @@
 """
-Digests and snapshots of a fixed log are those of the released versions.
+Digests and snapshots of a fixed log match the released versions.
 
-Nodes of two versions run side by side during an upgrade, compare their digests, and send each other snapshots. A node
-whose digest differs from that of the majority stops. An answer is a part of the state, so the text of a refusal counts.
+During an upgrade, nodes of two versions compare digests and exchange snapshots. A node whose digest differs from the
+majority's stops. Cached results are part of the state, so the text of a rejection matters.
 """
 
 from __future__ import annotations
@@ -98,22 +98,22 @@ def test_a_snapshot_of_a_fixed_log_has_the_bytes_of_the_released_versions():
     assert blake2b(b"".join(written), digest_size=16).hexdigest() == "a6114d76f3efc62903d68f3c1acffd03"
 
 
-def test_the_fixed_log_leaves_something_in_every_section():
+def test_fixed_log_populates_every_section():
     """The format of an empty section would not be pinned."""
     counts = take(machine().state).head.counts
 
     assert [section.value for section in SECTIONS if not counts[section]] == []
 
 
-def test_each_refusal_of_the_fixed_log_is_one():
-    """Accepted, it would not pin a text."""
+def test_expected_rejections_in_the_fixed_log_are_rejected():
+    """An accepted command would not pin the rejection text."""
     built = machine()
 
     assert all(isinstance(built.state.sessions.answer(("a", 1), n), Refused) for n in range(1, len(REFUSED) + 1))
 
 
 @pytest.mark.parametrize("section", SECTIONS)
-def test_the_digest_of_each_section_counts(section: Section):
+def test_every_section_affects_the_digest(section: Section):
     """A table that is left out of `State.digest` could differ between replicas, and no node would notice."""
     state = machine().state
     before = state.digest

@@ -1,4 +1,4 @@
-"""`check` finds each kind of damage that is done by hand here, and names it in words."""
+"""`check` detects and describes each kind of injected corruption."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.core.build import add, cluster, remove
 
 
 def machine() -> State:
-    """Something of everything: held, opening, releasing, removing with a following one, waiting."""
+    """Build a state with every phase: held, opening, releasing, removing with a pending definition, and waiting."""
     built = cluster("a", resources=["r1", "r2", "r3"], overlap=True)
     built.join("b")
     built.apply(add("r4", "r5", "r6", "r7"))
@@ -32,7 +32,7 @@ def machine() -> State:
 
 
 def change(state: State, resource: str, **fields: Any) -> None:
-    """Damage one assignment, its digest and index kept in step, so that nothing but the damage is found."""
+    """Corrupt one assignment but keep its digest and index consistent, so that only this corruption is found."""
     old = state.assignments[resource, 0]
     new = replace(old, **fields)
     state.index.update(old, new, state.needs(resource))
@@ -99,14 +99,13 @@ DAMAGE: dict[str, tuple[Callable[[State], Any], str]] = {
 }
 
 
-def test_a_state_that_only_apply_has_written_has_nothing_wrong():
+def test_state_written_by_apply_has_no_violations():
     """The example below is healthy before it is damaged."""
     assert check(machine()) == []
 
 
 @pytest.mark.parametrize("name", DAMAGE)
-def test_damage_is_found_and_said(name: str):
-    """A check that finds nothing proves nothing."""
+def test_corruption_is_detected_and_described(name: str):
     damage, words = DAMAGE[name]
     state = machine()
 

@@ -1,4 +1,4 @@
-"""A picture is of one moment, goes through bytes, and becomes a state like the one it was taken of."""
+"""A snapshot is a point-in-time copy that can be serialized and restored to an equal state."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Chunks = dict[Section, list[Struct]]
 
 
 def machine() -> Cluster:
-    """Something in every section."""
+    """Build a state with records in every section."""
     built = opening_at_b()
     built.apply(add("r3", "r4", "r5"), RequestId("a", 1, sequence=1, floor=1))
     built.apply(remove("r3"), RequestId("a", 1, sequence=2, floor=2))
@@ -51,8 +51,8 @@ def restore(head: Head, items: Chunks) -> State:
     return restoring.state
 
 
-def test_a_picture_becomes_an_equal_state():
-    """Records, digests and index, through the bytes of a file."""
+def test_snapshot_restores_an_equal_state():
+    """Records, digests and index survive serialization."""
     original = machine().state
 
     restored = through_bytes(original)
@@ -64,13 +64,13 @@ def test_a_picture_becomes_an_equal_state():
     assert restored.index.dead == original.index.dead
 
 
-def test_an_unformed_state_has_a_picture_too():
+def test_unformed_state_can_be_snapshotted():
     """A voter may be asked for one before anything happened."""
     assert through_bytes(State()).digest == State().digest
 
 
-def test_a_picture_is_of_the_moment_at_which_it_was_taken():
-    """The state goes on while the picture is written to a file."""
+def test_snapshot_is_unaffected_by_later_changes():
+    """The state keeps changing while the snapshot is written."""
     original = machine()
     digest, count = original.digest, len(original.state.records)
     picture = take(original.state)
@@ -86,7 +86,7 @@ def test_a_picture_is_of_the_moment_at_which_it_was_taken():
     assert check(original.state) == []
 
 
-def test_a_section_is_given_in_chunks():
+def test_section_is_serialized_in_chunks():
     """One chunk can be encoded, sent, decoded and added without a noticeable pause."""
     state = cluster("a", resources=numbered(2 * CHUNK_ITEMS + 1), checked=False).state
 
@@ -111,8 +111,8 @@ def test_restored_records_share_the_strings_they_have_in_common():
     assert assignment.holder.node is restored.nodes["node-a"].name
 
 
-def test_a_restored_state_takes_resources_from_dead_incarnations_too():
-    """The picture does not name the dead incarnations that had handles. They follow from it."""
+def test_restored_state_reassigns_resources_of_dead_incarnations():
+    """The snapshot does not list dead incarnations with handles. They are derived on restore."""
     built = cluster("a", "b", resources=numbered(1200), checked=False)
     while unfinished(built.state):
         built.apply(Place())
@@ -147,8 +147,8 @@ WRONG: dict[str, tuple[Callable[[Chunks], object], str]] = {
 
 
 @pytest.mark.parametrize("name", WRONG)
-def test_records_that_no_picture_can_have_are_refused_by_name(name: str):
-    """The bytes are as they were written, so they were written wrongly, and a state of them must not be used."""
+def test_impossible_records_are_rejected_by_name(name: str):
+    """The bytes are intact, so the writer was faulty and the state must not be used."""
     damage, words = WRONG[name]
     head, items = sections(machine().state)
 
@@ -158,7 +158,7 @@ def test_records_that_no_picture_can_have_are_refused_by_name(name: str):
         restore(head, items)
 
 
-def test_a_token_that_is_there_twice_is_refused():
+def test_duplicate_token_is_rejected():
     """The state machine exists to prevent two holders under one token."""
     head, items = sections(cluster("a", resources=["r1", "r2"]).state)
     one, other = items[Section.ASSIGNMENTS]
@@ -179,7 +179,7 @@ def test_a_holder_that_never_joined_is_refused():
         restore(head, items)
 
 
-def test_damage_that_restoring_does_not_look_for_is_found_by_verify():
+def test_verify_finds_corruption_that_restore_does_not_check():
     """Restoring takes digests from the head. `verify` computes them, and takes longer."""
     head, items = sections(cluster("a", resources=["r1", "r2"]).state)
     one, other = items[Section.ASSIGNMENTS]
@@ -192,8 +192,8 @@ def test_damage_that_restoring_does_not_look_for_is_found_by_verify():
     assert verify(restore(replace(head, next_number=1), items)) != []
 
 
-def test_a_state_becomes_another_in_place_and_the_other_what_it_was():
-    """Other threads have the object, and go on reading it."""
+def test_states_are_swapped_in_place():
+    """Other threads keep reading the same object."""
     shared, restored = machine().state, through_bytes(cluster("a", resources=["r9"]).state)
     before, after = shared.digest, restored.digest
 
@@ -215,7 +215,7 @@ def test_a_state_is_emptied_in_steps():
     assert all(len(queue) == 0 for queue in state.index.queues())
 
 
-def test_a_head_of_a_version_with_another_section_is_refused():
+def test_header_with_different_sections_is_rejected():
     """This version does not know the section, so it cannot leave it out."""
     head, _ = sections(machine().state)
     written = msgspec.msgpack.encode(msgspec.to_builtins(head) | {"counts": {"plans": 1}, "digests": {}})

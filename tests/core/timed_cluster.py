@@ -1,4 +1,4 @@
-"""`TimedCluster`: a cluster of nodes of this version, whose clocks say what a test says; `timed_cluster` builds one."""
+"""`TimedCluster`: a cluster of current-version nodes whose clocks are controlled by the test."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class TimedCluster(Cluster):
         self.expire(name)
 
     def release(self, *resources: str) -> Outcome:
-        """Holders close first what they have had the shortest, as they are told."""
+        """Holders close their most recently assigned resources first, as instructed."""
         return super().release(*sorted(resources, key=self.token, reverse=True))
 
     def tell_time(self) -> None:
@@ -57,7 +57,7 @@ class TimedCluster(Cluster):
 
 
 def timed_cluster(nodes: int = 3, *, resources: int = 0, protocol: int = PROTOCOL) -> TimedCluster:
-    """Every node has its share."""
+    """Build a balanced cluster."""
     built = TimedCluster()
     built.state = cluster().state
     names = [voter.name for voter in VOTERS]

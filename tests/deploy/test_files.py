@@ -24,7 +24,7 @@ ROOT = DEPLOY.parents[1]
 
 
 def complaints(unit: Path, text: str, directory: Path) -> str:
-    """Return what systemd says of a unit with this text, on a machine that has the programs which it runs."""
+    """Return systemd's warnings for this unit text, on a machine that has the unit's programs."""
     copy = directory / unit.name
     copy.write_text(text.replace("/opt/orders/.venv/bin/", f"{Path(sys.executable).parent}/"))
     command = [program("systemd-analyze", "systemd"), "verify", "--man=no", str(copy)]
@@ -33,14 +33,14 @@ def complaints(unit: Path, text: str, directory: Path) -> str:
 
 
 @pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.stem)
-def test_systemd_has_nothing_to_say_of_the_units(tmp_path: Path, unit: Path) -> None:
-    """It exits with 0 for a setting that it does not know, and says that it ignores it."""
+def test_systemd_verifies_the_units_without_warnings(tmp_path: Path, unit: Path) -> None:
+    """systemd exits with 0 for an unknown setting and only prints a warning."""
     assert complaints(unit, unit.read_text(), tmp_path) == ""
     assert "Restrat" in complaints(unit, unit.read_text().replace("Restart=", "Restrat="), tmp_path)
 
 
 @pytest.mark.parametrize("platform", READERS)
-def test_a_process_is_killed_only_after_its_node_had_time_to_hand_over(platform: str) -> None:
+def test_kill_timeout_leaves_time_for_the_handover(platform: str) -> None:
     for service in READERS[platform]():
         drain_timeout_s = tomllib.loads(service.config)["pydrm"].get("drain_timeout", 20)
 
@@ -48,8 +48,8 @@ def test_a_process_is_killed_only_after_its_node_had_time_to_hand_over(platform:
 
 
 @pytest.mark.parametrize("file", MANIFESTS)
-def test_names_in_the_manifest_lead_to_each_other(file: str) -> None:
-    """Kubernetes takes a name that nothing has, and waits."""
+def test_manifest_references_resolve(file: str) -> None:
+    """Kubernetes accepts a dangling reference and waits."""
     documents = kubernetes_documents(file)
     workloads = [document for document in documents if document["kind"] in ("StatefulSet", "Deployment")]
     labels = [workload["spec"]["template"]["metadata"]["labels"] for workload in workloads]
@@ -190,7 +190,7 @@ def test_the_linters_check_every_file() -> None:
         assert f"examples/deploy/{file}" in (ROOT / "tox.ini").read_text()
 
 
-def test_a_unit_is_started_again_and_watched() -> None:
+def test_unit_has_restart_and_watchdog_settings() -> None:
     for unit in UNITS:
         settings = unit_settings(unit)
 

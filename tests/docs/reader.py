@@ -72,7 +72,7 @@ class Database:
 
 
 class StandIns:
-    """What the pages leave to the reader."""
+    """Stand-ins for the code that the pages leave to the reader."""
 
     database = Database()
 
@@ -145,7 +145,7 @@ class Page:
         await self._drm.stop()
 
     async def _start(self) -> None:
-        """Start the node, with the resources of which the pages speak."""
+        """Start the node with the resources that the pages mention."""
         if not self._has_started:
             self._has_started = True
             await self._drm.start()

@@ -1,8 +1,8 @@
 """
-`Terminal`: does what a page tells its reader to do in a terminal.
+`Terminal` follows a page's terminal instructions.
 
-Files are written under the names that stand above their blocks. Commands run in order, and those that go on by
-themselves stay in the background. Every port in the page is another one here, so that it is free.
+Files are written under the names shown above their blocks. Commands run in order, and long-running ones stay in the
+background. Every port on the page is replaced by a free one.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The pages for beginners are followed command by command, and each command on any page is one that there is."""
+"""Runs the beginner pages command by command, and checks that every documented command exists."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def commands() -> Iterator[tuple[str, str]]:
                 yield f"{block.page}:{block.line}", found[1]
 
 
-def test_pydrm_takes_each_command_that_a_page_has() -> None:
+def test_every_documented_command_parses() -> None:
     """In a sentence its arguments may be left out."""
     found = list(commands())
     refused = {(place, command): said for place, command in found if (said := refusal(command))}
@@ -41,7 +41,7 @@ def test_pydrm_takes_each_command_that_a_page_has() -> None:
 
 
 def refusal(command: str) -> str:
-    """Return what `pydrm` says of arguments that it does not take; "" if it takes them."""
+    """Return the usage error of `pydrm` for these arguments, or "" if they are valid."""
     # In a table: `[--id ID]`, `WEBHOOK ...`, `bash|zsh`.
     words = shlex.split(re.sub(r"[][]|\.\.\.|\\?\|\S+", "", command.replace("--replicas N", "--replicas 3")))
     said = io.StringIO()
@@ -50,7 +50,7 @@ def refusal(command: str) -> str:
     return said.getvalue()
 
 
-def test_a_reader_of_the_quick_start_sees_another_node_take_over(tmp_path: Path) -> None:
+def test_quick_start_shows_a_takeover(tmp_path: Path) -> None:
     with Terminal("docs/start.md", tmp_path) as terminal:
         terminal.follow()
         wait_for_holders(terminal, {"a", "b", "c"})
@@ -62,7 +62,7 @@ def test_a_reader_of_the_quick_start_sees_another_node_take_over(tmp_path: Path)
         wait_for_holders(terminal, {"a", "b"})
 
 
-def test_one_node_is_enough_while_a_reader_develops(tmp_path: Path) -> None:
+def test_documented_single_node_setup_works(tmp_path: Path) -> None:
     with Terminal("docs/web-apps.md", tmp_path) as terminal:
         terminal.follow(until="PYDRM_CLUSTER=orders PYDRM_NODE=dev")
         terminal.wait_for("Application startup complete")

@@ -1,4 +1,4 @@
-"""What the wheel carries besides code. Which Python builds it makes no difference."""
+"""The wheel's data files, which do not depend on the Python version."""
 
 from __future__ import annotations
 

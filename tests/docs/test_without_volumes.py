@@ -13,7 +13,7 @@ PAGE = "docs/identical-replicas.md"
 RUN = "PYDRM_DATA_DIR=data pydrm run pydrm.toml"
 
 
-def test_a_reader_forms_a_cluster_and_recovers_it_from_one_survivor(tmp_path: Path) -> None:
+def test_guide_forms_a_cluster_and_recovers_it_from_one_survivor(tmp_path: Path) -> None:
     *_, init, recover = [block.code.strip() for block in blocks("sh") if block.page == PAGE]
     (tmp_path / "guide.md").write_text(on_one_machine((ROOT / PAGE).read_text()))
 

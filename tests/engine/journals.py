@@ -1,4 +1,4 @@
-"""What tests of journals build them with: a directory in memory in which each batch may be a segment of its own."""
+"""Helpers for journal tests: an in-memory directory in which each batch can be its own segment."""
 
 from __future__ import annotations
 

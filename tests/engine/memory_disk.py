@@ -1,6 +1,4 @@
-"""
-A disk in memory for the tests of the engine: what is on it outlives the processes that use it, and it can fail.
-"""
+"""An in-memory disk for engine tests. Its contents outlive the processes that use it, and it can fail."""
 
 from __future__ import annotations
 
@@ -12,11 +10,13 @@ from pydrm.errors import ConfigurationError
 
 class MemoryDisk:
     """
+    An in-memory disk.
+
     Attributes:
-        files: What is on it.
-        fails_after: How many more bytes can be written before writing fails for good; None for ever. To put a new
-            file in its place, or to remove one, counts as a byte.
-        written_again: Which files were, and from where on.
+        files: Its contents.
+        fails_after: How many more bytes can be written before writes fail permanently; None for no limit. Replacing
+            or removing a file counts as one byte.
+        written_again: The files that were rewritten, and from which offset.
     """
 
     def __init__(self, *, segment_bytes: int = SEGMENT_BYTES) -> None:
@@ -116,7 +116,7 @@ class _File:
         return self._disk.files[self._file]
 
     def write_again(self, start: int) -> None:
-        """Note the call. All that was written is there in any case."""
+        """Record the call. All written data is durable anyway."""
         self._disk.written_again.append((self._file, start))
 
     def cut(self, size: int) -> None:

@@ -1,6 +1,4 @@
-"""
-Nodes that are nothing but their transport, on real sockets.
-"""
+"""Transport-only nodes on real sockets."""
 
 from __future__ import annotations
 
@@ -62,7 +60,7 @@ class Peer:
         return len(self.transport._pending)
 
     def connection_with(self, peer: str) -> frozenset[object]:
-        """Both ends of the TCP connection that the link is, so that two nodes can be asked whether it is the same."""
+        """Return both addresses of the link's TCP connection, to check that two nodes share it."""
         stream = self.transport._links[peer]._stream
         return frozenset({stream.get_extra_info("sockname"), stream.get_extra_info("peername")})
 

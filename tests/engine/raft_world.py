@@ -1,9 +1,9 @@
 """
-A world for tests of `Raft` and `Journal`: members on one virtual clock, links that break, disks that forget.
+A simulator for `Raft` and `Journal` tests: members on one virtual clock, with faulty links and disks.
 
-Nothing happens by itself: a test, or a dice roll, says when a member ticks, when a message arrives and when a disk
-has caught up. Messages leave a member as `Outbox` lets them leave: once all that was noted before is on disk.
-Whatever any member applies is compared with what the others applied at that index, at once.
+The test, or a random generator, decides when a member ticks, a message arrives or a sync completes. As with `Outbox`, a
+message is sent only once all earlier changes are on disk. Each applied entry is immediately compared with what the
+other members applied at that index.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _SEGMENT_BYTES = 2048  # so few that each life has many
 
 
 class WorldClock:
-    """One clock for all; a little passes whenever somebody looks at it, so that loops with a deadline end."""
+    """A shared clock that advances slightly on each read, so that loops with a deadline terminate."""
 
     def __init__(self) -> None:
         self.seconds = 1000.0
@@ -57,7 +57,7 @@ Applied = tuple[int, bytes]  # (index, command)
 
 @attrs.frozen
 class Snapshot:
-    """It is on disk as soon as it is there."""
+    """A snapshot that is durable as soon as it is created."""
 
     index: int
     term: int
@@ -94,7 +94,7 @@ class Member:
 
     @property
     def voters(self) -> list[str]:
-        """As of what is applied here; a change that names another revision than the one in force does nothing."""
+        """Return the voters as of the applied entries. A change for another revision has no effect."""
         voters, revision = set(self._world.first_voters), 1
         for _, command in self.applied:
             if changes_voters(command) and f"revision {revision} ".encode() in command:
@@ -143,7 +143,7 @@ class Member:
             self._take_part(self.running.applied)
 
     def take_snapshot(self, tail: int) -> None:
-        """Of all that is applied; *tail* entries before it stay in memory."""
+        """Snapshot all applied entries, keeping *tail* earlier entries in memory."""
         index = self.running.applied
         first = self.journal.base[0]
         if (self.snapshots and self.snapshots[-1].index == index) or index == first:
@@ -168,7 +168,7 @@ class Member:
         self.running.outbox.append((leader, SnapshotDone(offer.term, offer.index)))
 
     def crash(self) -> None:
-        """The process is gone, and the power with it: of what was being written, any part may be on disk."""
+        """Simulate a power loss: any part of the write in progress may be on disk."""
         if self._writing is not None:
             batch, size = self._writing[0], len(self._writing[0].data)
             self.disk.fails_after = self._world.random.choice((0, size // 2, size - 1, size))
@@ -203,7 +203,7 @@ class Member:
             self._world.wrong.append(f"{self.name}'s log ends at {last}, and it has applied {self.running.applied}")
 
     def disk_catches_up(self) -> None:
-        """The write under way is on disk; what waited for it leaves, and the next begins."""
+        """Complete the current write, send the messages that waited for it, and start the next write."""
         if self._writing is None:
             return
         batch, messages = self._writing
@@ -244,11 +244,13 @@ class Member:
 
 class World:
     """
+    The simulated group.
+
     Attributes:
-        log: What was applied at each index, by whoever was first.
-        wrong: What must not be, in words.
-        disks_are_honest: False lets messages leave before the disk has what they say.
-        voters_change_late: True has members go on counting the voters that they began with.
+        log: The entry first applied at each index.
+        wrong: Descriptions of violations.
+        disks_are_honest: False sends messages before the data they depend on is synced.
+        voters_change_late: True makes members keep using their initial voter list.
     """
 
     def __init__(
@@ -259,7 +261,7 @@ class World:
         disks_are_honest: bool = True,
         voters: str = "",
     ) -> None:
-        """*voters*: who votes at first, if not all do."""
+        """*voters* lists the initial voters; by default, all members."""
         self.clock = WorldClock()
         self.random = random.Random(seed)
         self.disks_are_honest = disks_are_honest
@@ -293,7 +295,7 @@ class World:
         self.members[other].running.connected(one)
 
     def cut(self, one: str, other: str) -> None:
-        """Cut the link of *one* and *other*; messages that are under way are lost."""
+        """Cut the link between *one* and *other*. Messages in flight are lost."""
         pair = (min(one, other), max(one, other))
         if pair not in self.linked:
             return
@@ -322,21 +324,21 @@ class World:
         self.isolate(name)
 
     def stall(self, what: tuple[str, str] | str, seconds: float) -> None:
-        """One way of a link, or one member's disk, does nothing for so long; nothing of it is lost."""
+        """Stall one direction of a link, or one member's disk, for the given time without losing data."""
         self.stalled[what] = self.clock.seconds + seconds
 
     def flows(self, what: tuple[str, str] | str) -> bool:
         return self.stalled.get(what, 0.0) <= self.clock.seconds
 
     def submit(self, name: str, command: bytes = b"") -> bytes:
-        """A command that nobody else submits."""
+        """Submit a unique command."""
         self.submitted += 1
         command = command or b"command %d" % self.submitted
         self.members[name].running.submit(command)
         return command
 
     def change_voters(self, name: str, voter: str) -> bytes:
-        """Have *name* ask for *voter* to get a vote, or to lose the one that it has; return the command."""
+        """Have *name* propose adding or removing *voter*. Return the command."""
         member = self.members[name]
         self.submitted += 1
         goes = voter in member.voters
@@ -352,7 +354,7 @@ class World:
             self.under_way[here, there].append(encode_frame(frame))
 
     def deliver(self, here: str, there: str, most: int = 1_000_000) -> int:
-        """The next messages of that way arrive; how many."""
+        """Deliver the next messages in that direction. Return their number."""
         arrived = 0
         queue = self.under_way[here, there]
         while queue and arrived < most:
@@ -376,7 +378,7 @@ class World:
         return [name for name in self.up if self.members[name].running.is_leader]
 
     def calm(self, seconds: float, *, step_s: float = 0.02) -> None:
-        """Let everything work as it should for a while."""
+        """Run without faults for a while."""
         end = self.clock.seconds + seconds
         while self.clock.seconds < end:
             self.clock.seconds += step_s
@@ -388,7 +390,7 @@ class World:
                 self.deliver(*way)
 
     def elect(self, name: str) -> None:
-        """Have *name* lead: until it does, the others' clocks stand still."""
+        """Make *name* the leader by pausing the other members' clocks until it wins."""
         for _ in range(200):
             self.clock.seconds += 0.05
             self.members[name].tick()
@@ -406,7 +408,7 @@ class World:
         raise AssertionError(f"{name} does not get to lead")
 
     def verify(self) -> None:
-        """At the end, with everybody up and linked again: the same log everywhere, and nothing applied is lost."""
+        """With all members up and connected, check that the logs are equal and no applied entry is lost."""
         problems = list(self.wrong)
         commands = [command for _, command in sorted(self.log.items())]
         doubled = {command for command in commands if commands.count(command) > 1} if problems else set()

@@ -1,6 +1,4 @@
-"""
-Raw connections to a node, on loopback: what anybody may say, frame by frame.
-"""
+"""Raw loopback connections to a node, for sending arbitrary frames."""
 
 from __future__ import annotations
 
@@ -50,7 +48,7 @@ class Addresses(dict[str, str]):
 
 
 class RawPeer:
-    """Whoever connects, and sends what the test says."""
+    """An untrusted peer that sends what the test tells it to."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
@@ -80,7 +78,7 @@ class RawPeer:
         return decode_frame(await self._reader.readexactly(length))
 
     async def rest(self) -> list[Frame]:
-        """Whatever comes until the other side closes the connection."""
+        """Read until the other side closes the connection."""
         frames = []
         try:
             while True:

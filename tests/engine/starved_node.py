@@ -1,10 +1,10 @@
 """
-A process in which two nodes are linked, and file descriptors run out for some seconds. Run by test_hostile_clients.
+A process with two linked nodes that runs out of file descriptors for a few seconds. Run by test_hostile_clients.
 
     python -m tests.engine.starved_node ADDRESS_A ADDRESS_B
 
-It says "starved", then how many frames arrived meanwhile and how often asyncio complained, then "fed"; it ends with its
-standard input.
+It prints "starved", then the number of frames received and of asyncio errors meanwhile, then "fed". It exits when its
+standard input closes.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ def say(line: str) -> None:
 
 
 def hoarded() -> list[int]:
-    """Every file descriptor that this process may still have."""
+    """Use up all remaining file descriptors."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (100, hard))
     hoard: list[int] = []

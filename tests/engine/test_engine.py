@@ -1,7 +1,7 @@
 """
-Whole engines on real sockets and disks, in one process: few, and slow for unit tests.
+Complete engines on real sockets and disks, in one process. These tests are few because they are slow.
 
-Their participant forms the cluster and joins, and no more; what leases do is tested in tests/agent.
+Their participant only forms and joins the cluster. Leases are tested in tests/agent.
 """
 
 from __future__ import annotations
@@ -122,7 +122,7 @@ class Member:
 
 
 class FailingDisk(LocalDisk):
-    """A disk that does what it should until it is broken."""
+    """A disk that works until the test breaks it."""
 
     def __init__(self) -> None:
         self.broken = False
@@ -226,7 +226,7 @@ async def scenario(addresses: Addresses, directory: Path, voters: str) -> AsyncI
 
 
 @on_a_loop
-async def test_a_node_alone_in_memory_does_what_it_is_asked(addresses: Addresses):
+async def test_single_in_memory_node_executes_requests(addresses: Addresses):
     """It needs no disk, no port and no peers."""
     node = Node("a", addresses, "", None)
     await node.engine.start()
@@ -246,7 +246,7 @@ async def test_a_node_alone_in_memory_does_what_it_is_asked(addresses: Addresses
 
 
 @on_a_loop
-async def test_a_node_alone_in_memory_waits_for_no_tick(addresses: Addresses, monkeypatch: pytest.MonkeyPatch):
+async def test_single_in_memory_node_does_not_wait_for_a_tick(addresses: Addresses, monkeypatch: pytest.MonkeyPatch):
     """An entry is committed at once: there is no other voter and no disk to wait for."""
     node = Node("a", addresses, "", None)
     await node.engine.start()
@@ -266,8 +266,8 @@ def remove(*ids: str) -> RemoveResources:
 
 
 @on_a_loop
-async def test_a_node_alone_on_disk_has_after_a_restart_what_it_acknowledged(addresses: Addresses, tmp_path: Path):
-    """And the same state as before, to the bit."""
+async def test_single_node_keeps_acknowledged_writes_across_a_restart(addresses: Addresses, tmp_path: Path):
+    """The state is bit-for-bit identical."""
     async with scenario(addresses, tmp_path, "a") as it:
         (a,) = await it.start("a")
         for number in range(20):
@@ -281,7 +281,7 @@ async def test_a_node_alone_on_disk_has_after_a_restart_what_it_acknowledged(add
 
 
 @on_a_loop
-async def test_requests_that_come_together_are_all_answered(addresses: Addresses):
+async def test_concurrent_requests_all_complete(addresses: Addresses):
     """Each with its own answer, whatever they are batched with."""
     node = Node("a", addresses, "", None)
     await node.engine.start()
@@ -294,7 +294,7 @@ async def test_requests_that_come_together_are_all_answered(addresses: Addresses
 
 
 @on_a_loop
-async def test_a_small_and_a_large_request_that_come_together_go_through(addresses: Addresses):
+async def test_concurrent_small_and_large_requests_complete(addresses: Addresses):
     """Each fits into an entry of the log, and both do not fit into one."""
     node = Node("a", addresses, "", None)
     await node.engine.start()
@@ -309,8 +309,8 @@ async def test_a_small_and_a_large_request_that_come_together_go_through(address
 
 
 @on_a_loop
-async def test_a_request_that_fits_into_no_entry_is_refused(addresses: Addresses):
-    """Before anything is sent; it is the caller's to split it."""
+async def test_oversized_request_is_rejected(addresses: Addresses):
+    """It is rejected before anything is sent. The caller must split it."""
     node = Node("a", addresses, "", None)
     await node.engine.start()
     with pytest.raises(ClusterRefused, match=f"exceeds the limit of {REQUEST_BYTES_MAX}") as refusal:
@@ -322,7 +322,7 @@ async def test_a_request_that_fits_into_no_entry_is_refused(addresses: Addresses
 
 
 @on_a_loop
-async def test_a_command_above_the_protocol_in_force_is_refused_and_not_sent(
+async def test_command_above_the_active_protocol_is_rejected_unsent(
     addresses: Addresses, monkeypatch: pytest.MonkeyPatch
 ):
     """In the log it would stop every node that does not know it."""
@@ -357,7 +357,7 @@ async def test_a_read_sees_one_state_and_gives_its_errors_to_the_caller(addresse
 
 
 @on_a_loop
-async def test_a_caller_who_gives_up_does_no_harm(addresses: Addresses):
+async def test_cancelled_caller_is_harmless(addresses: Addresses):
     """Its answer is dropped."""
     node = Node("a", addresses, "", None)
     await node.engine.start()
@@ -398,7 +398,7 @@ async def test_an_engine_that_does_not_run_is_unavailable(addresses: Addresses, 
 
 
 @on_a_loop
-async def test_the_participant_ends_its_part_while_the_directory_is_still_locked(addresses: Addresses, tmp_path: Path):
+async def test_participant_stops_while_the_directory_is_still_locked(addresses: Addresses, tmp_path: Path):
     """The next process that gets the lock may take over at once everything that this node held."""
     node = Node("a", addresses, "", tmp_path)
     await node.engine.start()
@@ -411,8 +411,8 @@ async def test_the_participant_ends_its_part_while_the_directory_is_still_locked
 
 
 @on_a_loop
-async def test_an_engine_that_cannot_start_says_why_and_leaves_nothing_behind(addresses: Addresses, tmp_path: Path):
-    """The directory's lock, or the port, is another's."""
+async def test_failed_start_reports_the_cause_and_cleans_up(addresses: Addresses, tmp_path: Path):
+    """Another process has the directory lock or the port."""
     first = Node("a", addresses, "ab", tmp_path / "one")
     await first.engine.start()
     same_directory = Node("a", addresses, "ab", tmp_path / "one")
@@ -433,7 +433,7 @@ async def test_an_engine_that_cannot_start_says_why_and_leaves_nothing_behind(ad
 
 
 @on_a_loop
-async def test_an_engine_that_is_stopped_while_it_starts_ends(addresses: Addresses, tmp_path: Path):
+async def test_engine_can_be_stopped_during_startup(addresses: Addresses, tmp_path: Path):
     """So does a program that is interrupted at its start. Its directory and its port are free again."""
     node = Node("a", addresses, "ab", tmp_path)
     starts = asyncio.create_task(node.engine.start())
@@ -452,10 +452,10 @@ async def test_an_engine_that_is_stopped_while_it_starts_ends(addresses: Address
 
 
 @on_a_loop
-async def test_three_nodes_agree_lose_one_and_then_their_majority(addresses: Addresses, tmp_path: Path):
+async def test_three_nodes_agree_then_lose_one_then_lose_quorum(addresses: Addresses, tmp_path: Path):
     """
-    Each node may propose. Two of three go on; for one alone the outcome is unknown. When they are linked again, all
-    have the same state.
+    Any node may propose. Two of three make progress; on one alone the outcome is unknown. After reconnecting, all have
+    the same state.
     """
     async with scenario(addresses, tmp_path, "abc") as it:
         a, b, c = await it.start("a", "b", "c")
@@ -484,7 +484,7 @@ async def test_three_nodes_agree_lose_one_and_then_their_majority(addresses: Add
 
 
 @on_a_loop
-async def test_all_that_was_acknowledged_survives_a_restart_of_all(addresses: Addresses, tmp_path: Path):
+async def test_acknowledged_writes_survive_a_full_restart(addresses: Addresses, tmp_path: Path):
     """The order in which they return does not matter."""
     async with scenario(addresses, tmp_path, "abc") as it:
         for round in range(2):
@@ -498,8 +498,8 @@ async def test_all_that_was_acknowledged_survives_a_restart_of_all(addresses: Ad
 
 
 @on_a_loop
-async def test_a_voter_that_is_left_alone_comes_back_after_a_crash(addresses: Addresses, tmp_path: Path):
-    """Its disk knows, when the removal is answered, that the other one has no vote any more."""
+async def test_sole_remaining_voter_restarts_after_a_crash(addresses: Addresses, tmp_path: Path):
+    """By the time the removal is acknowledged, its disk records that the other node is no longer a voter."""
     async with scenario(addresses, tmp_path, "ab") as it:
         a, b = await it.start("a", "b")
         await a.add("before")
@@ -515,10 +515,10 @@ async def test_a_voter_that_is_left_alone_comes_back_after_a_crash(addresses: Ad
 
 
 @on_a_loop
-async def test_a_lone_voter_that_gets_a_second_one_answers_nothing_before_its_disk(
+async def test_single_voter_adding_a_second_one_replies_only_after_its_sync(
     addresses: Addresses, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
-    """Neither the change nor what was asked together with it."""
+    """This covers the change and any requests batched with it."""
     hangs, goes_on = threading.Event(), threading.Event()
     write = Journal.write
 
@@ -558,7 +558,7 @@ async def test_a_lone_voter_that_gets_a_second_one_answers_nothing_before_its_di
 async def test_nodes_that_have_all_moved_find_each_other_at_the_configured_addresses(
     addresses: Addresses, tmp_path: Path
 ):
-    """Restored on other hosts. What their disks say is right for none of them."""
+    """They were restored on other hosts, so all stored addresses are wrong."""
     async with scenario(addresses, tmp_path, "abc") as it:
         a, b, c = await it.start("a", "b", "c")
         await a.add("before")
@@ -572,7 +572,7 @@ async def test_nodes_that_have_all_moved_find_each_other_at_the_configured_addre
 
 
 @on_a_loop
-async def test_a_node_whose_disk_fails_stops_with_an_error_and_the_others_go_on(addresses: Addresses, tmp_path: Path):
+async def test_disk_failure_stops_only_that_node(addresses: Addresses, tmp_path: Path):
     """Nothing that it would send from then on could be trusted, even if it leads."""
     async with scenario(addresses, tmp_path, "abc") as it:
         a, b, c = await it.start("a", "b", "c")
@@ -596,7 +596,7 @@ async def test_a_node_whose_disk_fails_stops_with_an_error_and_the_others_go_on(
 
 
 @on_a_loop
-async def test_a_disk_that_hangs_does_not_hold_up_the_loop(
+async def test_hanging_disk_does_not_block_the_loop(
     addresses: Addresses, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     """The engine hears its peers and looks after leases meanwhile; only what needs the disk waits for it."""
@@ -701,7 +701,7 @@ async def test_a_leader_sends_the_commit_index_before_it_applies(
 
 
 async def follow(b: RawPeer) -> None:
-    """Form the cluster, vote for whoever asks and acknowledge whatever comes, until the connection is closed."""
+    """Form the cluster, grant every vote and acknowledge every entry until the connection closes."""
     b.send(hello("b", voters=("a", "b")))
     with suppress(EOFError, ConnectionError):
         while True:
@@ -721,7 +721,7 @@ async def follow(b: RawPeer) -> None:
 async def test_a_bad_request_of_a_peer_closes_the_link_and_is_not_logged(
     addresses: Addresses, tmp_path: Path, bad: bytes
 ):
-    """Once it is in the log, what cannot be read stops every replica, and at each start again."""
+    """An undecodable entry in the log would stop every replica, at every start."""
     good = b"\x00" + encode_entry([encode_request(Request(Drain("a", 1)))])
     async with scenario(addresses, tmp_path, "ab") as it:
         (a,) = await it.start("a")
@@ -759,7 +759,7 @@ def snapshots(directory: Path) -> list[Path]:
 
 @on_a_loop
 @pytest.mark.usefixtures("_short_logs")
-async def test_the_log_is_cut_and_a_restart_reads_the_snapshot(addresses: Addresses, tmp_path: Path):
+async def test_log_is_compacted_and_a_restart_reads_the_snapshot(addresses: Addresses, tmp_path: Path):
     """Older segments are deleted, and nothing is lost."""
     async with scenario(addresses, tmp_path, "a") as it:
         (a,) = await it.start("a")
@@ -777,10 +777,8 @@ async def test_the_log_is_cut_and_a_restart_reads_the_snapshot(addresses: Addres
 
 @on_a_loop
 @pytest.mark.usefixtures("_short_logs")
-async def test_a_damaged_snapshot_is_passed_over(
-    addresses: Addresses, tmp_path: Path, caplog: pytest.LogCaptureFixture
-):
-    """The older one and the log since tell the same."""
+async def test_corrupt_snapshot_is_skipped(addresses: Addresses, tmp_path: Path, caplog: pytest.LogCaptureFixture):
+    """The older snapshot and the log give the same state."""
     async with scenario(addresses, tmp_path, "a") as it:
         (a,) = await it.start("a")
         for number in range(60):
@@ -824,7 +822,7 @@ async def test_a_node_that_returns_with_a_damaged_snapshot_and_lags_gets_the_lea
 
 @on_a_loop
 @pytest.mark.usefixtures("_short_logs")
-async def test_without_any_good_snapshot_it_does_not_start(addresses: Addresses, tmp_path: Path):
+async def test_start_fails_without_a_valid_snapshot(addresses: Addresses, tmp_path: Path):
     """It would be a voter that has forgotten what it acknowledged."""
     async with scenario(addresses, tmp_path, "a") as it:
         (a,) = await it.start("a")
@@ -841,7 +839,7 @@ async def test_without_any_good_snapshot_it_does_not_start(addresses: Addresses,
 
 @on_a_loop
 @pytest.mark.usefixtures("_short_logs")
-async def test_a_node_that_was_away_for_long_gets_a_snapshot_and_goes_on(addresses: Addresses, tmp_path: Path):
+async def test_long_absent_node_catches_up_from_a_snapshot(addresses: Addresses, tmp_path: Path):
     """It restores the state while it runs, and then follows the log. After a restart it still has everything."""
     async with scenario(addresses, tmp_path, "abc") as it:
         nodes = await it.start("a", "b", "c")
@@ -863,7 +861,7 @@ async def test_a_node_that_was_away_for_long_gets_a_snapshot_and_goes_on(address
 
 @on_a_loop
 @pytest.mark.usefixtures("_short_logs")
-async def test_a_list_of_peers_that_differs_makes_no_second_majority(addresses: Addresses, tmp_path: Path):
+async def test_differing_peer_list_creates_no_second_quorum(addresses: Addresses, tmp_path: Path):
     """The state lists the voters. A node whose configuration names only itself waits for the others all the same."""
     async with scenario(addresses, tmp_path, "abc") as it:
         nodes = await it.start("a", "b", "c")

@@ -1,6 +1,4 @@
-"""
-`Outbox`: nothing leaves before its sync.
-"""
+"""`Outbox`: no message is sent before the data it depends on is synced."""
 
 from __future__ import annotations
 
@@ -32,7 +30,7 @@ class SlowDisk(Executor):
         return future
 
     async def catches_up(self) -> None:
-        """The write under way ends."""
+        """Complete the write in progress."""
         call, arguments, future = self.waiting.pop(0)
         try:
             future.set_result(call(*arguments))
@@ -47,8 +45,8 @@ class Scenario:
     An outbox, its journal and its disk.
 
     Attributes:
-        left: Messages that left, with how many entries were on disk at that moment.
-        forwarded: Commands that left for the leader.
+        left: Sent messages, each with the number of entries on disk at that moment.
+        forwarded: Commands forwarded to the leader.
     """
 
     def __init__(self) -> None:
@@ -99,7 +97,7 @@ class Scenario:
 
 
 @on_a_loop
-async def test_a_message_that_depends_on_nothing_new_leaves_at_once():
+async def test_message_without_unsynced_changes_is_sent_immediately():
     """There is nothing to wait for."""
     scenario = Scenario()
 
@@ -110,7 +108,7 @@ async def test_a_message_that_depends_on_nothing_new_leaves_at_once():
 
 
 @on_a_loop
-async def test_a_message_waits_for_what_was_noted_before_it():
+async def test_message_waits_for_earlier_changes_to_sync():
     """It may say "I have this entry" or "you have my vote"."""
     scenario = Scenario()
     scenario.note()
@@ -136,8 +134,8 @@ async def test_a_command_for_the_leader_does_not_wait_for_the_disk():
     assert scenario.on_disk == 0
 
 
-def test_what_is_on_disk_already_need_not_wait():
-    """Entries of a leader count only with the acknowledgements, and a follower may acknowledge what it had before."""
+def test_durable_part_is_sent_without_waiting():
+    """A leader's entries count only once acknowledged, and a follower may acknowledge entries it had synced earlier."""
     scenario = Scenario()
     append = Append(term=1, commit_index=0, previous_index=1, previous_term=1, entries=())
 
@@ -154,7 +152,7 @@ def test_what_is_on_disk_already_need_not_wait():
     assert true_already(Vote(1), scenario.journal) is None
 
 
-def test_a_log_that_was_cut_is_on_disk_up_to_the_cut():
+def test_truncated_log_is_durable_up_to_the_truncation_point():
     """Also if it is as long as before, and while the former entries are still being written."""
     scenario = Scenario()
     for _ in range(3):
@@ -175,7 +173,7 @@ def test_a_log_that_was_cut_is_on_disk_up_to_the_cut():
 
 
 @on_a_loop
-async def test_messages_during_a_sync_leave_after_the_next_one_together():
+async def test_messages_queued_during_a_sync_are_sent_after_the_next_one():
     """This is the group commit: one sync for all of them."""
     scenario = Scenario()
     scenario.note()
@@ -197,7 +195,7 @@ async def test_messages_during_a_sync_leave_after_the_next_one_together():
 
 @on_a_loop
 async def test_a_message_does_not_overtake_one_that_waits():
-    """Although it depends on nothing new itself: order is what PySyncObj relies on."""
+    """PySyncObj relies on message order, even for messages without unsynced changes."""
     scenario = Scenario()
     scenario.note()
     scenario.put(1)
@@ -225,8 +223,8 @@ async def test_changes_without_messages_are_written_too():
 
 
 @on_a_loop
-async def test_it_says_whether_it_is_syncing():
-    """Alone, the next tick waits for that."""
+async def test_reports_whether_a_sync_is_in_progress():
+    """On a single node, the next tick waits for the sync."""
     scenario = Scenario()
     before = scenario.outbox.syncing
     scenario.note()
@@ -239,7 +237,7 @@ async def test_it_says_whether_it_is_syncing():
 
 
 @on_a_loop
-async def test_after_the_first_failure_nothing_leaves_and_nothing_is_written():
+async def test_nothing_is_sent_or_written_after_a_failure():
     """It is unknown what a failed sync has left on the disk. The failure is reported once."""
     scenario = Scenario()
     scenario.memory.fails_after = 10
@@ -260,8 +258,8 @@ async def test_after_the_first_failure_nothing_leaves_and_nothing_is_written():
 
 @on_a_loop
 @pytest.mark.parametrize("step", ["take_batch", "write"])
-async def test_any_error_in_the_way_to_the_disk_is_a_failure(step: str, monkeypatch: pytest.MonkeyPatch):
-    """Not only the disk's own. The batch is lost, so what depends on it must not leave."""
+async def test_any_write_error_is_a_failure(step: str, monkeypatch: pytest.MonkeyPatch):
+    """This includes errors that are not from the disk. The batch is lost, so dependent messages must not be sent."""
     scenario = Scenario()
 
     def run_out(*arguments: object) -> None:
@@ -281,8 +279,8 @@ async def test_any_error_in_the_way_to_the_disk_is_a_failure(step: str, monkeypa
 
 
 @on_a_loop
-async def test_once_closed_nothing_leaves():
-    """A write that is under way ends without any effect."""
+async def test_nothing_is_sent_after_close():
+    """A write in progress completes without effect."""
     scenario = Scenario()
     scenario.note()
     scenario.put(1)

@@ -1,4 +1,4 @@
-"""What tests of recovery build: the data directory of node a, one of three voters, the other two of which are lost."""
+"""Fixture for recovery tests: the data directory of node a, the only survivor of three voters."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ from pydrm.handlers.websocket.kind import WebsocketKind
 
 @pytest.fixture(params=["websockets", "picows"])
 def each_transport(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
-    """RandomRuns through the test once with each library that websockets can be made with."""
+    """Run the test once with each websocket library."""
     if importlib.util.find_spec(request.param) is None:
         why = f"needs {request.param}"
         if os.environ.get("PYDRM_SERVERS") == "required":

@@ -65,7 +65,7 @@ async def site() -> AsyncIterator[Site]:
 
 
 def says(body: bytes, status: int = 200, **headers: str) -> Answer:
-    """Always the same; an underscore in the name of a header stands for a hyphen."""
+    """Return a fixed response. An underscore in a header name stands for a hyphen."""
     named = {name.replace("_", "-"): value for name, value in headers.items()}
 
     async def answer(request: web.Request) -> web.StreamResponse:

@@ -15,16 +15,16 @@ __all__ = ["Proxy"]
 
 class Proxy:
     """
-    To be used with `async with`.
+    An async context manager.
 
     Attributes:
-        port: Where it listens.
-        url: The same as a url, for HTTP.
-        asked: What each connection asked for, such as "CONNECT a.example:443" or "SOCKS5 a.example:443".
-        headers: Those of the last request in HTTP, in lower case.
-        names: Where each host is that the proxy looks up. Others are not there.
-        refusal: Answered to each CONNECT instead of connecting.
-        user: If set, the user and the password that SOCKS 5 has to come with.
+        port: The listening port.
+        url: The proxy's URL for HTTP.
+        asked: The request of each connection, such as "CONNECT a.example:443" or "SOCKS5 a.example:443".
+        headers: The headers of the last HTTP request, in lower case.
+        names: The address of each host that the proxy can resolve.
+        refusal: The response to each CONNECT, instead of connecting.
+        user: If set, the user and password that SOCKS 5 requires.
     """
 
     def __init__(self, *, tls: ssl.SSLContext | None = None, names: dict[str, str] | None = None) -> None:

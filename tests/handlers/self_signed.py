@@ -1,4 +1,4 @@
-"""A third party's certificate for 127.0.0.1, that is its own CA."""
+"""A self-signed third-party certificate for 127.0.0.1."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`silence`: an address that answers nothing, as where IPv6 leads nowhere."""
+"""`silence`: an address that never responds, like a broken IPv6 route."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The app's callbacks are called under a valid hold only: it is asked after a message is decoded, by every kind."""
+"""Callbacks run only under a valid hold, which every kind checks after decoding a message."""
 
 from __future__ import annotations
 
@@ -160,7 +160,7 @@ def test_redis_kinds_deliver_nothing_if_the_lease_ends_during_decoding(
 
 
 class _Hold:
-    """As much of a hold as a call needs."""
+    """A minimal hold for a call."""
 
     def __init__(self, *, valid: bool = True) -> None:
         self.valid = valid
@@ -178,7 +178,7 @@ class _Hold:
         self.calls -= 1
 
 
-def test_a_call_returns_what_the_callback_returns_and_is_noted_while_it_runs() -> None:
+def test_call_returns_the_callbacks_result_and_is_tracked_while_running() -> None:
     hold = _Hold()
 
     async def double(message: Message) -> tuple[int, int]:
@@ -190,7 +190,7 @@ def test_a_call_returns_what_the_callback_returns_and_is_noted_while_it_runs() -
     assert hold.calls == 0
 
 
-def test_a_callback_is_not_called_under_a_hold_that_is_over() -> None:
+def test_callback_is_not_called_after_the_hold_ends() -> None:
     async def callback(message: Message) -> None:
         raise AssertionError("it was called")
 
@@ -201,7 +201,7 @@ def test_a_callback_is_not_called_under_a_hold_that_is_over() -> None:
     assert counts == Counts(dropped_messages=1)
 
 
-def test_the_hold_is_asked_last() -> None:
+def test_hold_is_checked_last() -> None:
     """The process was frozen while the call was prepared."""
     hold = _Hold()
 
@@ -218,7 +218,7 @@ def test_the_hold_is_asked_last() -> None:
     assert hold.calls == 0
 
 
-def test_an_error_of_a_callback_is_counted_and_logged_unless_it_is_let_through(
+def test_callback_error_is_counted_and_logged_unless_it_propagates(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def callback(message: Message) -> None:
@@ -238,7 +238,7 @@ def test_an_error_of_a_callback_is_counted_and_logged_unless_it_is_let_through(
     assert (record.resource, record.token, record.node) == ("r1", 7, "a")  # type: ignore[attr-defined]
 
 
-def test_calls_are_timed_also_those_that_fail() -> None:
+def test_successful_and_failed_calls_are_timed() -> None:
     times = iter([10.0, 10.5, 20.0, 22.0])
     counts = Counts(now=lambda: next(times))
 

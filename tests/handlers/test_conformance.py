@@ -1,4 +1,4 @@
-"""Every kind of pydrm keeps the promises of all kinds, and the suite finds kinds that do not."""
+"""Every built-in kind passes the conformance suite, and the suite detects nonconforming kinds."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ async def too_sure(hold: Hold, listener: Listener) -> None:
 LEAKED: list[object] = []
 
 
-def test_a_kind_that_does_as_it_should_passes() -> None:
+def test_conforming_kind_passes() -> None:
     async def scenario() -> None:
         listener = Listener()
         await check_kind(kind_of(listener, as_it_should), Resource("r", kind="tcp"), listener)
@@ -101,7 +101,7 @@ def test_a_kind_that_does_as_it_should_passes() -> None:
     asyncio.run(scenario())
 
 
-def test_what_an_app_registers_as_a_handler_is_a_kind_too() -> None:
+def test_registered_handler_can_be_checked_as_a_kind() -> None:
     async def scenario() -> None:
         listener = Listener()
 
@@ -121,7 +121,7 @@ def test_what_an_app_registers_as_a_handler_is_a_kind_too() -> None:
         (too_sure, "does not see it"),
     ],
 )
-def test_a_kind_that_breaks_a_promise_is_found_out(
+def test_nonconforming_kind_is_detected(
     hold_it: Callable[[Hold, Listener], object], broken: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("pydrm.testing.conformance.checked.PATIENCE_S", 0.5)
@@ -156,7 +156,7 @@ class Sockets:
 
 
 @pytest.mark.usefixtures("each_transport")
-def test_websocket() -> None:
+def test_websocket_conforms() -> None:
     async def scenario() -> None:
         sockets = Sockets()
         url = f"ws://127.0.0.1:{sockets.port}/r/{{id}}?node={{node}}&token={{token}}"

@@ -1,4 +1,4 @@
-"""If a third party asks one node to wait, all resources of the group wait, and every request asks for permission."""
+"""A rate limit on one node pauses the whole group, and every request checks the budget first."""
 
 from __future__ import annotations
 
@@ -38,9 +38,11 @@ def run_scenario(scenario: Callable[[], Awaitable[None]]) -> None:
 
 class Budget:
     """
+    A fake budget.
+
     Attributes:
-        asked: How often permission for a request was asked for.
-        said: The seconds of each holdback.
+        asked: How often permission for a request was requested.
+        said: The seconds of each cooldown.
         open: Whether requests are permitted.
         limits: Whether there is a budget at all.
     """
@@ -87,7 +89,7 @@ def polled(at: Site, id: str = "r1", **fields: object) -> Resource:
     return Resource(id, kind="http_poll", **{"url": at.url, "interval": 0.05, **fields})
 
 
-def test_a_429_that_a_poller_gets_holds_its_group_back() -> None:
+def test_poll_429_starts_a_group_cooldown() -> None:
     async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"no", 429, Retry_After="30")
@@ -101,7 +103,7 @@ def test_a_429_that_a_poller_gets_holds_its_group_back() -> None:
     run_scenario(scenario)
 
 
-def test_an_ordinary_failure_holds_nobody_back() -> None:
+def test_ordinary_failure_starts_no_cooldown() -> None:
     async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"no", 500)
@@ -115,7 +117,7 @@ def test_an_ordinary_failure_holds_nobody_back() -> None:
     run_scenario(scenario)
 
 
-def test_a_poller_asks_before_each_request() -> None:
+def test_poller_checks_the_budget_before_each_request() -> None:
     async def scenario() -> None:
         async with site() as at:
             budget = Budget()
@@ -132,7 +134,7 @@ def test_a_poller_asks_before_each_request() -> None:
     run_scenario(scenario)
 
 
-def test_a_poller_that_is_held_back_while_it_saves_its_next_due_time_does_not_send() -> None:
+def test_cooldown_during_a_due_time_save_prevents_the_request() -> None:
     """It undoes the claim too, so this or the next holder sends the poll later."""
 
     async def scenario() -> None:
@@ -156,7 +158,7 @@ def test_a_poller_that_is_held_back_while_it_saves_its_next_due_time_does_not_se
     run_scenario(scenario)
 
 
-def test_a_poller_that_may_have_to_wait_for_its_budget_does_not_go_by_the_watermark(
+def test_budgeted_poller_does_not_use_the_watermark(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Others raise the node's watermark meanwhile. If the node then died, the next holder would leave this poll out."""
@@ -186,7 +188,7 @@ def test_a_poller_that_may_have_to_wait_for_its_budget_does_not_go_by_the_waterm
 
 
 @pytest.mark.usefixtures("each_transport")
-def test_a_429_that_a_websocket_gets_holds_its_group_back() -> None:
+def test_websocket_429_starts_a_group_cooldown() -> None:
     def refuse(connection: ServerConnection, request: Request) -> Response:
         response = connection.respond(HTTPStatus.TOO_MANY_REQUESTS, "")
         response.headers["Retry-After"] = "30"
@@ -207,10 +209,10 @@ def test_a_429_that_a_websocket_gets_holds_its_group_back() -> None:
 
 
 @pytest.mark.parametrize("of_second", [{}, {"budget": "another"}, {"budget": ""}])
-def test_a_resource_without_a_group_of_its_own_makes_all_wait_that_talk_to_its_third_party(
+def test_cooldown_without_a_named_group_covers_the_whole_third_party(
     of_second: dict[str, str],
 ) -> None:
-    """Through the whole node, and whichever groups their budgets name."""
+    """Tested on a complete node, whichever groups their budgets name."""
 
     async def scenario() -> None:
         async with site() as at, site() as other, ResourceManager(cluster="orders", node="a") as drm:
@@ -226,7 +228,7 @@ def test_a_resource_without_a_group_of_its_own_makes_all_wait_that_talk_to_its_t
     run_scenario(scenario)
 
 
-def test_a_group_that_resources_name_waits_as_a_whole_whatever_its_hosts() -> None:
+def test_cooldown_of_a_named_group_covers_all_its_hosts() -> None:
     """It may be one account at several hosts of a third party."""
 
     async def scenario() -> None:
@@ -243,8 +245,8 @@ def test_a_group_that_resources_name_waits_as_a_whole_whatever_its_hosts() -> No
     run_scenario(scenario)
 
 
-def test_resources_whose_url_is_the_same_secret_wait_together(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Under the name of the reference, because the state of the cluster must not have the secret."""
+def test_resources_with_the_same_secret_url_share_a_cooldown(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The key is the reference, because the cluster state must not contain the secret."""
 
     async def scenario() -> None:
         async with site() as at, ResourceManager(cluster="orders", node="a") as drm:
@@ -261,8 +263,8 @@ def test_resources_whose_url_is_the_same_secret_wait_together(monkeypatch: pytes
     run_scenario(scenario)
 
 
-def test_an_operator_can_end_a_holdback() -> None:
-    """A day is long if the third party has named it by mistake."""
+def test_operator_can_end_a_cooldown() -> None:
+    """A third party may request a day by mistake."""
 
     async def scenario() -> None:
         async with site() as at, ResourceManager(cluster="orders", node="a") as drm:
@@ -343,8 +345,8 @@ def websockets(at: Exchange, count: int) -> list[Resource]:
     "refusal",
     [{"status": 429}, {"status": 503}, {"code": 1013}, {"code": 1008, "reason": b"Too many connections from your IP"}],
 )
-def test_many_websockets_that_are_told_not_now_do_not_storm_their_third_party(refusal: dict[str, Any]) -> None:
-    """Each is refused once at most. After that one at a time asks, at growing intervals, until it is let in."""
+def test_rate_limited_websockets_cause_no_reconnect_storm(refusal: dict[str, Any]) -> None:
+    """Each is rejected at most once. Then one at a time retries, with backoff, until it is accepted."""
 
     async def scenario() -> None:
         async with exchange() as at, ResourceManager(cluster="orders", node="a") as drm:
@@ -360,8 +362,8 @@ def test_many_websockets_that_are_told_not_now_do_not_storm_their_third_party(re
     run_scenario(scenario)
 
 
-def test_whoever_is_refused_everything_that_talks_to_the_third_party_waits() -> None:
-    """Another port is another third party."""
+def test_rate_limit_on_any_kind_pauses_all_kinds_for_that_third_party() -> None:
+    """A different port counts as a different third party."""
 
     async def scenario() -> None:
         async with exchange() as at, exchange() as other, ResourceManager(cluster="orders", node="a") as drm:
@@ -386,7 +388,7 @@ def test_whoever_is_refused_everything_that_talks_to_the_third_party_waits() -> 
     run_scenario(scenario)
 
 
-def test_a_503_does_not_hold_back_a_service_that_works_behind_the_same_gateway() -> None:
+def test_503_does_not_pause_a_healthy_service_behind_the_same_gateway() -> None:
     async def scenario() -> None:
         async with exchange() as at, ResourceManager(cluster="orders", node="a") as drm:
             at.status = 503
@@ -405,10 +407,10 @@ def test_a_503_does_not_hold_back_a_service_that_works_behind_the_same_gateway()
 # --- lost connections -------------------------------------------------------------------------------------------------
 
 
-def test_a_service_that_works_is_asked_before_others_behind_the_same_gateway_are_asked_again(
+def test_healthy_service_behind_a_gateway_is_tried_before_failing_ones(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """While nothing is open there, a 503 holds back the whole host, for up to a minute before each that asks."""
+    """While nothing is open there, a 503 pauses the whole host for up to a minute per attempt."""
     monkeypatch.setattr(holdbacks, "DEFAULT_BACKOFF_FIRST_S", 0.5)
 
     async def scenario() -> None:
@@ -428,10 +430,10 @@ def test_a_service_that_works_is_asked_before_others_behind_the_same_gateway_are
 
 @pytest.mark.usefixtures("each_transport")
 @pytest.mark.parametrize("count", [1, 100])
-def test_connections_that_are_lost_together_come_back_over_some_seconds_and_a_single_one_at_once(
+def test_mass_reconnect_is_spread_out_and_a_single_one_is_immediate(
     count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """So with an endless time to spread them over, a single one comes back, and a hundred are opened at the start."""
+    """Even with an infinite spread time, a single connection reconnects, and a hundred are opened at startup."""
     monkeypatch.setattr(losses, "SPREAD_S", 1e6)
 
     async def scenario() -> None:

@@ -37,7 +37,7 @@ def run_scenario(scenario: Callable[[], Awaitable[None]]) -> None:
 
 
 class Hooks:
-    """All four, which note what happened to them and fail as often as they are told."""
+    """Implements all four hooks, records their calls, and fails a given number of times."""
 
     def __init__(self, open_failures: int = 0, close_failures: int = 0, close_failed_failures: int = 0) -> None:
         self.diary: list[Any] = []
@@ -65,7 +65,7 @@ class Hooks:
 # --- functions -------------------------------------------------------------------------------------------------------
 
 
-def test_a_function_runs_while_the_hold_lasts_and_is_open_once_it_says_so() -> None:
+def test_function_runs_during_the_hold_and_is_open_once_ready() -> None:
     async def scenario() -> None:
         events = []
         go = asyncio.Event()
@@ -92,7 +92,7 @@ def test_a_function_runs_while_the_hold_lasts_and_is_open_once_it_says_so() -> N
     run_scenario(scenario)
 
 
-def test_a_function_that_is_cancelled_politely_still_has_a_valid_hold_and_one_that_is_fenced_has_not() -> None:
+def test_hold_is_valid_on_graceful_cancellation_and_invalid_on_fencing() -> None:
     async def scenario() -> None:
         valid_at_the_end = []
 
@@ -114,7 +114,7 @@ def test_a_function_that_is_cancelled_politely_still_has_a_valid_hold_and_one_th
     run_scenario(scenario)
 
 
-def test_an_object_with_an_async_call_is_a_function_too() -> None:
+def test_async_callable_object_is_accepted() -> None:
     class Handler:
         async def __call__(self, hold: Hold) -> None:
             hold.ready()
@@ -146,7 +146,7 @@ class WithoutClose:
         ("mqtt", "not 'mqtt'"),
     ],
 )
-def test_what_cannot_be_a_handler_is_refused_when_it_is_registered(handler: object, complaint: str) -> None:
+def test_invalid_handler_is_rejected_at_registration(handler: object, complaint: str) -> None:
     with pytest.raises(ConfigurationError, match=complaint):
         kind(handler)
 
@@ -167,7 +167,7 @@ def test_open_and_close_are_called_once_each() -> None:
     run_scenario(scenario)
 
 
-def test_sync_hooks_do_as_well() -> None:
+def test_sync_hooks_are_supported() -> None:
     diary = []
 
     class Plain:
@@ -214,7 +214,7 @@ def test_a_class_gives_each_hold_an_instance_of_its_own() -> None:
     run_scenario(scenario)
 
 
-def test_when_open_fails_open_failed_hears_why_and_it_is_tried_again() -> None:
+def test_open_failed_gets_the_error_and_open_is_retried() -> None:
     async def scenario() -> None:
         hooks = Hooks(open_failures=2)
 
@@ -266,7 +266,7 @@ def test_when_close_fails_close_failed_makes_sure_that_it_is_gone() -> None:
     run_scenario(scenario)
 
 
-def test_when_close_failed_fails_too_it_is_stuck_and_close_is_tried_until_it_works() -> None:
+def test_resource_is_stuck_and_close_is_retried_if_close_failed_raises() -> None:
     """The resource may still be open, so no other node gets it."""
 
     async def scenario() -> None:
@@ -286,7 +286,7 @@ def test_when_close_failed_fails_too_it_is_stuck_and_close_is_tried_until_it_wor
     run_scenario(scenario)
 
 
-def test_a_close_that_takes_too_long_is_cut_off_and_close_failed_hears_of_it() -> None:
+def test_slow_close_is_cancelled_and_close_failed_is_called() -> None:
     class Slow(Hooks):
         async def close(self, hold: Hold) -> None:
             await asyncio.sleep(3600)
@@ -328,7 +328,7 @@ MINUTE_S = 0.2
 
 
 def minutely(acts: list[float]) -> Kind:
-    """The example of docs/custom-kinds.md as it stands, but that its minutes are short."""
+    """The example from docs/custom-kinds.md, with shorter minutes."""
 
     async def act(due: float, token: int) -> None:
         acts.append(due)
@@ -343,7 +343,7 @@ def minutely(acts: list[float]) -> Kind:
     return kind(names["minutely"])
 
 
-def test_the_example_for_timed_acts_acts_once_at_each_time() -> None:
+def test_scheduled_action_example_runs_once_per_due_time() -> None:
     """The next holder continues after the last one's watermark, and saves its own position at the end."""
 
     async def scenario() -> None:
@@ -378,7 +378,7 @@ def test_the_example_for_timed_acts_acts_once_at_each_time() -> None:
 
 
 @pytest.mark.parametrize("guarded", [False, True])
-def test_a_handler_says_whether_cutting_its_sockets_is_enough(guarded: bool):
+def test_handler_declares_whether_it_is_fully_guarded(guarded: bool):
     async def function(hold: Hold) -> None: ...
 
     class Hooks:
@@ -393,8 +393,8 @@ def test_a_handler_says_whether_cutting_its_sockets_is_enough(guarded: bool):
     assert [kind.only_guarded_sockets for kind in kinds] == [guarded, guarded]
 
 
-def test_a_method_that_happens_to_be_called_like_the_mark_says_nothing():
-    """Otherwise the process would go on with a handler that nothing can cut."""
+def test_method_named_like_the_guard_marker_is_ignored():
+    """Otherwise the process would keep running with a handler that cannot be fenced."""
 
     class Kind:
         def only_guarded_sockets(self) -> None: ...

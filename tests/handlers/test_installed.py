@@ -1,4 +1,4 @@
-"""Kinds that installed packages bring."""
+"""Kinds provided by installed packages."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Brought:
 
 
 class Demanding(Brought):
-    """One that wants something of the node that it runs on."""
+    """A kind that requires something from its node."""
 
     def __init__(self) -> None:
         raise KeyError("BROKER")
@@ -51,7 +51,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def test_what_a_package_brings_is_found_by_its_name(site: Path) -> None:
+def test_entry_point_is_found_by_name(site: Path) -> None:
     install(site, "bringer", f"one = {__name__}:Brought", f"two = {__name__}:brought")
 
     assert isinstance(find("one"), Brought)
@@ -59,7 +59,7 @@ def test_what_a_package_brings_is_found_by_its_name(site: Path) -> None:
     assert find("three") is None
 
 
-def test_two_packages_that_bring_the_same_are_refused(site: Path) -> None:
+def test_duplicate_entry_points_are_rejected(site: Path) -> None:
     install(site, "bringer", f"one = {__name__}:Brought")
     install(site, "rival", f"one = {__name__}:Brought")
 
@@ -67,20 +67,20 @@ def test_two_packages_that_bring_the_same_are_refused(site: Path) -> None:
         find("one")
 
 
-def test_what_cannot_be_loaded_is_named(site: Path) -> None:
+def test_unloadable_entry_point_is_named(site: Path) -> None:
     install(site, "bringer", "one = no_such_module:Brought")
 
     with pytest.raises(ConfigurationError, match="cannot be loaded from no_such_module:Brought"):
         find("one")
 
 
-def test_a_class_that_cannot_be_made_here_is_named(site: Path) -> None:
-    """Anything else that came out of this would be the end of the agent, and so of all that the node holds."""
+def test_class_that_cannot_be_instantiated_is_named(site: Path) -> None:
+    """Any other exception would stop the agent and all of the node's resources."""
     install(site, "bringer", f"one = {__name__}:Demanding")
 
     with pytest.raises(ConfigurationError, match=f"cannot be loaded from {__name__}:Demanding: KeyError: 'BROKER'"):
         find("one")
 
 
-def test_an_entry_point_is_what_packaging_says_it_is() -> None:
+def test_entry_point_syntax_follows_the_packaging_spec() -> None:
     assert EntryPoint("one", f"{__name__}:Brought", "pydrm.kinds").load() is Brought

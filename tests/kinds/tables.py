@@ -1,9 +1,9 @@
 """
-`field_table`: the fields of a kind as a table for the docs, made from its class.
+`field_table` generates a kind's field table for the docs from its class.
 
     python -m tests.kinds.tables docs/*.md
 
-writes each table anew that stands between `<!-- fields of CLASS -->` and `<!-- end -->`.
+regenerates each table between `<!-- fields of CLASS -->` and `<!-- end -->`.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ def field_table(described: type) -> str:
 
 
 def renewed(page: str) -> str:
-    """Return *page* with its tables of fields made anew."""
+    """Return *page* with its field tables regenerated."""
     known = {kind.__name__: kind for kind in (*KINDS, CommonFields, SourceFields)}
     return _TABLE.sub(lambda found: found[1] + field_table(known[found[2]]) + found[3], page)
 

@@ -56,7 +56,7 @@ PAIRS = [
 
 
 @pytest.mark.parametrize(("described", "plain"), PAIRS, ids=lambda resource: type(resource).__name__)
-def test_a_described_resource_equals_the_plain_one_and_makes_the_same_definition(described: Resource, plain: Resource):
+def test_typed_resource_equals_the_plain_one(described: Resource, plain: Resource):
     assert described == plain
     assert plain == described
     assert {described, plain} == {plain}
@@ -69,7 +69,7 @@ def test_resources_that_differ_in_a_field_are_not_equal():
     assert Websocket("a", url="wss://x.example") != {"id": "a"}
 
 
-def test_what_is_left_out_is_not_in_the_definition():
+def test_omitted_fields_are_not_in_the_definition():
     assert Websocket("a", url="wss://x.example").to_dict() == {
         "id": "a",
         "kind": "websocket",
@@ -77,7 +77,7 @@ def test_what_is_left_out_is_not_in_the_definition():
     }
 
 
-def test_a_further_value_cannot_hide_a_field():
+def test_extra_value_cannot_shadow_a_field():
     with pytest.raises(InvalidResource, match="pass it as an argument") as raised:
         Websocket("a", url="wss://x.example", values={"queue": 3})
 
@@ -112,7 +112,7 @@ def test_a_misspelt_argument_is_refused_by_python_itself():
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)
-def test_each_field_is_explained_in_the_docstring_which_becomes_the_table_of_the_docs(kind: type):
+def test_every_field_is_documented_in_the_class_docstring(kind: type):
     table = field_table(kind)
 
     own = [name for name, parameter in inspect.signature(kind).parameters.items() if parameter.kind == 3]
@@ -127,7 +127,7 @@ def test_the_common_fields_are_those_that_every_kind_takes():
 
 
 def test_the_tables_of_the_docs_are_those_of_the_classes():
-    """`python -m tests.kinds.tables docs/*.md` writes them anew."""
+    """`python -m tests.kinds.tables docs/*.md` regenerates them."""
     for page in Path("docs").glob("*.md"):
         text = page.read_text(encoding="utf-8")
 

@@ -1,4 +1,4 @@
-"""`DefinitionBuilder`: the checks of resources, and the parts for commands."""
+"""`DefinitionBuilder`: validating resources and batching them into commands."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_an_invalid_give_up_after_is_refused(value: object) -> None:
 
 
 def test_a_duration_with_a_unit_is_kept_in_seconds() -> None:
-    """So that nodes of older versions can read it. A text that its kind accepts stays a text."""
+    """Older nodes can then read it. A string that its kind accepts stays a string."""
     kinds = Kinds()
     kinds.register("websocket", WebsocketKind(Callbacks()))
     resource = Resource(
@@ -55,12 +55,12 @@ def test_a_duration_with_a_unit_is_kept_in_seconds() -> None:
     assert (kept["open_timeout"], kept["ping_interval"], kept["note"]) == (10, 0.5, "1h")
 
 
-def test_a_dict_is_no_resource_and_can_become_one() -> None:
+def test_dict_is_not_a_resource_but_can_be_converted() -> None:
     with pytest.raises(InvalidResource, match=r"; use Resource\.from_dict to convert it"):
         DefinitionBuilder(idle_kinds()).validate({"id": "r1", "kind": "idle"})  # type: ignore[arg-type]
 
 
-def test_a_whole_number_with_a_point_is_kept_without_it() -> None:
+def test_integral_float_is_stored_as_an_integer() -> None:
     """Spreadsheets write 3.0, and nodes of older versions refuse that where they want 3."""
     kinds = Kinds()
     kinds.register("websocket", WebsocketKind(Callbacks()))
@@ -72,8 +72,8 @@ def test_a_whole_number_with_a_point_is_kept_without_it() -> None:
     assert [repr(kept[name]) for name in given] == ["2", "3", "4", "5"]
 
 
-def test_a_kind_of_the_apps_own_refuses_a_text_as_it_is() -> None:
-    """It may take texts such as "1h" there, and mean to refuse another one."""
+def test_custom_kind_validates_a_duration_string_unconverted() -> None:
+    """It may accept strings such as "1h" there, and deliberately reject others."""
 
     class Candles:
         def validate(self, resource: Resource) -> None:
@@ -102,8 +102,8 @@ def test_a_value_that_changes_its_url_is_logged_once(caplog: pytest.LogCaptureFi
 
 
 @pytest.mark.parametrize("sign", "&#%+")
-def test_each_sign_that_means_something_in_a_url_is_warned_of(sign: str, caplog: pytest.LogCaptureFixture) -> None:
-    """The resource is taken all the same: a field may be a part of the url."""
+def test_each_reserved_url_character_triggers_a_warning(sign: str, caplog: pytest.LogCaptureFixture) -> None:
+    """The resource is still accepted, because a field may be part of the URL."""
     kinds = Kinds()
     kinds.register("http_poll", HttpPollKind(Callbacks(), clock=SystemClock(), random=random.Random(7)))
     resource = Resource("r1", kind="http_poll", url="http://127.0.0.1/?s={sym}", interval=1, sym=f"a{sign}b")
@@ -113,11 +113,11 @@ def test_each_sign_that_means_something_in_a_url_is_warned_of(sign: str, caplog:
     assert [record.levelname for record in caplog.records] == ["WARNING"]
 
 
-def test_no_definitions_make_no_part() -> None:
+def test_no_definitions_give_no_batches() -> None:
     assert list(parts([])) == []
 
 
-def test_parts_keep_the_order_and_are_as_few_as_possible() -> None:
+def test_batches_keep_the_order_and_are_minimal() -> None:
     given = definitions(2 * PART_DEFINITIONS_MAX + 1)
 
     made = list(parts(given))
@@ -126,7 +126,7 @@ def test_parts_keep_the_order_and_are_as_few_as_possible() -> None:
     assert [definition for part in made for definition in part] == given
 
 
-def test_parts_of_large_definitions_have_fewer() -> None:
+def test_large_definitions_give_smaller_batches() -> None:
     made = list(parts(definitions(20, fields_bytes=60_000)))
 
     assert [len(part) for part in made] == [4, 4, 4, 4, 4]
@@ -201,7 +201,7 @@ def test_an_invalid_budget_or_priority_is_refused_by_name(fields: dict[str, obje
     assert (refused.value.resource, refused.value.field) == ("r", field)
 
 
-def test_an_id_that_older_nodes_refuse_waits_for_the_protocol_with_which_all_take_it() -> None:
+def test_id_that_older_nodes_reject_requires_the_newer_protocol() -> None:
     state = State()
     state.settings = Settings("cluster", (), 2000, protocol=1)
     builder = DefinitionBuilder(idle_kinds(), lambda: state)
@@ -213,7 +213,7 @@ def test_an_id_that_older_nodes_refuse_waits_for_the_protocol_with_which_all_tak
     builder.validate(resource)
 
 
-def test_ids_that_look_alike_are_pointed_out(caplog: pytest.LogCaptureFixture) -> None:
+def test_confusable_ids_get_a_warning(caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         builder = DefinitionBuilder(idle_kinds(), State)
         await builder.definitions([Resource(id, kind="idle") for id in ("btc", "eth", "btc ")])
@@ -224,7 +224,7 @@ def test_ids_that_look_alike_are_pointed_out(caplog: pytest.LogCaptureFixture) -
     assert message.startswith("'btc ' and 'btc' look alike but are different resources")
 
 
-def test_fields_that_an_app_has_used_for_itself_are_taken_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+def test_app_fields_with_reserved_names_are_accepted_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
     """Definitions that were accepted before must not be refused: apps add their resources at each start."""
     built = DefinitionBuilder(idle_kinds())
 

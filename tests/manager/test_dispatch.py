@@ -1,4 +1,4 @@
-"""How the methods of `ResourceManager` may be called: from other threads, and as people type it."""
+"""Calling `ResourceManager` methods from other threads and with flexible argument types."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def test_changes_may_be_made_from_the_loop_of_another_thread(loop: asyncio.Abstr
         asyncio.run(drm.remove("r1"))
 
 
-def test_a_forked_child_learns_at_once_that_the_node_is_not_there(loop: asyncio.AbstractEventLoop) -> None:
+def test_call_in_a_forked_child_fails_immediately(loop: asyncio.AbstractEventLoop) -> None:
     """A worker of a process pool inherits the manager, and would wait for the node's threads for ever."""
     drm = manager()
     asyncio.run_coroutine_threadsafe(drm.start(), loop).result(30)
@@ -80,7 +80,7 @@ def test_a_forked_child_learns_at_once_that_the_node_is_not_there(loop: asyncio.
     asyncio.run(drm.stop())
 
 
-def test_a_hold_that_is_used_on_another_loop_says_so_at_once(loop: asyncio.AbstractEventLoop) -> None:
+def test_hold_used_on_another_loop_fails_immediately(loop: asyncio.AbstractEventLoop) -> None:
     holds: list[Hold] = []
     drm = manager()
 
@@ -116,16 +116,16 @@ def test_a_loop_that_does_not_run_is_reported_at_once() -> None:
 @pytest.mark.parametrize(
     ("timeout", "seconds"), [(5, 5), (0.5, 0.5), (timedelta(minutes=2), 120), ("5s", 5), ("500ms", 0.5)]
 )
-def test_a_time_limit_has_the_usual_forms(timeout: Any, seconds: float) -> None:
+def test_timeout_accepts_the_usual_forms(timeout: Any, seconds: float) -> None:
     assert seconds_of(timeout) == seconds
 
 
-def test_none_is_no_time_limit() -> None:
+def test_none_means_no_timeout() -> None:
     assert seconds_of(None) > 86_400
 
 
 @pytest.mark.parametrize("timeout", ["soon", float("nan"), [5]])
-def test_a_time_limit_that_is_none_is_refused(timeout: Any) -> None:
+def test_invalid_timeout_is_rejected(timeout: Any) -> None:
     with pytest.raises(ConfigurationError, match="timeout"):
         seconds_of(timeout)
 
@@ -138,7 +138,7 @@ def run_scenario(scenario: Callable[[ResourceManager], Awaitable[None]], **optio
     asyncio.run(run())
 
 
-def test_a_resource_may_stand_for_its_id() -> None:
+def test_resource_is_accepted_in_place_of_its_id() -> None:
     r1 = Resource("r1", kind="feed")
 
     async def scenario(drm: ResourceManager) -> None:
@@ -174,7 +174,7 @@ class Nameless:
     def __call__(self) -> None: ...
 
 
-def test_the_loop_has_its_turns_while_many_resources_are_added() -> None:
+def test_adding_many_resources_yields_to_the_loop() -> None:
     """The handlers of the node deliver messages on it."""
 
     async def scenario(drm: ResourceManager) -> None:
@@ -197,6 +197,6 @@ def test_the_loop_has_its_turns_while_many_resources_are_added() -> None:
 
 
 @pytest.mark.parametrize(("timeout", "seconds"), [(Decimal("2.5"), 2.5), (Fraction(5), 5.0), (True, 1.0)])
-def test_any_number_is_a_time_limit(timeout: Any, seconds: float) -> None:
+def test_any_numeric_type_is_a_valid_timeout(timeout: Any, seconds: float) -> None:
     """As in the first version."""
     assert seconds_of(timeout) == seconds

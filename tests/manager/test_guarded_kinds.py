@@ -1,4 +1,4 @@
-"""Which kinds can end a process when its lease is over: only those of the app, as docs/limits.md says."""
+"""Only custom kinds can make the process exit at lease expiry, as docs/limits.md says."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Lists:
         return []
 
 
-def test_the_kinds_of_pydrm_are_cut_and_those_of_the_app_only_if_they_say_so():
+def test_built_in_kinds_are_guarded_and_custom_kinds_must_opt_in():
     manager = ResourceManager(cluster="orders", node="a")
     built_in = set(manager._kinds)
     manager.handler("free", handler)

@@ -47,7 +47,7 @@ def test_a_kind_is_loaded_for_the_first_resource_of_it() -> None:
     assert "pydrm.handlers.redis.stream" not in loaded
 
 
-def test_a_web_worker_that_waits_for_its_turn_loads_them_before_it_takes_over() -> None:
+def test_standby_web_worker_preloads_kinds() -> None:
     loaded = loaded_by(
         "import tempfile",
         "from pathlib import Path",

@@ -28,7 +28,7 @@ def settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return path
 
 
-def test_arguments_count_before_the_environment_and_that_before_the_file(settings: Path):
+def test_arguments_override_environment_which_overrides_file(settings: Path):
     drm = ResourceManager.load(settings, node="argument")
 
     status = drm.status()

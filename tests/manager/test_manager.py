@@ -220,7 +220,7 @@ def test_a_resource_that_is_removed_and_added_again_gets_a_higher_token() -> Non
     run_scenario(scenario)
 
 
-def test_allocate_and_deallocate_are_other_names_of_add_and_remove() -> None:
+def test_allocate_and_deallocate_are_aliases_of_add_and_remove() -> None:
     async def scenario() -> None:
         async with manager() as drm:
             await drm.allocate(*idle("r1"))
@@ -257,7 +257,7 @@ def test_force_release_takes_a_resource_from_its_holder() -> None:
         (lambda drm: drm.force_release(["r1"], reason="stuck"), "id"),
     ],
 )
-def test_an_invalid_argument_is_refused_and_the_node_goes_on(
+def test_invalid_argument_is_rejected_and_the_node_keeps_running(
     request_: Callable[[Any], Awaitable[object]], field: str
 ) -> None:
     """In the log it could not be decoded, and would stop every node."""
@@ -521,7 +521,7 @@ def test_stop_ends_a_start_that_waits_for_peers(tmp_path: Path) -> None:
         run_scenario(scenario)
 
 
-def test_a_node_that_is_alone_says_for_whom_it_waits(
+def test_lone_node_reports_the_peers_it_waits_for(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also in an app that has not set up logging, which shows warnings only. It would seem to hang."""
@@ -595,7 +595,7 @@ def test_two_managers_in_one_process_share_nothing() -> None:
     run_scenario(scenario)
 
 
-def test_readings_before_the_start_are_empty() -> None:
+def test_queries_before_start_return_empty_results() -> None:
     drm = manager()
 
     assert (drm.get("r1"), drm.assignments(), drm.resources(), drm.holds("r1")) == (None, [], [], False)
@@ -616,10 +616,10 @@ def test_a_data_directory_in_use_is_a_configuration_error_of_start_and_wait_clos
     run_scenario(scenario)
 
 
-def test_what_the_cluster_has_in_another_form_than_the_configuration_is_logged(
+def test_definition_that_differs_from_the_configuration_is_logged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Otherwise a changed file would seem to be in force."""
+    """Otherwise a changed file would appear to have taken effect."""
 
     async def start(path: str, connections: int) -> None:
         resources = [Resource("r1", kind="idle", path=path), Resource("r2", kind="idle")]

@@ -16,8 +16,8 @@ async def feed(connection: ServerConnection) -> None:
     await connection.wait_closed()
 
 
-def test_an_event_that_follows_from_a_message_is_published_only_while_the_resource_is_held() -> None:
-    """Afterwards another node may publish the same one. `drm.publish` does not ask."""
+def test_message_event_is_published_only_while_the_resource_is_held() -> None:
+    """Afterwards another node may publish the same event. `drm.publish` does not check the hold."""
 
     async def scenario() -> None:
         drm, messages = ResourceManager(cluster="orders", node="a"), []

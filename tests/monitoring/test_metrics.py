@@ -42,7 +42,7 @@ async def read_until(drm: ResourceManager, good: Callable[[dict[str, float]], bo
         return read
 
 
-def test_a_node_tells_what_it_holds_and_how_it_fares():
+def test_node_exports_resource_and_health_metrics():
     drm = ResourceManager(cluster="orders", node="a")
 
     @drm.handler("works")
@@ -73,7 +73,7 @@ def test_a_node_tells_what_it_holds_and_how_it_fares():
     asyncio.run(run())
 
 
-def test_third_parties_callbacks_loops_and_disks_are_measured_and_no_resource_has_a_label(tmp_path: Path):
+def test_component_metrics_are_exported_without_per_resource_labels(tmp_path: Path):
     drm = ResourceManager(cluster="orders", node="a", data_dir=tmp_path)
     answers = cycle(
         [b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi", b"HTTP/1.1 429 Slow down\r\nRetry-After: 9\r\n\r\n"]
@@ -112,7 +112,7 @@ def test_a_node_that_does_not_run_says_that_it_has_no_lease():
     assert not any(name.startswith("pydrm_cluster") for name in read)
 
 
-def test_promtool_finds_no_fault_with_the_metrics():
+def test_metrics_pass_promtool():
     drm = ResourceManager(cluster="orders", node="a")
 
     async def run() -> str:
@@ -133,7 +133,7 @@ def test_an_app_can_have_the_metrics_in_a_registry_of_its_own():
     assert registry.get_sample_value("pydrm_info", {"cluster": "orders", "node": "a"}) == 1
 
 
-def test_labels_after_the_first_hundred_are_one():
+def test_labels_beyond_the_first_hundred_are_merged():
     """A definition may have a host of its own for each resource."""
     tally = Tally()
     for number in range(200):
@@ -146,7 +146,7 @@ def test_labels_after_the_first_hundred_are_one():
     assert (counts["7.example.com"], counts[OTHERS]) == (2, 100)
 
 
-def test_a_histogram_counts_a_value_below_the_bound_that_it_equals():
+def test_histogram_bucket_bounds_are_inclusive():
     histogram = Histogram((0.1, 1.0))
 
     for value in (0.1, 0.5, 7.0):

@@ -44,7 +44,7 @@ def test_prometheus_understands_each_query_of_the_dashboard(tmp_path: Path):
     assert found.returncode == 0, found.stdout + found.stderr
 
 
-def test_what_the_page_has_for_prometheus_and_kubernetes_can_be_used(tmp_path: Path):
+def test_documented_prometheus_and_kubernetes_snippets_are_valid(tmp_path: Path):
     shutil.copy(EXAMPLE / "alerts.yaml", tmp_path)
     probes, configuration = [block.code for block in blocks("yaml") if block.page == "docs/monitoring.md"]
     (tmp_path / "prometheus.yaml").write_text(configuration)
@@ -60,7 +60,7 @@ def test_what_the_page_has_for_prometheus_and_kubernetes_can_be_used(tmp_path: P
         assert probe["httpGet"]["path"] == container[name]["httpGet"]["path"]
 
 
-def test_nodes_have_each_metric_that_is_looked_at():
+def test_nodes_export_every_referenced_metric():
     drm = ResourceManager(cluster="orders", node="a")
 
     async def run() -> str:

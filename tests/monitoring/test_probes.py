@@ -90,7 +90,7 @@ def test_a_node_whose_resources_the_cluster_refuses_is_not_alive():
     assert "unknown" in told(drm.probes(), "/livez")[1]
 
 
-def test_a_process_that_was_asked_to_stop_is_not_ready_although_its_node_goes_on(server_signals: list[int]):
+def test_stopping_process_is_not_ready_while_its_node_still_runs(server_signals: list[int]):
     async def program() -> None:
         drm = ResourceManager(cluster="orders", node="a")
         async with drm.lifespan(hand_over_at_signal=False):
@@ -201,7 +201,7 @@ asyncio.run(main())
 """
 
 
-def test_a_full_disk_turns_livez_red_and_is_one_line_without_logging(tmp_path: Path):
+def test_full_disk_fails_livez_and_prints_one_line_without_logging(tmp_path: Path):
     ran = subprocess.run(
         [sys.executable, "-c", FULL],
         cwd=tmp_path,
@@ -238,5 +238,5 @@ asyncio.run(main())
 """
 
 
-def test_a_full_disk_turns_livez_red_although_the_node_has_nothing_to_write(tmp_path: Path):
+def test_full_disk_fails_livez_on_an_idle_node(tmp_path: Path):
     assert "No space left on device" in run_on_small_disk(IDLE, tmp_path, "20m").stdout

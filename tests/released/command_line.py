@@ -1,6 +1,4 @@
-"""
-What can be typed: the commands of `pydrm`, those of `python -m pydrm.testing...`, and their arguments.
-"""
+"""The CLI surface: the commands of `pydrm` and `python -m pydrm.testing...`, and their arguments."""
 
 from __future__ import annotations
 
@@ -52,7 +50,7 @@ def _commands(parser: argparse.ArgumentParser) -> Iterator[tuple[str, argparse.A
 
 
 def _facts_of(path: str, parser: argparse.ArgumentParser, before: Mapping[str, object] = MappingProxyType({})) -> Facts:
-    """*before*: the defaults of the command before, which its sub-commands have for the same options."""
+    """*before* has the parent command's defaults, which its subcommands inherit for the same options."""
     yield path, "command"
     left_out = (argparse._SubParsersAction, argparse._HelpAction)
     actions = [action for action in parser._actions if not isinstance(action, left_out)]

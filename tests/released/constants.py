@@ -1,7 +1,7 @@
 """
-Private names from which the list of promises is made, found wherever they stand.
+The private names used to collect the released API.
 
-This is the one file here to adapt when something private gets another name; the list itself knows none of them.
+This is the only file here to update when something private is renamed; `surface.json` contains no private names.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """
-Resources of every kind with every field, and the definition that the cluster makes of each: byte for byte.
+Resources of every kind with every field, and their exact stored definitions.
 
-A definition that came out differently after an upgrade would be another one: each node that adds its resources again
-would have all of them closed and opened anew.
+If a definition changed in an upgrade, every node that adds its resources again would close and reopen all of them.
 """
 
 from __future__ import annotations
@@ -289,7 +288,7 @@ _NONSENSE: list[Any] = ["{nothing}", {"no": ["sense"]}, -1, "", [], "\0", [{}], 
 
 
 def manager_of_all_kinds() -> ResourceManager:
-    """One that has all that `RESOURCES` name. It is not to be started: that would connect to what they name."""
+    """Return a manager with everything that `RESOURCES` refer to. Do not start it: it would connect to their URLs."""
     manager = ResourceManager(cluster="orders", node="a")
 
     @manager.on_message("app")
@@ -328,7 +327,7 @@ def definition_facts() -> Facts:
 
 
 def _is_read(manager: ResourceManager, flat: dict[str, Any], field: str) -> bool:
-    """Whether something that cannot stand there is refused, by an error that names the field."""
+    """Return whether an invalid value is rejected with an error that names the field."""
     for nonsense in _NONSENSE:
         try:
             definition_of(manager, Resource.from_dict({**flat, field: nonsense}))

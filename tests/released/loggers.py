@@ -1,6 +1,4 @@
-"""
-The loggers of pydrm by name: an app's configuration of `logging` has them, and they outlive a module's move.
-"""
+"""The logger names of pydrm. Apps use them to configure `logging`, so they stay when a module moves."""
 
 from __future__ import annotations
 

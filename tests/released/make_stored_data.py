@@ -92,7 +92,7 @@ def _of_nobody(member: tarfile.TarInfo) -> tarfile.TarInfo:
 
 
 async def store(directory: Path) -> None:
-    """Does not return: the nodes end as in a power cut."""
+    """Does not return: the nodes die as in a power loss."""
     async with stage(), Receiver(500, *HOOKS) as receiver:
         nodes = [node(name, directory, begin=_begin, host=_host()) for name in NODES]
         await asyncio.gather(*(manager.start() for manager in nodes))

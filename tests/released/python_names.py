@@ -1,8 +1,8 @@
 """
-What a program can name in Python: modules, and in them classes, functions, their arguments and attributes.
+The Python API surface: modules, classes, functions, arguments and attributes.
 
-Each is a fact: its path, as in `pydrm.ResourceManager.add(timeout=)`, and a word about it. The facts are the same on
-every Python version, and do not tell in which private module something is written.
+Each fact is a path, such as `pydrm.ResourceManager.add(timeout=)`, and a short description. The facts are the same on
+every Python version, and do not include the private module that defines a name.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ def class_facts(path: str, kind: type) -> Facts:
 
 
 def plain(value: object) -> str:
-    """*value* as source code has it, if it is one that is written down there."""
+    """Return *value* as a source literal, if it is one."""
     if isinstance(value, PurePath):
         value = str(value)
     if value == sys.executable:
@@ -158,7 +158,7 @@ def _ours(kind: type) -> list[type]:
 
 
 def _has_constructor(kind: type) -> bool:
-    """Whether pydrm wrote one, or had it written by attrs or msgspec; a protocol has none worth the name."""
+    """Return whether pydrm defines a constructor, directly or through attrs or msgspec. Protocols have none."""
     if getattr(kind, "_is_protocol", False):
         return False
     return any({"__init__", "__struct_fields__"} & vars(base).keys() for base in _ours(kind))

@@ -1,4 +1,4 @@
-"""`Receiver`: a webhook's, on loopback; it answers every event alike and notes which ones came."""
+"""`Receiver`: a webhook receiver on loopback that gives every event the same response and records it."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""
-What only a node that runs shows: the routes of its admin API, the fields of their answers, and what its methods return.
-"""
+"""The surface of a running node: admin API routes, response fields and method results."""
 
 from __future__ import annotations
 

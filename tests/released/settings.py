@@ -1,6 +1,4 @@
-"""
-What a node can be configured with: each name, in the file and as a variable, what it comes to, and its default.
-"""
+"""The configuration surface: each setting's name in the file and the environment, its parsed value and its default."""
 
 from __future__ import annotations
 
@@ -89,7 +87,7 @@ _ADDED = [("connections_per_node", 0)]
 
 
 def settings_facts() -> Facts:
-    """Only reads: nothing is listened at, connected to or looked for."""
+    """Read-only: nothing listens, connects or is looked up."""
     with tempfile.TemporaryDirectory() as directory:
         path = Path(directory, "pydrm.toml")
         path.write_text(FILE, encoding="utf-8")

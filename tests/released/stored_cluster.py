@@ -1,8 +1,8 @@
 """
-The cluster whose data directories are in `stored/RELEASE.tar.xz`: its nodes' app, and what they kept.
+The cluster stored in `stored/RELEASE.tar.xz`: its app and its data.
 
-The directories hold where the nodes are, and nodes that start with them look for each other there. So these addresses
-are of loopback, which on Linux has 16 million, and nobody's but this cluster's; `stage` gives them to one at a time.
+The data directories contain the nodes' addresses, which restarted nodes dial. So the cluster uses its own loopback
+addresses (Linux has 16 million), and `stage` gives them to one process at a time.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class Opened:
 
 @asynccontextmanager
 async def stage() -> AsyncIterator[None]:
-    """Wait until no other process plays this cluster, such as the same test on another Python; then keep others out."""
+    """Wait for exclusive use of this cluster's addresses, which the same test on another Python may hold."""
     with socket.socket() as lock:
         async with asyncio.timeout(300):
             while True:

@@ -1,12 +1,11 @@
 """
-The promises of pydrm as a list of facts, in `surface.json`: what a program, a script or an operator can rely on.
+The released API of pydrm as a list of facts in `surface.json`: what programs, scripts and operators can rely on.
 
-A fact that is on the list must stay true: `test_surface.py` compares the list with today's code. To put on it what
-is new, run
+Every listed fact must stay true: `test_surface.py` compares the list with the current code. To add new facts, run
 
     python -m tests.released.surface --keep
 
-It only ever adds, and of Python names and loggers only the documented ones. The list also has undocumented names that
+It never removes a fact, and adds only documented Python names and loggers. The list also has undocumented names that
 version 0.1.0 offered.
 """
 
@@ -62,7 +61,7 @@ def kept() -> dict[str, str]:
 
 
 def broken(promised: dict[str, str], today: dict[str, str]) -> list[str]:
-    """A sentence for each fact of *promised* that *today* does not bear out."""
+    """Return a message for each fact of *promised* that *today* violates."""
     problems = []
     for fact, value in promised.items():
         if fact not in today:

@@ -65,7 +65,7 @@ def stored(release: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Pat
     return tmp_path
 
 
-def test_everything_that_was_stored_is_there_again(stored, release, all_feeds):
+def test_all_stored_data_is_restored(stored, release, all_feeds):
     kept = json.loads((stored / SHOWN).read_text(encoding="utf-8"))
     highest_token = kept.pop("highest token")
     history = kept.pop("history", [])
@@ -100,7 +100,7 @@ def test_each_handler_is_given_the_checkpoint_and_the_watermark_that_were_saved(
     run_scenario(scenario)
 
 
-def test_events_that_waited_are_delivered_and_what_had_failed_can_be_replayed(stored):
+def test_pending_events_are_delivered_and_dead_letters_can_be_replayed(stored):
     async def scenario() -> None:
         async with running(stored) as (nodes, _), Receiver(204, *HOOKS) as receiver:
             await nodes[1].resume("hook", "hook once")
@@ -123,9 +123,10 @@ def test_the_journal_and_the_snapshots_pass_the_checks_of_the_command_line(store
 
 def run_scenario(scenario: Callable[[], Coroutine[Any, Any, None]]) -> None:
     """
-    Run *scenario* on a clock that skips pauses of the process.
+    Run the scenario on a clock that skips pauses of the process.
 
-    The stored lease is short, and protocol 1 cannot change it. "hook once" loses a delivery that its end interrupts.
+    The stored lease is short, and protocol 1 cannot change it. "hook once" loses a delivery that a lease expiry
+    interrupts.
     """
     with asyncio.Runner(loop_factory=SteadyLoop) as runner:
         runner.run(scenario())
@@ -166,7 +167,9 @@ def facts_of(history: list[Any]) -> list[dict[str, Any]]:
 
 
 def made_anew(drm: ResourceManager, release: str) -> dict[str, bytes]:
-    """Today's definitions of what was stored; if one were another, the next `add` would have its resource reopened."""
+    """
+    Return the current definitions of the stored resources. If one differed, the next `add` would reopen its resource.
+    """
     return {resource.id: definition_of(drm, resource) for resource in defined(release)}
 
 

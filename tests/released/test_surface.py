@@ -1,4 +1,4 @@
-"""What was once released stays: `surface.json` is the list of it, and `surface.py` says how to add to it."""
+"""The released API stays compatible. `surface.json` lists it, and `surface.py` explains how to extend it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.released.definitions import RESOURCES, manager_of_all_kinds
 from tests.released.surface import CHANGED, broken, collected, kept, public
 
 
-def test_everything_that_was_released_is_still_there_and_still_the_same():
+def test_released_api_is_unchanged():
     problems = broken(kept() | CHANGED, collected())
 
     assert not problems, "\n".join(["what was released has changed:", *problems])
@@ -25,7 +25,7 @@ def test_everything_that_was_released_is_still_there_and_still_the_same():
 
 @pytest.mark.parametrize("described", KINDS, ids=lambda described: described.__name__)
 def test_the_list_has_a_definition_with_each_field_of_each_kind(described):
-    """Also for fields that a kind has got since: a program may have had values of its own under their names."""
+    """This includes fields added later, whose names an app may have used for its own values."""
     given = {name for flat in RESOURCES if flat["kind"] == described.KIND for name in flat}
 
     assert fields_of(described) <= given, "add them to RESOURCES, then run: python -m tests.released.surface --keep"
@@ -50,7 +50,7 @@ def test_only_documented_names_are_added_to_the_list():
     assert list(public(dict.fromkeys(documented + internal, ""))) == documented
 
 
-def test_what_is_gone_changed_or_newly_required_is_named_and_what_is_new_is_not():
+def test_breaking_changes_are_reported_and_additions_are_not():
     promised = {
         "drm.add": "function",
         "drm.add(timeout=)": "10",

@@ -1,4 +1,4 @@
-"""Simulated clusters as most tests want them, and what they ask about them."""
+"""Common simulated clusters and queries about them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ CLUSTERS: list[SimulatedCluster] = []
 
 
 def holding(resources: int, *, nodes: int = 3, workers: int = 0, seed: int = 1) -> SimulatedCluster:
-    """A cluster at rest."""
+    """Return a settled cluster."""
     cluster = SimulatedCluster(seed, nodes=nodes, workers=workers, lease_ttl=TTL_S)
     CLUSTERS.append(cluster)
     cluster.run(2.0)

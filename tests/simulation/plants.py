@@ -128,7 +128,7 @@ def leader_counts_what_it_still_writes(patch: pytest.MonkeyPatch) -> None:
 
 
 def acknowledgement_overtakes_the_disk(patch: pytest.MonkeyPatch) -> None:
-    """Send each message at once, also one that says what is not on this node's disk yet."""
+    """Send each message immediately, even if it depends on unsynced data."""
     patch.setattr(outbox, "true_already", lambda frame, journal: frame)
 
 
@@ -161,19 +161,22 @@ def token_counter_restarts(patch: pytest.MonkeyPatch) -> None:
 
 
 def holder_goes_on_after_the_lease(patch: pytest.MonkeyPatch) -> None:
-    """Cut nothing on a node whose lease is over."""
+    """Fence nothing on a node whose lease has expired."""
     patch.setattr(Supervisor, "_cut", lambda self, reason, held=0: None)
     patch.setattr(Watchdog, "look", lambda self: 1.0)
 
 
 def handle_is_noted_once_it_is_open(patch: pytest.MonkeyPatch) -> None:
-    """Cut only what is open when the lease ends. What is still connecting opens later, when the third party answers."""
+    """
+    Fence only open handles at lease expiry. A handle that is still connecting opens later, when the third party
+    responds.
+    """
     patch.setattr(lease_end, "shut", lambda sock: fence.shut(sock) if getattr(sock, "open", False) else True)
     patch.setattr(Fence, "is_guarded", lambda self, token: True)
 
 
 def lease_ends_on_the_engines_thread(patch: pytest.MonkeyPatch) -> None:
-    """Cut connections on the engine's thread: whatever holds that up also keeps what should have been cut."""
+    """Fence on the engine's thread, so that a stall of that thread also keeps connections open."""
     go_on = _Looking._go_on
 
     def unless_held_up(self):
@@ -268,7 +271,7 @@ def pre_votes_tell_no_commit(patch: pytest.MonkeyPatch) -> None:
 
 
 def open_claims_are_tried_again(patch: pytest.MonkeyPatch) -> None:
-    """Send again what a former holder of a webhook may have sent, also with at most once."""
+    """Resend deliveries that a former holder may have sent, even with at-most-once."""
     claim_one = decide_ledger._claim_one
 
     def again(state, draft, node, incarnation, claim):
@@ -332,10 +335,10 @@ def ordered_ones_are_sent_together(patch: pytest.MonkeyPatch) -> None:
 
 def former_holder_of_a_source_writes(patch: pytest.MonkeyPatch) -> None:
     """
-    Accept what comes in the name of a source from any node, also from a former holder.
+    Accept source writes from any node, including a former holder.
 
-    More guards are taken out: a former holder is cancelled when its lease is over, it checks its hold before it writes,
-    and its requests are of an incarnation that has ended.
+    Three more guards are disabled: a former holder is cancelled at lease expiry, it checks its hold before writing, and
+    its requests belong to an ended incarnation.
     """
     agree, forget = SourceSync._agree, SourceSync._forget
 
@@ -368,7 +371,7 @@ def former_holder_of_a_source_writes(patch: pytest.MonkeyPatch) -> None:
 
 
 def list_that_shrinks_is_believed(patch: pytest.MonkeyPatch) -> None:
-    """Believe a source's list however much of it is missing."""
+    """Accept a source's list however many entries are missing."""
     patch.setattr("pydrm.sources.sync.compare", _credulous)
 
 
@@ -377,7 +380,7 @@ def _credulous(source, entries, options, state, baseline):
 
 
 def list_that_cannot_be_had_is_empty(patch: pytest.MonkeyPatch) -> None:
-    """Take any failure to fetch a source's list for an empty list, and believe that."""
+    """Treat any fetch failure as an empty list, and accept it."""
     patch.setattr("pydrm.sources.sync.compare", _credulous)
     patch.setattr(SimListing, "_told", lambda self: [{"id": id, "version": since} for id, since in self.now().items()])
     ask = SimListing.ask
@@ -392,7 +395,7 @@ def list_that_cannot_be_had_is_empty(patch: pytest.MonkeyPatch) -> None:
 
 
 def source_takes_what_the_app_added(patch: pytest.MonkeyPatch) -> None:
-    """Put an entry of a list in place of the resource with its id, whoever owns that."""
+    """Let a list entry replace the resource with its id, regardless of the owner."""
     patch.setattr(decide_resources, "_is_foreign", lambda state, id, owner: False)
     patch.setattr(comparison, "kept_definition", lambda state, id: None)
 
@@ -418,7 +421,7 @@ def what_is_gone_from_the_list_stays(patch: pytest.MonkeyPatch) -> None:
 
 
 def unchanged_list_is_taken_for_done(patch: pytest.MonkeyPatch) -> None:
-    """Ask for a list only if it has changed, although some of its resources are gone from the cluster."""
+    """Fetch a list conditionally even though some of its resources are missing from the cluster."""
     patch.setattr(SourceSync, "_trusted", lambda self: self._known.get("validators") or {})
 
 
@@ -435,7 +438,7 @@ def checkpoint_goes_with_its_holder(patch: pytest.MonkeyPatch) -> None:
 
 
 def checkpoint_is_acknowledged_too_early(patch: pytest.MonkeyPatch) -> None:
-    """Report a checkpoint as saved while it is still on its way into the log."""
+    """Report a checkpoint as saved before it is committed."""
     note = Checkpoints.note
 
     def hasty(self, key, token, value, patience_s, waiter, *, parting):
@@ -452,7 +455,7 @@ def watermark_dies_with_its_node(patch: pytest.MonkeyPatch) -> None:
 
 
 def watermark_is_acknowledged_too_early(patch: pytest.MonkeyPatch) -> None:
-    """Let a handler act before the log says that it may."""
+    """Let a handler act before its watermark is committed."""
     raise_to = RisingWatermark.raise_to
 
     def hasty(self, until_s, patience_s):
@@ -477,7 +480,7 @@ def exit_notice_names_the_node(patch: pytest.MonkeyPatch) -> None:
 
 
 def closed_link_counts_as_an_exit(patch: pytest.MonkeyPatch) -> None:
-    """Take the end of a link for an exit notice."""
+    """Treat a closed link as an exit notice."""
     unlinked = ExitWatch.unlinked
 
     def hasty(self, peer):
@@ -488,7 +491,7 @@ def closed_link_counts_as_an_exit(patch: pytest.MonkeyPatch) -> None:
 
 
 def broken_watch_counts_as_an_exit(patch: pytest.MonkeyPatch) -> None:
-    """Take a watch that is reset, or never gets its token, for an exit notice."""
+    """Treat a watch that is reset, or never gets its token, as an exit notice."""
     watch = ExitWatch._watch
 
     async def hasty(self, process, offer):

@@ -1,7 +1,7 @@
 """
-Budgets of whole clusters under faults, judged by the third party.
+Cluster-wide budgets under faults, as measured by the third party.
 
-Not with processes that their host freezes: what one of these has open stays open after its permits have ended.
+Process freezes are excluded: a frozen process's connections stay open after its permits have ended.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ class Budgeted(RandomFaults):
 
 class Turnstile:
     """
-    Counts at the third party.
+    Counts connections at the third party.
 
     Attributes:
-        most: How many were connected at the busiest instant.
+        most: The peak number of connections.
         opened: When each connection was accepted.
     """
 
@@ -106,8 +106,8 @@ def budgeted(seed: int, **limits: float) -> tuple[SimulatedCluster, Turnstile]:
 
 
 @pytest.mark.parametrize("profile", ["crashes", "network", "churn", "repeats", "disks"])
-def test_no_more_are_connected_than_the_limit_whatever_goes_wrong(profile: str) -> None:
-    """And once it is taken away, everything is held as always."""
+def test_connection_limit_holds_under_faults(profile: str) -> None:
+    """Once the budget is removed, every resource is held again."""
     cluster, turnstile = budgeted(0, connections=CONNECTIONS)
     Budgeted(cluster, PROFILES[profile]).run(30)
     cluster.heal()
@@ -126,8 +126,8 @@ def test_no_more_are_connected_than_the_limit_whatever_goes_wrong(profile: str) 
     assert cluster.verify() == []
 
 
-def test_the_same_seed_gives_the_same_life() -> None:
-    """With permits, shares and rates in it."""
+def test_same_seed_gives_the_same_run() -> None:
+    """The run includes permits, shares and rates."""
 
     def random_run() -> str:
         cluster, _ = budgeted(3, connections=CONNECTIONS, connects_per_second=CONNECTS_PER_S)
@@ -139,8 +139,8 @@ def test_the_same_seed_gives_the_same_life() -> None:
     assert random_run() == random_run()
 
 
-def test_a_node_that_is_cut_off_connects_no_more_than_the_rate_allows() -> None:
-    """Nor do the others, that take over what it had."""
+def test_partitioned_node_respects_the_connect_rate() -> None:
+    """The nodes that take over its resources respect the rate too."""
     cluster, turnstile = budgeted(1, connects_per_second=CONNECTS_PER_S)
     for number in range(30):
         cluster.add(Resource(f"r{number}", kind="held", budget=GROUP), via="a")
@@ -162,7 +162,7 @@ def test_a_node_that_is_cut_off_connects_no_more_than_the_rate_allows() -> None:
     [(False, {"connects_per_second": CONNECTS_PER_S}), (True, {"connections": 30}), (False, {"connections": 30})],
     ids=["rate", "overlap without room", "connections"],
 )
-def test_a_node_that_stops_closes_a_resource_when_the_next_one_may_connect(
+def test_stopping_node_closes_a_resource_when_the_next_holder_can_connect(
     overlap: bool, limits: dict[str, float]
 ) -> None:
     cluster, _ = budgeted(1, **limits)
@@ -182,7 +182,7 @@ def test_a_node_that_stops_closes_a_resource_when_the_next_one_may_connect(
     assert all("is held by c under" in line for line in twice) if overlap else twice == []
 
 
-def test_what_does_not_fit_into_drain_timeout_is_named(caplog: pytest.LogCaptureFixture) -> None:
+def test_resources_that_miss_drain_timeout_are_named(caplog: pytest.LogCaptureFixture) -> None:
     cluster, _ = budgeted(1, connects_per_second=100.0)
     for number in range(30):
         cluster.add(Resource(f"r{number}", kind="held", budget=GROUP), via="a")
@@ -269,8 +269,8 @@ def test_an_open_webhook_in_a_cooldown_does_not_delay_the_stop_of_its_node(overl
     assert cluster.receiver.arrived == {("hook", "event"): 1}
 
 
-def test_webhooks_of_a_group_are_called_no_more_often_than_its_rate_allows_whoever_is_cut_off() -> None:
-    """By what leaves the nodes, all together."""
+def test_webhook_rate_limit_holds_under_partitions() -> None:
+    """Measured on the requests of all nodes combined."""
     cluster, _ = budgeted(1, requests_per_second=REQUESTS_PER_S)
     left: list[float] = []
     sent = cluster.receiver.sent
@@ -301,7 +301,7 @@ def test_webhooks_of_a_group_are_called_no_more_often_than_its_rate_allows_whoev
 
 
 def burst(moments: list[float], rate_per_s: float) -> float:
-    """How many there were at once, at the most, over what *rate_per_s* allows in any span of time."""
+    """Return the largest burst above *rate_per_s* in any interval."""
     over, lowest = 0.0, float("inf")
     for number, at in enumerate(moments):
         lowest = min(lowest, number - rate_per_s * at)

@@ -8,7 +8,7 @@ from pydrm.testing.simulation import SimulatedCluster
 from tests.simulation.build import CLUSTERS
 
 
-def test_no_node_connects_more_than_it_may_and_what_is_left_goes_to_the_next_one_that_joins():
+def test_per_node_limit_holds_and_waiting_resources_go_to_the_next_joiner():
     cluster = SimulatedCluster(1, nodes=3, workers=1)
     CLUSTERS.append(cluster)
     cluster.run(3.0)

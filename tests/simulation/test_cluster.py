@@ -1,4 +1,4 @@
-"""Whole nodes on a virtual clock: what one fault at a time costs. The times are virtual, so they can be tight."""
+"""Complete nodes on a virtual clock: the cost of one fault at a time. Virtual time allows tight bounds."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def seconds_until(cluster: SimulatedCluster, wanted: list[int], *, within: float
 
 
 @pytest.mark.parametrize("who", ["leader", "follower"])
-def test_what_a_killed_node_held_is_held_again_when_its_lease_is_over(who: str):
+def test_resources_of_a_killed_node_are_reassigned_after_lease_expiry(who: str):
     cluster = holding(9)
     killed = leader(cluster) if who == "leader" else next(n for n in cluster.nodes if n != leader(cluster))
 
@@ -33,7 +33,7 @@ def test_what_a_killed_node_held_is_held_again_when_its_lease_is_over(who: str):
     assert cluster.verify() == []
 
 
-def test_a_graceful_stop_leaves_no_gap_that_anybody_would_notice():
+def test_graceful_stop_leaves_no_noticeable_gap():
     cluster = holding(9)
 
     cluster.stop("b")
@@ -44,8 +44,8 @@ def test_a_graceful_stop_leaves_no_gap_that_anybody_would_notice():
     assert cluster.verify() == []
 
 
-def test_a_leader_that_stops_has_another_one_lead_before_it_is_gone():
-    """With nobody leading nothing could be placed for an election timeout."""
+def test_stopping_leader_transfers_leadership_first():
+    """Without a leader, nothing could be placed for an election timeout."""
     cluster = holding(9)
     old = leader(cluster)
     cluster.stop(old)
@@ -61,7 +61,7 @@ def test_a_leader_that_stops_has_another_one_lead_before_it_is_gone():
     assert cluster.verify() == []
 
 
-def test_a_node_that_comes_back_gets_its_share_by_the_least_moves():
+def test_returning_node_is_rebalanced_with_minimal_moves():
     cluster = holding(9)
     cluster.kill("c")
     cluster.run(3.0)
@@ -86,8 +86,8 @@ def test_a_node_that_is_started_again_at_once_does_not_wait_for_its_own_lease():
     assert cluster.verify() == []
 
 
-def test_a_node_that_waits_for_a_majority_is_as_idle_as_one_that_works(monkeypatch: pytest.MonkeyPatch):
-    """It waits for what nothing announces, and looks for that about each `TICK_S`."""
+def test_node_without_quorum_is_as_idle_as_a_healthy_one(monkeypatch: pytest.MonkeyPatch):
+    """Nothing signals the return of quorum, so it polls about every `TICK_S`."""
     cluster = holding(9)
     cluster.kill("a")
     cluster.kill("b")
@@ -105,7 +105,7 @@ def test_a_node_that_waits_for_a_majority_is_as_idle_as_one_that_works(monkeypat
 
 @pytest.mark.parametrize("tenths", range(10))
 def test_after_a_restart_the_renewals_of_all_nodes_share_each_entry_again(tenths: int):
-    """Two entries for each round of renewals cost an idle cluster half as much again."""
+    """Two entries per round of renewals would cost an idle cluster 50% more."""
     cluster = holding(0, seed=tenths)
     cluster.kill("c")
     cluster.run(tenths / 10)
@@ -118,7 +118,7 @@ def test_after_a_restart_the_renewals_of_all_nodes_share_each_entry_again(tenths
     assert 3 * 4 <= cluster.nodes["a"].manager.status()["applied"] - before <= 3 * 5
 
 
-def test_a_node_that_is_cut_off_lets_go_before_the_others_take_over():
+def test_partitioned_node_releases_before_the_takeover():
     cluster = holding(9)
 
     cluster.partition("ab", "c")
@@ -129,7 +129,7 @@ def test_a_node_that_is_cut_off_lets_go_before_the_others_take_over():
     assert cluster.verify() == []
 
 
-def test_a_frozen_process_cuts_what_it_had_as_soon_as_it_thaws():
+def test_frozen_process_fences_its_connections_on_resume():
     cluster = holding(9)
     cluster.pause("a")
     cluster.run(5.0)
@@ -145,7 +145,7 @@ def test_a_frozen_process_cuts_what_it_had_as_soon_as_it_thaws():
 
 @pytest.mark.parametrize("how", ["cut off", "frozen", "half deaf"])
 def test_a_node_that_comes_back_does_not_depose_a_healthy_leader(how: str):
-    """Its election timeout ran out long ago, but it asks before it stands."""
+    """Its election timeout expired long ago, but it runs a pre-vote first."""
     cluster = holding(9)
     leads = leader(cluster)
     away = next(name for name in cluster.nodes if name != leads)
@@ -167,7 +167,7 @@ def test_a_node_that_comes_back_does_not_depose_a_healthy_leader(how: str):
     assert cluster.verify() == []
 
 
-def test_everything_acknowledged_survives_a_power_cut_of_all():
+def test_acknowledged_writes_survive_a_cluster_wide_power_loss():
     cluster = holding(9)
 
     for name in "abc":
@@ -179,7 +179,7 @@ def test_everything_acknowledged_survives_a_power_cut_of_all():
     assert cluster.verify() == []
 
 
-def test_a_full_disk_stops_its_node_and_leaves_the_others_in_peace():
+def test_full_disk_stops_only_its_node():
     cluster = holding(9)
     opened = len([line for line in cluster.trace if " opens " in line])
 
@@ -191,7 +191,7 @@ def test_a_full_disk_stops_its_node_and_leaves_the_others_in_peace():
     assert cluster.verify() == []
 
 
-def test_an_empty_voter_does_not_help_to_elect_a_leader_that_has_forgotten():
+def test_empty_voter_does_not_help_elect_a_leader_with_missing_entries():
     cluster = an_acknowledged_resource_that_only_b_still_knows()
 
     cluster.run(10.0)
@@ -202,8 +202,8 @@ def test_an_empty_voter_does_not_help_to_elect_a_leader_that_has_forgotten():
     assert "precious" in cluster.nodes["c"].state.records
 
 
-def test_were_an_empty_voter_to_vote_what_was_acknowledged_would_be_lost(monkeypatch: pytest.MonkeyPatch):
-    """The scenario of the test above, with its guard taken out: so that test can fail."""
+def test_vote_of_an_empty_voter_would_lose_acknowledged_writes(monkeypatch: pytest.MonkeyPatch):
+    """Negative control: the previous scenario with its guard disabled."""
     empty_voter_counts(monkeypatch)
     cluster = an_acknowledged_resource_that_only_b_still_knows()
 
@@ -214,7 +214,7 @@ def test_were_an_empty_voter_to_vote_what_was_acknowledged_would_be_lost(monkeyp
 
 
 def an_acknowledged_resource_that_only_b_still_knows() -> SimulatedCluster:
-    """c was cut off when it was added, a has lost its disk since, and b is down."""
+    """c was partitioned when the resource was added, a has since lost its disk, and b is down."""
     cluster = holding(0)
     cluster.partition("ab", "c")
     cluster.run(3.0)
@@ -243,8 +243,8 @@ def test_a_voter_that_lost_its_disk_is_out_until_it_is_replaced():
     assert cluster.verify() == []
 
 
-def test_who_takes_the_place_of_a_voter_that_lost_its_disk_does_not_take_its_vote():
-    """It reads in the log that a voter of its name has one; its own comes with the replacement."""
+def test_replacement_of_a_voter_with_a_lost_disk_does_not_inherit_its_vote():
+    """The log shows a voter with its name, but its own vote only comes with the replacement."""
     cluster = holding(9)
     cluster.wipe("c")
     cluster.change_voters("remove", "c", via="a")
@@ -262,8 +262,8 @@ def test_who_takes_the_place_of_a_voter_that_lost_its_disk_does_not_take_its_vot
     assert cluster.verify() == []
 
 
-def test_an_answer_that_comes_after_the_lease_opens_nothing():
-    """A handle is noted before it connects; so the engine cuts it, although the app's loop does nothing."""
+def test_response_after_lease_expiry_opens_nothing():
+    """A handle is registered before it connects, so the engine can fence it while the app's loop is blocked."""
     cluster = holding(3)
     cluster.third_party_answers_late(100.0)
     cluster.add(Resource("late", kind="held"), via="a")
@@ -282,8 +282,8 @@ def test_an_answer_that_comes_after_the_lease_opens_nothing():
 
 
 @pytest.mark.parametrize("who", ["leader", "follower", "worker"])
-def test_a_node_whose_engine_stands_still_loses_its_lease_and_nothing_else(who: str):
-    """A terminal that was stopped, a full pipe or a finalizer can do that. The app's loop goes on meanwhile."""
+def test_stalled_engine_loses_only_its_lease(who: str):
+    """A stopped terminal, a full pipe or a finalizer can cause this. The app's loop keeps running."""
     cluster = holding(8, workers=1)
     leads = leader(cluster)
     name = {"leader": leads, "worker": "w1", "follower": next(name for name in "abc" if name != leads)}[who]
@@ -299,7 +299,7 @@ def test_a_node_whose_engine_stands_still_loses_its_lease_and_nothing_else(who: 
 
 
 def test_a_worker_whose_disk_hangs_keeps_its_lease_and_nothing_is_held_twice():
-    """Nobody relies on what a worker has on disk. It is not taken for the lone voter that it follows."""
+    """Nothing depends on a worker's disk. The worker must not be mistaken for the single voter it follows."""
     cluster = holding(8, nodes=1, workers=1)
 
     cluster.stall_disk("w1", 8.0)
@@ -312,8 +312,8 @@ def test_a_worker_whose_disk_hangs_keeps_its_lease_and_nothing_is_held_twice():
 
 
 @pytest.mark.parametrize("reason", ["its resource is removed", "its node stops"])
-def test_what_a_handler_that_refuses_to_end_had_is_cut_and_goes_nowhere_as_long_as_it_does(reason: str):
-    """Nobody can tell what it still does; so it is shown as stuck, and nobody else opens it."""
+def test_stuck_handler_is_fenced_and_its_resource_is_not_reassigned(reason: str):
+    """It may still be acting, so it is shown as stuck and no other node opens the resource."""
     cluster = holding(0)
     cluster.add(Resource("r0", kind="held", mood="refuses"), via="a")
     cluster.run(1.0)

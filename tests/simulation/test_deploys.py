@@ -1,4 +1,4 @@
-"""Deploys, by the third party's count: how often each resource is connected, and how soon the load is even."""
+"""Deploys as seen by the third party: connections per resource, and time until the load is balanced."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def made(nodes: int, workers: int) -> SimulatedCluster:
 
 
 def even_cluster(nodes: int, resources: int, *, workers: int = 0) -> SimulatedCluster:
-    """A cluster at rest, in which nodes wait for their share."""
+    """Return a settled cluster with delayed rebalancing."""
     cluster = made(nodes, workers)
     cluster.run(2.0)
     fill(cluster, resources)
@@ -91,8 +91,8 @@ def connections(cluster: SimulatedCluster) -> Counter[str]:
 
 @pytest.mark.parametrize("order", ["StatefulSet", "systemd"])
 @pytest.mark.parametrize(("nodes", "workers"), [(3, 0), (5, 0), (3, MANY - 3)])
-def test_a_rolling_restart_costs_as_few_connections_as_can_be(nodes: int, workers: int, order: str):
-    """R (1 + 2/N). A StatefulSet begins with the highest number. Units of systemd have no order."""
+def test_rolling_restart_causes_minimal_reconnects(nodes: int, workers: int, order: str):
+    """The minimum is R (1 + 2/N). A StatefulSet starts with the highest ordinal; systemd units have no order."""
     resources = SHARE * (nodes + workers)
     cluster = even_cluster(nodes, resources, workers=workers)
     names = list(reversed(cluster.nodes))
@@ -125,8 +125,8 @@ def test_each_resource_connects_once_if_a_new_node_comes_before_an_old_one_stops
     assert cluster.verify() == []
 
 
-def test_a_deployment_with_the_defaults_of_kubernetes_costs_half_as_much_again_at_most():
-    """A quarter of the pods may be missing, and a quarter more may run. The first ones stop before any is new."""
+def test_default_kubernetes_rollout_adds_at_most_50_percent_more_reconnects():
+    """maxUnavailable and maxSurge are 25%. The first pods stop before any new one is up."""
     cluster, old, new = pods(MANY)
     missing = MANY // 4
     step = missing + math.ceil(MANY / 4)
@@ -142,7 +142,7 @@ def test_a_deployment_with_the_defaults_of_kubernetes_costs_half_as_much_again_a
     assert cluster.verify() == []
 
 
-def test_after_a_power_cut_of_all_the_load_is_even_soon():
+def test_load_is_balanced_soon_after_a_cluster_wide_power_loss():
     cluster = even_cluster(3, 9)
     for name in "abc":
         cluster.power_cut(name)
@@ -156,8 +156,8 @@ def test_after_a_power_cut_of_all_the_load_is_even_soon():
     assert cluster.verify() == []
 
 
-def test_a_node_that_crashes_again_and_again_leaves_the_others_alone():
-    """From the third time on; before, each crash costs a takeover and a move back."""
+def test_crash_looping_node_does_not_disturb_the_others():
+    """This applies from the third crash on. Each earlier crash costs a takeover and a move back."""
     cluster = even_cluster(3, 9)
     for _ in range(3):
         cluster.kill("c")

@@ -1,6 +1,4 @@
-"""
-`SimDisk`: what a process that dies leaves behind is what a real one would leave.
-"""
+"""`SimDisk` leaves the same files after a crash as a real disk would."""
 
 from __future__ import annotations
 
@@ -45,8 +43,8 @@ def left(disk: SimDisk, batch: Batch) -> str:
             return f"{names}"
 
 
-def test_a_segment_that_is_begun_when_the_process_dies_is_torn_in_every_way():
-    """Before it has taken its place, then, and after that; a journal can be opened again, whatever it was."""
+def test_segment_created_during_a_crash_is_torn_in_every_way():
+    """Covers crashes before, during and after the rename. The journal can be reopened in every case."""
     seen: dict[str, int] = {}
     for seed in range(200):
         disk, batch = dies_while_a_segment_is_begun(seed)

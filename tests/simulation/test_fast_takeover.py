@@ -98,7 +98,7 @@ def test_a_dead_leader_is_replaced_in_one_election_even_if_the_logs_differ(nodes
 
 
 @pytest.mark.parametrize("fault", ["power_cut", "pause", "lost notice"])
-def test_without_a_notice_the_lease_decides(fault: str):
+def test_takeover_waits_for_the_lease_without_a_notice(fault: str):
     cluster = holding()
     name, seen = follower(cluster), cluster.nodes[leader(cluster)].state
     if fault == "lost notice":
@@ -151,7 +151,7 @@ def test_the_watches_are_restored_after_a_reset():
     assert held(cluster) == RESOURCES
 
 
-def test_every_node_shows_who_takes_part_and_why_not():
+def test_every_node_shows_who_participates_and_why_others_do_not():
     cluster = holding(workers=3)
     restart(cluster, "w1")
     restart(cluster, "w2", fast_takeover=True)

@@ -44,7 +44,7 @@ def test_the_default_and_half_of_it_outlast_an_election_on_disks_that_take_45_ms
         assert cluster.verify() == []
 
 
-def test_a_new_length_costs_no_lease_and_is_used_at_once():
+def test_new_ttl_applies_immediately_without_losing_leases():
     """Longer and shorter, by a factor of 100."""
     cluster = holding(9)
     moves = cluster.third_party.moves
@@ -59,8 +59,8 @@ def test_a_new_length_costs_no_lease_and_is_used_at_once():
 
 
 @pytest.mark.parametrize("cut_after_s", [0.0, 0.001, 0.005, 0.02, 0.1, 0.3])
-def test_a_node_that_is_cut_off_at_a_change_holds_nothing_twice(cut_after_s: float):
-    """Its lease may have the old length still, and the cluster may have applied a renewal with the new one."""
+def test_node_partitioned_during_a_ttl_change_holds_nothing_twice(cut_after_s: float):
+    """Its lease may still have the old TTL while the cluster has applied a renewal with the new one."""
     cluster = holding(9)
     change(cluster, 20.0)
     cluster.run(5.0)
@@ -77,8 +77,8 @@ def test_a_node_that_is_cut_off_at_a_change_holds_nothing_twice(cut_after_s: flo
     assert cluster.verify() == []
 
 
-def test_a_node_whose_file_has_another_length_joins_with_that_of_the_cluster(caplog: pytest.LogCaptureFixture):
-    """It is cut off before its first renewal: then its lease runs by the length that its Join carried."""
+def test_node_configured_with_another_ttl_joins_with_the_clusters(caplog: pytest.LogCaptureFixture):
+    """It is partitioned before its first renewal, so its lease has the TTL of its Join."""
     cluster = holding(8, workers=1)
     cluster.stop("w1")
     cluster.run(2.0)
@@ -96,7 +96,7 @@ def test_a_node_whose_file_has_another_length_joins_with_that_of_the_cluster(cap
     assert cluster.verify() == []
 
 
-def test_a_cluster_keeps_its_length_when_the_default_differs(tmp_path: Path, caplog: pytest.LogCaptureFixture):
+def test_cluster_keeps_its_ttl_when_the_default_differs(tmp_path: Path, caplog: pytest.LogCaptureFixture):
     """A node that leaves the setting unset has nothing to warn about."""
 
     async def length(**settings: float) -> float | None:

@@ -79,7 +79,7 @@ def restart(cluster: SimulatedCluster, names: str) -> None:
         cluster.run(2.5)
 
 
-def test_rolling_restarts_neither_delay_nor_shorten_them(monkeypatch: pytest.MonkeyPatch):
+def test_rolling_restarts_neither_delay_nor_shorten_timers(monkeypatch: pytest.MonkeyPatch):
     """The clock of one node is a day ahead."""
     cluster, running = with_all_timers(monkeypatch, nodes=3)
     cluster.jump_wall("b", 86_400.0)
@@ -92,7 +92,7 @@ def test_rolling_restarts_neither_delay_nor_shorten_them(monkeypatch: pytest.Mon
     assert running() == set()
 
 
-def test_they_run_while_the_whole_cluster_is_down(monkeypatch: pytest.MonkeyPatch):
+def test_timers_run_while_the_whole_cluster_is_down(monkeypatch: pytest.MonkeyPatch):
     cluster, running = with_all_timers(monkeypatch, nodes=3)
     cluster.run(2.0)
     for name in "abc":
@@ -106,7 +106,7 @@ def test_they_run_while_the_whole_cluster_is_down(monkeypatch: pytest.MonkeyPatc
     assert running() == set()
 
 
-def test_a_clock_that_was_set_forward_does_not_end_them_at_the_next_restart(monkeypatch: pytest.MonkeyPatch):
+def test_clock_set_forward_does_not_expire_timers_on_restart(monkeypatch: pytest.MonkeyPatch):
     cluster, running = with_all_timers(monkeypatch, nodes=1)
     cluster.run(2.0)
     cluster.jump_wall("a", 86_400.0)

@@ -1,4 +1,4 @@
-"""Cordons, drains and moves by hand, on whole nodes under faults."""
+"""Cordons, drains and manual moves on complete nodes under faults."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ def test_a_cordoned_worker_is_cordoned_after_its_restart():
     assert cluster.verify() == []
 
 
-def test_a_resource_that_is_moved_by_hand_has_one_holder_at_any_time():
-    """Also one whose kind knows no third party, for which nothing else makes the next holder wait."""
+def test_manually_moved_resource_never_has_two_holders():
+    """This includes a kind without a third party, where nothing else makes the next holder wait."""
     cluster = holding(9)
     moves = cluster.third_party.moves
 
@@ -37,8 +37,8 @@ def test_a_resource_that_is_moved_by_hand_has_one_holder_at_any_time():
     assert cluster.verify() == []
 
 
-def test_nothing_moves_to_and_fro_after_planned_changes():
-    """`python -m pydrm.testing.simulate --profile operators --rest 600` looks for longer, after random lives."""
+def test_no_oscillation_after_planned_changes():
+    """For a longer check after random runs: `python -m pydrm.testing.simulate --profile operators --rest 600`."""
     cluster = holding(6)
     cluster.move("r0", "b", via="a")
     cluster.cordon("b", via="a")

@@ -1,4 +1,4 @@
-"""What the log says of a resource's life, read as somebody on call does."""
+"""A resource's lifecycle in the logs, as an on-call operator reads it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def told(records: list[logging.LogRecord], node: str) -> list[tuple[str, str]]:
     ]
 
 
-def test_the_other_nodes_tell_the_move_log_of_a_kill(caplog: pytest.LogCaptureFixture):
+def test_other_nodes_log_the_moves_after_a_kill(caplog: pytest.LogCaptureFixture):
     cluster = holding(9)
     killed = next(name for name in cluster.nodes if name != leader(cluster))
     caplog.set_level(logging.INFO)
@@ -40,7 +40,7 @@ def test_the_other_nodes_tell_the_move_log_of_a_kill(caplog: pytest.LogCaptureFi
     assert len(taken) == len({record.node for record in taken}) < 3  # type: ignore[attr-defined]
 
 
-def test_a_node_that_stops_tells_who_has_its_resources(caplog: pytest.LogCaptureFixture):
+def test_stopping_node_logs_the_new_holders(caplog: pytest.LogCaptureFixture):
     cluster = holding(3)
     [resource] = [id for id, [connection] in cluster.third_party.held().items() if connection.host.name == "b"]
     caplog.set_level(logging.INFO)
@@ -54,7 +54,7 @@ def test_a_node_that_stops_tells_who_has_its_resources(caplog: pytest.LogCapture
     assert record.resource == resource  # type: ignore[attr-defined]
 
 
-def test_a_node_that_is_started_again_does_not_tell_the_move_log_of_its_former_process(
+def test_restarted_node_does_not_log_moves_of_its_former_process(
     caplog: pytest.LogCaptureFixture,
 ):
     cluster = holding(9)
@@ -73,7 +73,7 @@ def test_a_node_that_is_started_again_does_not_tell_the_move_log_of_its_former_p
     assert about_a == []
 
 
-def test_each_node_warns_of_what_it_cannot_open_and_the_quarantine_is_told(caplog: pytest.LogCaptureFixture):
+def test_open_failures_and_the_quarantine_are_logged(caplog: pytest.LogCaptureFixture):
     cluster = holding(0)
     caplog.set_level(logging.INFO)
 
@@ -90,7 +90,7 @@ def test_each_node_warns_of_what_it_cannot_open_and_the_quarantine_is_told(caplo
     assert warned == {"a", "b", "c"}
 
 
-def test_the_history_tells_how_often_a_node_failed_and_with_which_errors():
+def test_history_shows_failure_counts_and_errors():
     cluster = holding(0)
 
     cluster.third_party_refuses()

@@ -1,4 +1,4 @@
-"""The reasons for which resources come to another node, as the metrics of all nodes have them together."""
+"""The reasons for moves, summed over the metrics of all nodes."""
 
 from __future__ import annotations
 

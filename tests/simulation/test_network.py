@@ -33,7 +33,7 @@ SCHEDULER: Scheduler
 
 
 def connected(seed: int = 1) -> tuple[SimNetwork, SimHost, SimHost, asyncio.Transport, Ear]:
-    """Hosts a and b, a stream between them, a's end of it, and who listens at b's."""
+    """Return hosts a and b, a stream between them, a's end of it, and b's listener."""
     global SCHEDULER
     SCHEDULER = Scheduler()
     network = SimNetwork(SCHEDULER, Random(seed))
@@ -58,7 +58,7 @@ def connected(seed: int = 1) -> tuple[SimNetwork, SimHost, SimHost, asyncio.Tran
     return network, a, b, transport, ear
 
 
-def test_everything_arrives_in_order_whatever_the_pieces():
+def test_data_arrives_in_order_regardless_of_chunking():
     _, _, _, transport, ear = connected()
     said = [b"%d " % number for number in range(1000)]
 
@@ -71,8 +71,8 @@ def test_everything_arrives_in_order_whatever_the_pieces():
     assert pieces - set(said), "nothing arrived in two pieces"
 
 
-def test_what_was_held_back_arrives_in_one_burst():
-    """As TCP sends it again when the way is free."""
+def test_delayed_data_arrives_in_one_burst():
+    """TCP retransmits once the path is restored."""
     network, _, _, transport, ear = connected()
 
     network.cut("a", "b")
@@ -88,8 +88,8 @@ def test_what_was_held_back_arrives_in_one_burst():
     assert ear.heard[0][0] - 3.0 < 0.01
 
 
-def test_what_was_held_back_arrives_although_its_sender_has_closed_the_stream():
-    """By then it may talk on another stream; that is how an old message comes after a newer one."""
+def test_delayed_data_arrives_after_the_sender_closes():
+    """The sender may be using another stream by then, so an old message can arrive after a newer one."""
     network, _, _, transport, ear = connected()
 
     network.cut("a", "b")
@@ -104,7 +104,7 @@ def test_what_was_held_back_arrives_although_its_sender_has_closed_the_stream():
     assert ear.over
 
 
-def test_what_was_held_back_is_lost_if_its_sender_aborts_the_stream():
+def test_delayed_data_is_lost_if_the_sender_aborts():
     network, _, _, transport, ear = connected()
 
     network.cut("a", "b")
@@ -117,7 +117,7 @@ def test_what_was_held_back_is_lost_if_its_sender_aborts_the_stream():
     assert ear.over
 
 
-def test_a_killed_process_leaves_its_last_words_to_its_kernel_and_a_dark_host_says_nothing():
+def test_killed_process_flushes_its_socket_and_a_dead_host_sends_nothing():
     for power, text in ((False, b"farewell"), (True, b"")):
         network, a, _, transport, ear = connected()
 
@@ -131,7 +131,7 @@ def test_a_killed_process_leaves_its_last_words_to_its_kernel_and_a_dark_host_sa
         assert ear.over is not power
 
 
-def test_a_host_that_is_busy_twice_is_busy_until_the_later_end():
+def test_overlapping_host_stalls_end_at_the_later_time():
     _, a, _, _, _ = connected()
     ran: list[float] = []
 

@@ -28,7 +28,7 @@ def problem(cluster: SimulatedCluster, name: str) -> str:
 
 
 def test_a_voter_with_an_old_disk_is_refused_at_each_start_whichever_node_leads():
-    """Also when all others have been restarted since, so that none has anything left but its own disk."""
+    """Even if all other nodes have restarted since and have only their disks to go by."""
     cluster = holding(9)
     backup = cluster.nodes["b"].host.disk.back_up()
     cluster.run(5.0)
@@ -52,8 +52,8 @@ def test_a_voter_with_an_old_disk_is_refused_at_each_start_whichever_node_leads(
     assert cluster.verify() == []
 
 
-def test_what_a_cut_off_node_lacks_is_not_lost_with_the_vote_of_an_old_copy():
-    """c was away while a and b acknowledged it; then a goes, and b comes back as it was before."""
+def test_vote_of_a_stale_disk_does_not_lose_committed_entries():
+    """c was down while a and b acknowledged the write. Then a dies, and b returns from an old backup."""
     cluster = holding(9)
     backup = cluster.nodes["b"].host.disk.back_up()
     cluster.run(5.0)
@@ -74,8 +74,8 @@ def test_what_a_cut_off_node_lacks_is_not_lost_with_the_vote_of_an_old_copy():
     assert cluster.verify() == []
 
 
-def test_a_node_that_has_what_the_majority_has_lost_stops_and_says_what_happened(monkeypatch: pytest.MonkeyPatch):
-    """The copy is so new that nobody can know it for one: b had confirmed nothing since."""
+def test_node_with_entries_that_the_majority_lost_stops_with_an_explanation(monkeypatch: pytest.MonkeyPatch):
+    """The copy is too recent to be detected: b had confirmed nothing since."""
     monkeypatch.setattr(SimDisk, "log_bytes", 1_000_000)  # else the new leader has a snapshot instead of these entries
     cluster = holding(9)
     cluster.kill("c")
@@ -98,7 +98,7 @@ def test_a_node_that_has_what_the_majority_has_lost_stops_and_says_what_happened
     assert "To keep their data, stop a, empty its directory, start it, and run: pydrm nodes replace a" in failure
 
 
-def test_the_named_way_out_gives_the_voter_its_vote_back():
+def test_suggested_remedy_restores_the_vote():
     cluster = holding(9)
     backup = cluster.nodes["b"].host.disk.back_up()
     cluster.run(5.0)
@@ -119,7 +119,7 @@ def test_the_named_way_out_gives_the_voter_its_vote_back():
 
 
 def test_of_two_voters_one_may_come_back_with_an_old_disk():
-    """The other has everything that was ever acknowledged. Without this one there would be no majority."""
+    """The other voter has every acknowledged entry, and there would be no quorum without this one."""
     cluster = holding(8, nodes=2)
     backup = cluster.nodes["b"].host.disk.back_up()
     cluster.run(5.0)

@@ -32,7 +32,7 @@ def held_by_worker(cluster: SimulatedCluster) -> int:
 
 
 def most_holders(cluster: SimulatedCluster, seconds: float) -> int:
-    """Let time pass, and return the highest number of connections that one resource had meanwhile."""
+    """Advance time, and return the peak number of connections of any one resource."""
     most = 0
     for _ in range(round(seconds / 0.02)):
         cluster.scheduler.run_until(cluster.scheduler.now + 0.02)

@@ -20,7 +20,7 @@ from tests.simulation.test_webhooks import holder
 
 
 def quiet(resources: int) -> SimulatedCluster:
-    """A cluster at rest, whose nodes have little to do."""
+    """Return a settled, mostly idle cluster."""
     cluster = SimulatedCluster(1, lease_ttl=10.0)
     CLUSTERS.append(cluster)
     cluster.run(2.0)

@@ -1,5 +1,5 @@
 """
-The guards against what is wrong with PySyncObj, each with a scenario that goes wrong without it.
+The guards against PySyncObj's defects, each with a scenario that fails without it.
 
 The defects are numbered as in `pydrm.engine.raft.guards`.
 """
@@ -39,10 +39,12 @@ from tests.simulation.plants import request_ids_begin_again
 @attrs.frozen
 class Guard:
     """
+    A guard and its scenario.
+
     Attributes:
-        without: Takes it out.
-        scenario: What goes wrong in it, in words; nothing as long as the guard is there.
-        needs: A fixture that the scenario is written for.
+        without: Disables the guard.
+        scene: Returns descriptions of the violations; none while the guard is enabled.
+        needs: A fixture that the scenario requires.
     """
 
     defect: str
@@ -146,7 +148,7 @@ def two_of_five_are_back() -> list[str]:
 
 
 def a_process_is_killed_and_asks_again() -> list[str]:
-    """Kill the process as soon as its requests are answered. When it is back, it makes others, but not as many."""
+    """Kill the process as soon as its requests complete. After the restart it makes fewer, different requests."""
     with SimulatedCluster(1) as cluster:
         for run, count in (("first", 60), ("second", 20)):
             cluster.run(2.0)
@@ -180,14 +182,14 @@ def test_every_defect_has_its_guard():
 
 
 @pytest.mark.parametrize("guard", GUARDS, ids=lambda guard: guard.defect)
-def test_with_its_guard_the_scene_goes_well(guard: Guard, request: pytest.FixtureRequest):
+def test_scenario_passes_with_its_guard(guard: Guard, request: pytest.FixtureRequest):
     request.getfixturevalue(guard.needs)
 
     assert guard.scenario() == []
 
 
 @pytest.mark.parametrize("guard", GUARDS, ids=lambda guard: guard.defect)
-def test_without_its_guard_the_scene_goes_wrong(
+def test_scenario_fails_without_its_guard(
     guard: Guard, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ):
     request.getfixturevalue(guard.needs)
@@ -197,7 +199,7 @@ def test_without_its_guard_the_scene_goes_wrong(
 
 
 def test_pysyncobj_is_given_no_callbacks_that_a_late_answer_could_reach():
-    """S7 by construction: what became of a command is seen when it is applied, by its own id."""
+    """S7 is prevented by design: a command's outcome is observed when it is applied, by its own id."""
     called: dict[str, object] = {}
 
     class SyncObj:

@@ -1,6 +1,4 @@
-"""
-The kind http_poll on simulated nodes, which die, freeze and are moved: judged by what the third party was asked, when.
-"""
+"""http_poll on simulated nodes under kills, freezes and moves, checked against the third party's request log."""
 
 from __future__ import annotations
 
@@ -41,9 +39,11 @@ CLOCKS_DIFFER_S = 0.02
 @attrs.frozen
 class Asked:
     """
+    One request.
+
     Attributes:
         due_s: When it was due.
-        next_s: When it was to be asked the next time.
+        next_s: When the next poll was due.
     """
 
     at_s: float
@@ -56,9 +56,11 @@ class Asked:
 
 class ThirdParty:
     """
+    The polled server.
+
     Attributes:
-        asked: Every request that left a process, in order.
-        slow: Which resources are answered after more than their interval, now and then.
+        asked: Every request that a process sent, in order.
+        slow: Resources whose responses occasionally take longer than their interval.
     """
 
     def __init__(self) -> None:
@@ -81,7 +83,7 @@ class ThirdParty:
         return [asked for asked in self.asked if asked.resource == resource]
 
     def gaps(self) -> list[tuple[float, Asked, Asked]]:
-        """How long it was from one request to the next, for each resource."""
+        """Return the intervals between requests, by resource."""
         pairs = (pair for number in range(POLLERS) for pair in itertools.pairwise(self.of(f"r{number}")))
         return [(later.at_s - sooner.at_s, sooner, later) for sooner, later in pairs]
 
@@ -95,7 +97,7 @@ class ThirdParty:
 
 
 class Line:
-    """In the place of `http_client.HttpClient`: what it sends is there at once, and the answer takes a while."""
+    """A fake `http_client.HttpClient`: requests arrive instantly, and responses are delayed."""
 
     def __init__(self, third_party: ThirdParty, host: SimHost) -> None:
         self._third_party = third_party
@@ -131,7 +133,7 @@ def third_party(monkeypatch: pytest.MonkeyPatch) -> ThirdParty:
 
 @contextlib.contextmanager
 def polling(third_party: ThirdParty, seed: int) -> Iterator[SimulatedCluster]:
-    """Three nodes, and pollers that have been at work for a while."""
+    """Return three nodes whose pollers have been running for a while."""
     with SimulatedCluster(seed, nodes=3, lease_ttl=LEASE_TTL_S, set_up=third_party.set_up) as cluster:
         cluster.run(2.0)
         for number in range(POLLERS):
@@ -148,7 +150,7 @@ def state_of(cluster: SimulatedCluster, name: str) -> State:
 
 
 @pytest.mark.parametrize("seed", SEEDS[::20])
-def test_planned_moves_neither_repeat_nor_leave_out_a_poll(third_party: ThirdParty, seed: int):
+def test_planned_moves_neither_repeat_nor_skip_a_poll(third_party: ThirdParty, seed: int):
     """A node that releases a resource saves its position, also for polls that waited for the log."""
     with polling(third_party, seed) as cluster:
         for name in "abcabc":
@@ -164,8 +166,8 @@ def test_planned_moves_neither_repeat_nor_leave_out_a_poll(third_party: ThirdPar
 
 
 @pytest.mark.parametrize("seed", SEEDS[::20])
-def test_after_a_kill_what_was_not_asked_is_asked_and_nothing_twice(third_party: ThirdParty, seed: int):
-    """Only a poll that a dead node had announced and not sent may be missing; there is hardly ever one."""
+def test_missed_polls_run_exactly_once_after_a_kill(third_party: ThirdParty, seed: int):
+    """Only a poll that a dead node had claimed but not sent may be missing, which is rare."""
     chance = Random(seed)
     missing = []
     with polling(third_party, seed) as cluster:
@@ -185,8 +187,8 @@ def test_after_a_kill_what_was_not_asked_is_asked_and_nothing_twice(third_party:
 
 
 @pytest.mark.parametrize("seed", SEEDS[::10])
-def test_whatever_happens_to_the_nodes_no_poll_is_repeated(third_party: ThirdParty, seed: int):
-    """Killed, cut off, frozen, stopped, all at once; and with clocks that run a little fast or slow."""
+def test_no_poll_is_repeated_under_random_faults(third_party: ThirdParty, seed: int):
+    """Combines kills, partitions, freezes, stops and slight clock drift."""
     chance = Random(seed)
     with polling(third_party, seed) as cluster:
         third_party.slow |= {f"r{number}" for number in range(5)}
@@ -220,8 +222,8 @@ def test_whatever_happens_to_the_nodes_no_poll_is_repeated(third_party: ThirdPar
     assert len(third_party.asked) - asked >= 2 * POLLERS
 
 
-def test_a_node_says_for_all_its_polls_at_once_that_they_may_go(third_party: ThirdParty):
-    """Once they are at work, the log has a few records a second, however many are polled, and no checkpoint."""
+def test_one_watermark_covers_all_polls_of_a_node(third_party: ThirdParty):
+    """In steady state the log gets a few records per second and no checkpoints, however many resources are polled."""
     with polling(third_party, 1) as cluster:
         name = leader(cluster)
         before = dict(state_of(cluster, name).checkpoints.items())

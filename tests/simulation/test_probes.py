@@ -1,4 +1,4 @@
-"""The probes of a node that is left alone."""
+"""The probes of the last remaining node."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pydrm.testing.simulation import SimulatedCluster
 from tests.simulation.build import holding
 
 
-def test_the_last_of_three_nodes_stays_alive_and_ready_and_says_that_there_is_no_majority():
+def test_last_of_three_nodes_stays_live_and_ready_and_reports_no_quorum():
     """Otherwise all replicas would leave the load balancer together."""
     cluster = holding(3)
     assert seen(cluster) == (200, 200, True)
@@ -22,7 +22,7 @@ def test_the_last_of_three_nodes_stays_alive_and_ready_and_says_that_there_is_no
 
 
 def seen(cluster: SimulatedCluster) -> tuple[Any, Any, bool]:
-    """Return the status of c's /livez and /readyz, and whether its metrics have a majority."""
+    """Return the status of c's /livez and /readyz, and whether its metrics report quorum."""
     manager = cluster.nodes["c"].manager
     statuses = []
     for path in ("/livez", "/readyz"):

@@ -21,7 +21,7 @@ def metrics(drm: ResourceManager) -> dict[str, float]:
     return values(exposed(drm.collector()))
 
 
-def test_each_voter_that_dies_is_one_tolerated_failure_less():
+def test_each_dead_voter_reduces_the_tolerated_failures():
     """At once, while its lease is still valid. Non-voting nodes do not count."""
     cluster = holding(0, nodes=5, workers=1)
     followers = [name for name in "abcde" if name != leader(cluster)]

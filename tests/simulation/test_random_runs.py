@@ -1,7 +1,7 @@
 """
-A few random lives under all faults at once, and the proof that the simulator finds a planted fault.
+A few random runs with all faults enabled, and checks that the simulator finds planted faults.
 
-`tox -e simulation` simulates the same seed and nine more; so does `PYDRM_SEEDS=0-1999 pytest tests/simulation`.
+`tox -e simulation` runs the same seed and nine more. For more seeds, use `PYDRM_SEEDS=0-1999 pytest tests/simulation`.
 """
 
 from __future__ import annotations
@@ -90,22 +90,22 @@ IN_TOX = {"everything", "growth", "sources", "webhooks"}  # `tox -e simulation` 
 
 
 @pytest.mark.parametrize("seed", range(FIRST, LAST + 1))
-def test_three_nodes_keep_their_promises_through_everything(seed: int):
+def test_three_nodes_keep_invariants_under_random_faults(seed: int):
     run = live(seed)
 
     assert run.violations == [], replay(seed, 3, "everything")
 
 
 @pytest.mark.parametrize("seed", range(FIRST, LAST + 1, 3))
-def test_five_nodes_keep_their_promises_through_everything(seed: int):
+def test_five_nodes_keep_invariants_under_random_faults(seed: int):
     run = live(seed, nodes=5)
 
     assert run.violations == [], replay(seed, 5, "everything")
 
 
 @pytest.mark.parametrize("profile", sorted(PROFILES.keys() - IN_TOX))
-def test_every_other_profile_is_survived(profile: str):
-    """One run each: as many are enough for most planted faults."""
+def test_invariants_hold_under_the_other_fault_profiles(profile: str):
+    """One run each, which is enough to find most planted faults."""
     run = live(0, profile=profile)
 
     assert run.violations == [], replay(0, 3, profile)
@@ -125,8 +125,8 @@ def test_a_planted_fault_is_found(plant: Plant, monkeypatch: pytest.MonkeyPatch)
     assert any(FOUND_AS.get(plant.__name__, "") in violation for violation in found.violations)
 
 
-def test_a_delay_before_an_expire_is_harmless_as_long_as_it_is_compared(monkeypatch: pytest.MonkeyPatch):
-    """So what finds `expire_without_compare` is the lack of the compare, not the delay it is planted with."""
+def test_delayed_expiry_is_harmless_with_compare_and_set(monkeypatch: pytest.MonkeyPatch):
+    """This shows that `expire_without_compare` is detected for its missing comparison, not for its delay."""
     expire_waits_in_a_queue(monkeypatch)
 
     for seed in range(FIRST_SEED["expire_without_compare"] + 1):

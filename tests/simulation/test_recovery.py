@@ -1,4 +1,4 @@
-"""A majority that is lost for good: what is left goes on as another cluster, and nothing is held twice meanwhile."""
+"""Permanent loss of quorum: the survivors continue as a new cluster, and nothing is held twice."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ RESOURCES = 9
 
 @pytest.fixture
 def cluster() -> Iterator[SimulatedCluster]:
-    """a, b and c at rest, with 9 resources."""
+    """Return a settled cluster of a, b and c with 9 resources."""
     with SimulatedCluster(1, lease_ttl=TTL_S) as made:
         made.run(2.0)
         for number in range(RESOURCES):
@@ -67,8 +67,10 @@ def lose(cluster: SimulatedCluster, *names: str) -> None:
         cluster.wipe(name)
 
 
-def test_what_one_of_three_had_is_held_again_after_one_lease_and_the_others_come_back(cluster: SimulatedCluster):
-    """Under higher tokens, by the one that is left; then by all, who have votes again."""
+def test_recovery_from_one_of_three_reassigns_after_one_lease_and_others_rejoin(cluster: SimulatedCluster):
+    """
+    The survivor first holds everything under higher tokens. Then the others rejoin as voters and take their share.
+    """
     highest = max(tokens(cluster))
     lose(cluster, "a", "b")
     cluster.run(1.0)
@@ -104,8 +106,8 @@ def test_what_one_of_three_had_is_held_again_after_one_lease_and_the_others_come
     assert cluster.verify() == []
 
 
-def test_while_nothing_is_assigned_the_status_says_so_and_what_ends_it(cluster: SimulatedCluster):
-    """On every node that knows of it, and no longer than it is so."""
+def test_status_explains_the_recovery_wait(cluster: SimulatedCluster):
+    """Shown on every node that knows of the recovery, and only while it lasts."""
     lose(cluster, "a", "b")
     cluster.kill("c")
     recover_on(cluster, "c")
@@ -126,8 +128,8 @@ def test_while_nothing_is_assigned_the_status_says_so_and_what_ends_it(cluster: 
     assert not any("recovered" in cluster.nodes[name].manager.status()["problem"] for name in "ac")
 
 
-def test_an_old_node_that_was_only_cut_off_is_refused(cluster: SimulatedCluster):
-    """Its lease was over long ago, and its cluster is another one; with its disk emptied it is welcome."""
+def test_partitioned_old_node_is_rejected(cluster: SimulatedCluster):
+    """Its lease expired long ago, and it belongs to the old cluster. It can join after its disk is wiped."""
     cluster.partition("ab", "c")
     cluster.run(2.0)
     cluster.add(Resource("lost", kind="held"), via="a")
@@ -162,7 +164,9 @@ def test_an_old_node_that_was_only_cut_off_is_refused(cluster: SimulatedCluster)
 
 
 def recovered_while_the_lease_of_another_runs(cluster: SimulatedCluster) -> None:
-    """c does not know that what it had was given to the others, one of which still acts on it when c begins again."""
+    """
+    c does not know that its resources were reassigned, and one of the new holders is still active when c recovers.
+    """
     cluster.partition("ab", "c")
     cluster.run(2 * TTL_S)
     assert held_on(cluster, "c") == 0
@@ -175,17 +179,15 @@ def recovered_while_the_lease_of_another_runs(cluster: SimulatedCluster) -> None
     cluster.run(3 * TTL_S)
 
 
-def test_what_the_lost_nodes_had_taken_over_is_not_held_twice(cluster: SimulatedCluster):
+def test_resources_taken_over_by_lost_nodes_are_not_held_twice(cluster: SimulatedCluster):
     recovered_while_the_lease_of_another_runs(cluster)
 
     assert held_on(cluster, "c") == RESOURCES
     assert cluster.verify() == []
 
 
-def test_were_resources_assigned_at_once_some_would_be_held_twice(
-    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
-):
-    """The scenario of the test above, with the wait taken out: so that test can fail."""
+def test_immediate_assignment_would_hold_resources_twice(cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch):
+    """Negative control: the previous scenario without the wait."""
     monkeypatch.setattr("pydrm.core.decide.placement.placement._recovers", lambda state: False)
 
     recovered_while_the_lease_of_another_runs(cluster)
@@ -194,10 +196,8 @@ def test_were_resources_assigned_at_once_some_would_be_held_twice(
 
 
 @pytest.mark.parametrize("named", [True, False])
-def test_a_lease_that_this_disk_does_not_know_to_be_longer_is_waited_for_if_it_is_named(
-    cluster: SimulatedCluster, named: bool
-):
-    """lease_ttl was raised while c was cut off. Then b, which is lost to c, holds on for so long."""
+def test_recovery_waits_for_an_explicitly_given_longer_lease(cluster: SimulatedCluster, named: bool):
+    """lease_ttl was raised while c was partitioned, so b, which c cannot reach, keeps its resources that long."""
     cluster.partition("ab", "c")
     cluster.run(2 * TTL_S)
     manager, app = cluster.nodes["a"].manager, cluster.nodes["a"].host.app
@@ -217,7 +217,7 @@ def test_a_lease_that_this_disk_does_not_know_to_be_longer_is_waited_for_if_it_i
 
 
 def test_a_restart_in_the_middle_of_a_recovery_does_not_shorten_it(cluster: SimulatedCluster):
-    """The time for which the leader has led counts."""
+    """The wait is measured from when the leader was elected."""
     lose(cluster, "a", "b")
     cluster.kill("c")
     recover_on(cluster, "c")

@@ -42,7 +42,7 @@ def test_an_event_that_is_published_before_init_does_not_keep_the_tokens_low():
     assert cluster.third_party.held()["r"][0].token > 1_700_000_000 * 10**6
 
 
-def test_an_interrupted_init_is_not_completed_with_other_voters(monkeypatch: pytest.MonkeyPatch):
+def test_interrupted_init_is_not_completed_with_other_voters(monkeypatch: pytest.MonkeyPatch):
     """Both sets of voters would have quorum, under one cluster id."""
     cluster = unformed(3)
     request, coordinator = discovery.Discovery.request, cluster.nodes["p1"]._replica.discovery

@@ -1,4 +1,4 @@
-"""`drm.send` on simulated nodes, which are cut off from each other, killed and cannot tell: what was said came true."""
+"""`drm.send` on simulated nodes under partitions and kills: every reported outcome is true."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from tests.simulation.build import leader
 
 class Lines:
     """
-    A kind whose resources write down what they are told to send, and what the senders were told.
+    A kind that records the messages it writes, and the outcomes reported to the senders.
 
     Attributes:
-        written: Each message, with how often it was written; the first one first.
+        written: Each message and how often it was written, in order.
         connect_s, write_s: How long it takes to open a resource, and at most to write a message.
     """
 
@@ -121,7 +121,7 @@ def test_data_waits_for_the_next_holder_and_is_written_once_and_in_order(cluster
         assert written == [f"r{id} {number}" for number in range(100)]
 
 
-def test_a_node_that_has_lost_all_others_says_that_nothing_was_sent(cluster: SimulatedCluster, lines: Lines):
+def test_isolated_node_reports_that_nothing_was_sent(cluster: SimulatedCluster, lines: Lines):
     for name in cluster.nodes:
         if name != "a":
             cluster.kill(name)
@@ -136,7 +136,7 @@ def test_a_node_that_has_lost_all_others_says_that_nothing_was_sent(cluster: Sim
 
 
 @pytest.mark.parametrize("cluster", range(1, 9), indirect=True)
-def test_whatever_happens_delivered_is_written_and_refused_is_not(cluster: SimulatedCluster, lines: Lines):
+def test_delivered_data_is_written_and_rejected_data_is_not_under_faults(cluster: SimulatedCluster, lines: Lines):
     dice = random.Random(cluster.seed)
     names = list(cluster.nodes)
     for step in range(60):

@@ -10,7 +10,7 @@ from tests.simulation.build import CLUSTERS, holding, leader
 
 
 @pytest.mark.parametrize("who", ["the leader", "a follower"])
-def test_one_slow_disk_costs_nothing_but_a_warning(who: str, caplog: pytest.LogCaptureFixture):
+def test_one_slow_disk_causes_only_a_warning(who: str, caplog: pytest.LogCaptureFixture):
     """Its node renews its lease through the others. If it led, another node leads now."""
     cluster = holding(9)
     leads = leader(cluster)
@@ -28,8 +28,8 @@ def test_one_slow_disk_costs_nothing_but_a_warning(who: str, caplog: pytest.LogC
     assert cluster.verify() == []
 
 
-def test_a_leader_with_a_slow_disk_lets_a_voter_with_a_quick_one_lead():
-    """Also if it is just quick enough to stay the leader, and would cost the others their leases now and then."""
+def test_leader_with_a_slow_disk_transfers_leadership():
+    """Even if it is just fast enough to stay leader, because it would occasionally cost the others their leases."""
     cluster = holding(9)
     slow = leader(cluster)
 
@@ -55,7 +55,7 @@ def test_leadership_stays_where_it_is_if_all_disks_are_slow():
     assert cluster.verify() == []
 
 
-def test_a_sync_that_does_not_end_is_warned_of(caplog: pytest.LogCaptureFixture):
+def test_hanging_sync_logs_a_warning(caplog: pytest.LogCaptureFixture):
     cluster = holding(9)
     slow = next(name for name in "abc" if name != leader(cluster))
 
@@ -93,7 +93,7 @@ def test_voters_can_be_changed_while_one_of_two_has_a_slow_disk(slow: str):
 
 
 @pytest.mark.parametrize(("lease_ttl", "sync"), [(1.0, 0.05), (2.0, 0.1), (10.0, 0.1)])
-def test_where_all_disks_are_as_slow_as_they_may_be_nothing_moves(lease_ttl: float, sync: float):
+def test_nothing_moves_when_all_disks_are_at_the_latency_limit(lease_ttl: float, sync: float):
     """A sync may take a twentieth of the lease, and 0.1 s at most."""
     cluster = SimulatedCluster(1, lease_ttl=lease_ttl)
     CLUSTERS.append(cluster)

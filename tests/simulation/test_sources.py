@@ -1,6 +1,4 @@
-"""
-Sources in whole clusters: exactly one node fetches, and what comes of its list is by the newest list that was believed.
-"""
+"""Sources in complete clusters: exactly one node fetches, and the resources match the newest accepted list."""
 
 from __future__ import annotations
 
@@ -15,7 +13,7 @@ from tests.simulation.build import CLUSTERS, TTL_S, leader
 
 
 def fed(*, seed: int = 1) -> SimulatedCluster:
-    """A cluster at rest with all that the list has."""
+    """Return a settled cluster that holds all listed resources."""
     cluster = SimulatedCluster(seed, lease_ttl=TTL_S)
     CLUSTERS.append(cluster)
     cluster.run(2.0)
@@ -26,7 +24,7 @@ def fed(*, seed: int = 1) -> SimulatedCluster:
 
 
 def fetcher(cluster: SimulatedCluster) -> str:
-    """By the newest token: a process that is stopped has its connection still open."""
+    """Return the holder with the newest token, because a frozen process still has its connection open."""
     newest = max(cluster.third_party.holders("customers"), key=lambda connection: connection.token)
     return str(newest.host.name)
 
@@ -36,7 +34,10 @@ def other_than(cluster: SimulatedCluster, name: str) -> str:
 
 
 def change(cluster: SimulatedCluster, id: str) -> int:
-    """The list has a new *id*, or none any more if it is one that comes and goes and was there; since when."""
+    """
+    Put a new version of *id* in the list, or remove it if it is a transient entry that was listed. Return the serial
+    number of the change.
+    """
     listing = cluster.listing
     listing.serial += 1
     listing.past[id].append((listing.serial, id in STABLE or not listing.past[id][-1][1]))
@@ -44,7 +45,7 @@ def change(cluster: SimulatedCluster, id: str) -> int:
     return listing.serial
 
 
-def test_whoever_fetches_dies_and_another_goes_on() -> None:
+def test_another_node_fetches_after_the_source_holder_dies() -> None:
     cluster = fed()
     first = fetcher(cluster)
     change(cluster, PASSING[0])
@@ -58,7 +59,7 @@ def test_whoever_fetches_dies_and_another_goes_on() -> None:
 
 
 @pytest.mark.parametrize("how", [*LIES, "down"])
-def test_a_list_that_lies_or_is_down_moves_nothing(how: str) -> None:
+def test_wrong_or_unavailable_list_moves_nothing(how: str) -> None:
     cluster = fed()
     moves = cluster.third_party.moves
     if how == "down":
@@ -73,7 +74,7 @@ def test_a_list_that_lies_or_is_down_moves_nothing(how: str) -> None:
     assert cluster.verify() == []
 
 
-def test_what_the_app_added_is_not_touched_whatever_the_list_has_of_it() -> None:
+def test_app_resources_are_unaffected_by_the_list() -> None:
     cluster = fed()
     for id in TAKEN:
         cluster.take_from_list(id, via="b")
@@ -90,7 +91,7 @@ def test_what_the_app_added_is_not_touched_whatever_the_list_has_of_it() -> None
     assert [manager.get(id)["version"] for id in TAKEN] == ["of the app"] * len(TAKEN)  # type: ignore[index]
 
 
-def test_what_the_app_removed_comes_back_while_the_list_has_it() -> None:
+def test_resource_removed_by_the_app_returns_while_listed() -> None:
     cluster = fed()
     cluster.remove_from_under_list(STABLE[-1], via="b")
     cluster.run(2.0)
@@ -100,8 +101,8 @@ def test_what_the_app_removed_comes_back_while_the_list_has_it() -> None:
     assert STABLE[-1] in cluster.third_party.held()
 
 
-def test_what_the_app_removes_while_whoever_fetches_does_not_hear_of_it_comes_back_too() -> None:
-    """It finds a change in the list, and hears only of what it made of that together with the removal."""
+def test_resource_removed_while_the_source_holder_is_partitioned_returns() -> None:
+    """It finds a change in the list, and learns of the removal only together with the result of its own write."""
     cluster = fed()
     while (first := fetcher(cluster)) == (leading := leader(cluster)):
         cluster.stop(first)
@@ -120,8 +121,8 @@ def test_what_the_app_removes_while_whoever_fetches_does_not_hear_of_it_comes_ba
     assert STABLE[-1] in cluster.third_party.held()
 
 
-def test_a_node_that_thaws_with_an_old_list_in_its_hands_changes_nothing() -> None:
-    """It was stopped after it had fetched; meanwhile another has brought what is newer."""
+def test_resumed_node_with_a_stale_list_changes_nothing() -> None:
+    """It was frozen after fetching, and another node has since applied a newer list."""
     cluster = fed()
     first = fetcher(cluster)
     cluster.list_is_late(0.2)
@@ -146,7 +147,7 @@ def test_a_node_that_thaws_with_an_old_list_in_its_hands_changes_nothing() -> No
 
 
 @pytest.mark.parametrize("command", ["AddResources", "RemoveResources"])
-def test_a_crash_between_any_two_commands_of_a_list_is_mended_by_the_next_holder(command: str) -> None:
+def test_next_holder_completes_a_partly_applied_list(command: str) -> None:
     cluster = fed()
     change(cluster, PASSING[0])
     cluster.run(1.0)
@@ -175,11 +176,11 @@ def test_a_crash_between_any_two_commands_of_a_list_is_mended_by_the_next_holder
     assert PASSING[1] in held
 
 
-def test_sources_keep_their_promises_through_everything() -> None:
+def test_sources_keep_invariants_under_random_faults() -> None:
     """
-    Crashes, power cuts, pauses, partitions, an app that meddles, and a list with moods of its own.
+    Crashes, power losses, pauses, partitions, concurrent changes by the app, and an unreliable list.
 
-    `tox -e simulation` lives through more seeds.
+    `tox -e simulation` runs more seeds.
     """
     run = live(0, profile="sources")
 

@@ -81,7 +81,7 @@ def test_rebalancing_leaves_every_feed_a_connection():
     assert Counter(feeds.open.values()) == dict.fromkeys("abcde", 8)
 
 
-def test_two_moves_by_hand_take_turns():
+def test_two_manual_moves_are_staggered():
     feeds = Feeds(1)
     targets = feeds.others()[:2]
 
@@ -93,7 +93,7 @@ def test_two_moves_by_hand_take_turns():
     assert feeds.holders() == targets
 
 
-def test_a_drain_waits_for_a_companion_that_fails_over_but_not_for_ever():
+def test_drain_waits_a_bounded_time_for_a_group_member_in_failover():
     feeds = Feeds(1)
     (dead, drained), via = feeds.holders(), feeds.others()[0]
     feeds.hanging.add("f0-0")
@@ -109,7 +109,7 @@ def test_a_drain_waits_for_a_companion_that_fails_over_but_not_for_ever():
     assert feeds.open["f0-1"] != drained
 
 
-def test_a_stop_hands_over_in_time_although_a_companion_does_not_open(caplog: pytest.LogCaptureFixture):
+def test_stop_hands_over_in_time_if_a_group_member_does_not_open(caplog: pytest.LogCaptureFixture):
     feeds = Feeds(1)
     stopped, target = feeds.holders()[1], feeds.others()[0]
     feeds.hanging.add("f0-0")

@@ -1,4 +1,4 @@
-"""A resource that ends the process of each node that holds it."""
+"""A resource that crashes every node that holds it."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Cluster(SimulatedCluster):
             self.jump_wall(name, now - node.host.wall_time())
 
     def add_deadly(self, *, after_s: float) -> None:
-        """Add healthy resources, and the one that ends its holders *after_s* later."""
+        """Add healthy resources, and the crashing one *after_s* later."""
         self.set_clocks()
         self.run(3.0)
         for id in HEALTHY:
@@ -59,7 +59,7 @@ class Cluster(SimulatedCluster):
         return lost
 
 
-def test_a_resource_that_ends_its_holders_is_named_until_it_is_paused(caplog: pytest.LogCaptureFixture):
+def test_resource_that_crashes_its_holders_is_reported_until_paused(caplog: pytest.LogCaptureFixture):
     """Each death moves healthy resources, too. They are not named."""
     with Cluster(1) as cluster:
         cluster.add_deadly(after_s=2.0)
@@ -75,8 +75,8 @@ def test_a_resource_that_ends_its_holders_is_named_until_it_is_paused(caplog: py
 
 
 @pytest.mark.parametrize(("restart_after_s", "seconds"), [(1.0, 20), (20.0, 110)])
-def test_a_resource_that_ends_its_holders_costs_the_others_little(restart_after_s: float, seconds: int):
-    """Supervisors that are slow leave two nodes at a time. A third one must not end then: no majority would be left."""
+def test_resource_that_crashes_its_holders_barely_affects_others(restart_after_s: float, seconds: int):
+    """With slow process supervisors, two nodes can be down at once. A third crash would then lose quorum."""
     with Cluster(1, even_after=60.0) as cluster:
         cluster.add_deadly(after_s=10.0)
         lost = cluster.run_supervised(seconds, restart_after_s=restart_after_s)
@@ -88,7 +88,7 @@ def test_a_resource_that_ends_its_holders_costs_the_others_little(restart_after_
 
 
 def pause(cluster: SimulatedCluster, id: str) -> None:
-    """Ask a node until one lives for long enough to answer."""
+    """Retry the request until a node survives long enough to reply."""
     for node in cluster.nodes.values():
         if node.manager is not None and node.host.alive:
             node.host.app.create_task(node.manager.pause(id))

@@ -1,4 +1,4 @@
-"""The judge: what it objects to, and what it excuses."""
+"""The simulated third party: what it reports as a violation and what it tolerates."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Scenario:
         self.scheduler.run_until(self.scheduler.now + seconds)
 
 
-def test_it_opens_a_connection_as_late_as_it_says():
+def test_connection_opens_after_the_configured_delay():
     scenario = Scenario()
     scenario.third_party.late_s = 4.0
 
@@ -54,7 +54,7 @@ def test_it_opens_a_connection_as_late_as_it_says():
     assert scenario.outcomes == [None]
 
 
-def test_it_answers_all_at_once_when_it_has_stalled():
+def test_stalled_server_responds_to_all_at_once():
     scenario = Scenario()
     scenario.third_party.stalls = True
     first, second = scenario.dial(scenario.a, 1), scenario.dial(scenario.a, 2)
@@ -68,7 +68,7 @@ def test_it_answers_all_at_once_when_it_has_stalled():
 
 
 @pytest.mark.parametrize("late", [False, True])
-def test_who_refuses_has_nothing_open(late: bool):
+def test_refusing_server_has_no_open_connections(late: bool):
     scenario = Scenario()
     scenario.third_party.refuses = True
     scenario.third_party.late_s = 1.0 if late else 0.0
@@ -80,7 +80,7 @@ def test_who_refuses_has_nothing_open(late: bool):
     assert isinstance(scenario.outcomes[0], ConnectionRefusedError)
 
 
-def test_a_connection_that_was_cut_before_it_was_answered_is_never_open():
+def test_connection_closed_before_the_response_never_opens():
     scenario = Scenario()
     scenario.third_party.late_s = 2.0
     connection = scenario.dial(scenario.a, 1)
@@ -104,8 +104,8 @@ def test_a_process_that_dies_while_it_connects_has_nothing_open():
     assert not connection.open
 
 
-def test_it_objects_to_a_late_answer_to_somebody_who_is_not_the_holder_any_more():
-    """A handler that does not close a connection that is being made is found out."""
+def test_late_response_to_a_former_holder_is_a_violation():
+    """This detects a handler that does not close a connection that is still being established."""
     scenario = Scenario()
     scenario.third_party.late_s = 4.0
     scenario.dial(scenario.a, 1)
@@ -119,8 +119,8 @@ def test_it_objects_to_a_late_answer_to_somebody_who_is_not_the_holder_any_more(
     assert "r is held by b (token 2) and a (token 1)" in scenario.third_party.violations[1]
 
 
-def test_it_excuses_a_process_that_was_stopped_meanwhile_until_it_has_had_a_moment():
-    """It cannot close anything; and the kernel answers for it."""
+def test_frozen_process_gets_a_grace_period_after_resuming():
+    """A frozen process cannot close anything, and its kernel keeps responding."""
     scenario = Scenario()
     scenario.third_party.late_s = 4.0
     scenario.dial(scenario.a, 1)

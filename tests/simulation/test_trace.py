@@ -1,4 +1,4 @@
-"""A run can be lived again and read: the same seed gives the same one, and its trace tells what was done."""
+"""Simulation runs are reproducible from their seed, and their trace records what happened."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.simulation.build import holding
 
 
 @pytest.mark.parametrize("options", [[], ["--profile", "webhooks"], ["--workers", "2"]], ids=" ".join)
-def test_the_same_seed_gives_the_same_life_in_every_process(options: list[str]):
+def test_same_seed_gives_the_same_run_in_every_process(options: list[str]):
     command = [sys.executable, "-m", "pydrm.testing.simulate", "--seeds", "7", "--seconds", "15", "--trace", *options]
 
     lives = []
@@ -28,8 +28,8 @@ def test_the_same_seed_gives_the_same_life_in_every_process(options: list[str]):
     assert lives[0] == lives[1]
 
 
-def test_it_does_not_matter_what_time_it_is(monkeypatch: pytest.MonkeyPatch):
-    """The wall clock is set back and forth by days at each look; the run is the same, event for event."""
+def test_trace_is_independent_of_wall_clock_time(monkeypatch: pytest.MonkeyPatch):
+    """The wall clock jumps by days at each read, and the run stays identical."""
     undisturbed = live(7, seconds=10)
     jumps = Random(1)
     for name in ("time", "time_ns"):
@@ -67,8 +67,8 @@ def test_it_does_not_matter_what_time_it_is(monkeypatch: pytest.MonkeyPatch):
         ("third_party_works", "", "the third party recovers"),
     ],
 )
-def test_the_trace_tells_what_was_done(verb: str, arguments: tuple[object, ...], line: str):
-    """So that a run that went wrong can be read."""
+def test_trace_records_the_actions(verb: str, arguments: tuple[object, ...], line: str):
+    """This makes a failed run debuggable."""
     cluster = holding(0)
     before = len(cluster.trace)
 

@@ -1,4 +1,4 @@
-"""Nodes that lack what resources need, by the count of connections that are opened."""
+"""Nodes that lack what resources require, measured by the number of opens."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ RESOURCES = 60
 
 @pytest.fixture
 def opened(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
-    """How often each resource was opened. No socket is: a websocket is open once its callback is found."""
+    """
+    Count the opens of each resource. No real socket is used: a websocket counts as open once its callback is found.
+    """
     counts: Counter[str] = Counter()
 
     async def run(self: WebsocketKind, hold: Hold) -> None:
@@ -69,7 +71,7 @@ def test_a_node_without_the_callback_costs_no_connection(opened: Counter[str], c
     assert "no callback" not in caplog.text
 
 
-def test_a_deploy_that_drops_the_callback_moves_what_that_node_had_and_no_more(opened: Counter[str]):
+def test_deploy_without_the_callback_moves_only_that_nodes_resources(opened: Counter[str]):
     lacking: set[str] = set()
     cluster = start(lacking=lacking)
 
@@ -83,7 +85,7 @@ def test_a_deploy_that_drops_the_callback_moves_what_that_node_had_and_no_more(o
     assert loads(cluster) == [30, 30, 0]
 
 
-def test_what_requires_a_label_is_held_soon_after_a_node_with_it_has_joined():
+def test_resource_requiring_a_label_is_held_soon_after_a_matching_node_joins():
     cluster = SimulatedCluster(1, workers=1)
     CLUSTERS.append(cluster)
     cluster.run(3.0)
@@ -109,8 +111,8 @@ def test_what_requires_a_label_is_held_soon_after_a_node_with_it_has_joined():
     assert cluster.verify() == []
 
 
-def test_a_new_cluster_opens_what_requires_a_label_only_where_it_may():
-    """The nodes have to say their labels before the resources of the configuration are added."""
+def test_new_cluster_respects_label_requirements():
+    """Nodes must report their labels before the configured resources are added."""
     cluster = SimulatedCluster(1)
     CLUSTERS.append(cluster)
     for name, node in cluster.nodes.items():

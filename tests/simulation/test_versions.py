@@ -1,7 +1,7 @@
 """
-A rolling upgrade, with two real versions of pydrm in one cluster; see `versions`.
+A rolling upgrade with two real versions of pydrm in one cluster; see `versions`.
 
-Equal digests at equal index, one holder and nothing lost are what `verify` looks at in every run, all the time.
+In every run, `verify` continuously checks for equal digests at equal indexes, a single holder, and no lost writes.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ def old_cluster(seed: int = 1, resources: int = 9) -> SimulatedCluster:
 
 
 def protocols(cluster: SimulatedCluster) -> set[int]:
-    """In force, as the running nodes know it."""
+    """Return the active protocol as seen by each running node."""
     states = [node.state for node in cluster.nodes.values()]
     return {state.settings.protocol for state in states if state is not None and state.settings is not None}
 
@@ -84,7 +84,7 @@ def restart(cluster: SimulatedCluster, name: str, version: Version) -> None:
 
 
 def come_and_go(cluster: SimulatedCluster, numbers: Iterator[int], seconds: float) -> None:
-    """Resources are added and removed by everybody in turn."""
+    """Add and remove resources through each node in turn."""
     for _ in range(round(seconds / 0.2)):
         number = next(numbers)
         via = "abc"[number % 3]
@@ -147,7 +147,7 @@ def leader(cluster: SimulatedCluster) -> str:
 
 @pytest.mark.parametrize("order", ["abc", "cba"])
 def test_nodes_are_upgraded_one_by_one_while_resources_come_and_go(order: str):
-    """The protocol is raised when the third is new, by itself; then what came with it can be used."""
+    """The protocol is raised automatically once the third node is upgraded. Then the new features can be used."""
     cluster = old_cluster()
     numbers = itertools.count()
     seen = []
@@ -169,7 +169,7 @@ def test_nodes_are_upgraded_one_by_one_while_resources_come_and_go(order: str):
 
 @pytest.mark.parametrize("seed", range(6))
 def test_an_upgrade_is_survived_under_kills_and_partitions(seed: int):
-    """Nodes that die in the middle of it come back as what they were, or as what they are to become."""
+    """Nodes that die during the upgrade return with either version."""
     with SimulatedCluster(seed) as cluster:
         trouble = RandomFaults(cluster, TROUBLE)
         trouble.run(4.0)
@@ -188,8 +188,8 @@ def test_an_upgrade_is_survived_under_kills_and_partitions(seed: int):
         assert cluster.verify() == []
 
 
-def test_what_a_new_field_means_too_early_is_found(monkeypatch: pytest.MonkeyPatch):
-    """A next version that looks at it at once: so the runs above can fail."""
+def test_new_field_applied_too_early_is_detected(monkeypatch: pytest.MonkeyPatch):
+    """Negative control: the next version uses the field immediately."""
     monkeypatch.setattr(versions, "note_of", lambda state, command: command.note)
     cluster = old_cluster()
 
@@ -201,7 +201,7 @@ def test_what_a_new_field_means_too_early_is_found(monkeypatch: pytest.MonkeyPat
     assert any("differ at index" in problem for problem in cluster.verify())
 
 
-def test_a_node_can_go_back_until_the_protocol_is_raised():
+def test_downgrade_works_until_the_protocol_is_raised():
     """The old version reads the log and the snapshots of the new one."""
     cluster = old_cluster()
     numbers = itertools.count()
@@ -245,7 +245,7 @@ def test_the_snapshot_of_a_new_leader_is_read_by_an_old_follower(monkeypatch: py
 # --- before the raise ------------------------------------------------------------------------------------------------
 
 
-def test_what_is_new_is_not_proposed_before_its_protocol_is_in_force():
+def test_new_command_is_not_proposed_before_its_protocol_is_active():
     """Old nodes would stop at it."""
     cluster = partly_upgraded()
 
@@ -258,8 +258,8 @@ def test_what_is_new_is_not_proposed_before_its_protocol_is_in_force():
     assert cluster.verify() == []
 
 
-def test_one_that_is_proposed_all_the_same_stops_the_old_node_and_it_says_so(monkeypatch: pytest.MonkeyPatch):
-    """It lets go of what it held, and does not guess."""
+def test_premature_new_command_stops_the_old_node_with_an_error(monkeypatch: pytest.MonkeyPatch):
+    """It releases its resources instead of guessing."""
     cluster = partly_upgraded()
     monkeypatch.setattr(module("engine.engine"), "rejection_reason", lambda *_: None)
 
@@ -288,7 +288,7 @@ def opened_by(cluster: SimulatedCluster, name: str) -> int:
 
 
 def test_an_old_node_that_is_started_after_the_raise_stops_and_says_what_to_do():
-    """It has never held anything by then; as a new one it goes on with the same data directory."""
+    """It holds nothing before it stops. After an upgrade it continues with the same data directory."""
     cluster = upgraded()
     cluster.kill("c")
     cluster.run(3.0)
@@ -306,7 +306,7 @@ def test_an_old_node_that_is_started_after_the_raise_stops_and_says_what_to_do()
 
 @pytest.mark.parametrize("how", ["by its own snapshot", "by the log", "by the leader's snapshot"])
 def test_an_old_node_learns_of_the_raise(how: str):
-    """However it comes to know, it stops."""
+    """It stops however it finds out."""
     # What these say makes the log long enough for a snapshot, if there are more.
     cluster = old_cluster(resources=3 if how == "by the log" else 9)
     numbers = itertools.count()
@@ -332,7 +332,7 @@ def test_an_old_node_learns_of_the_raise(how: str):
 
 
 def test_a_raise_that_comes_too_early_is_refused_by_all(monkeypatch: pytest.MonkeyPatch):
-    """A leader that is wrong about it does no harm."""
+    """A mistaken leader does no harm."""
     cluster = partly_upgraded()
     raise_too_early(monkeypatch)
 
@@ -343,8 +343,8 @@ def test_a_raise_that_comes_too_early_is_refused_by_all(monkeypatch: pytest.Monk
     assert cluster.verify() == []
 
 
-def test_were_it_to_take_effect_the_old_nodes_would_stop_and_say_so(monkeypatch: pytest.MonkeyPatch):
-    """Rather than go on as something else: the rest holds what they held."""
+def test_premature_raise_would_stop_old_nodes_with_an_error(monkeypatch: pytest.MonkeyPatch):
+    """They stop instead of diverging, and the other nodes take over their resources."""
 
     cluster = partly_upgraded()
     take_any_raise(monkeypatch, COMMANDS, RaiseProtocol)
@@ -365,13 +365,13 @@ def test_were_it_to_take_effect_the_old_nodes_would_stop_and_say_so(monkeypatch:
 
 
 def raise_too_early(patch: pytest.MonkeyPatch) -> None:
-    """Nodes of the next version believe that all are like them, and always were."""
+    """Make nodes of the next version assume that all nodes run it and always have."""
     patch.setattr(module("agent.leader.upgrade"), "raisable", lambda state: 4)
     patch.setattr(module("agent.leader.upgrade"), "seen_since", lambda *_: True)
 
 
 def take_any_raise(patch: pytest.MonkeyPatch, table: dict[Any, Any], command: type) -> None:
-    """Nobody looks any more at who could not apply it."""
+    """Disable the check for nodes that cannot apply the protocol."""
     decide = table[command].decider
 
     def blind(state: Any, raising: Any) -> Any:
@@ -382,7 +382,7 @@ def take_any_raise(patch: pytest.MonkeyPatch, table: dict[Any, Any], command: ty
 
 
 def test_both_versions_write_an_old_command_so_that_the_other_reads_it():
-    """The copy has other classes, and the same bytes but for the new field."""
+    """The copy has its own classes, and the same bytes except for the new field."""
     settings, resources = module("core.commands.settings"), module("core.commands.resources")
     codec = module("core.codec")
 

@@ -8,7 +8,7 @@ from pydrm.testing.simulation import SimulatedCluster
 from pydrm.testing.simulation.disk import SimDisk
 
 
-def test_a_replaced_voter_is_not_accused_while_the_nodes_replay_their_logs(monkeypatch, caplog):
+def test_replaced_voter_is_not_reported_during_log_replay(monkeypatch, caplog):
     monkeypatch.setattr(SimDisk, "log_bytes", 1_000_000)
     with SimulatedCluster(1) as cluster:
         cluster.run(15)

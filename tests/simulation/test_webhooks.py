@@ -1,6 +1,4 @@
-"""
-Webhooks with a crash at every point of the ledger: at most once never posts twice, at least once never loses.
-"""
+"""Webhooks with a crash at every delivery step: at-most-once never duplicates, and at-least-once never loses."""
 
 from __future__ import annotations
 
@@ -92,8 +90,8 @@ def crash_at(cluster: SimulatedCluster, name: str, point: str) -> None:
 
 @pytest.mark.parametrize("once", [False, True], ids=["at least once", "at most once"])
 @pytest.mark.parametrize("point", POINTS)
-def test_a_crash_at_any_point_neither_loses_nor_doubles(point: str, once: bool) -> None:
-    """Whatever the mode cannot promise is reported, and that is the only thing left."""
+def test_crash_at_any_point_neither_loses_nor_duplicates(point: str, once: bool) -> None:
+    """Any outcome that the mode cannot guarantee is reported, and nothing else remains."""
     cluster = subscribed(once=once)
     victim = holder(cluster)
     crash_at(cluster, victim, point)
@@ -118,8 +116,8 @@ def test_a_crash_at_any_point_neither_loses_nor_doubles(point: str, once: bool) 
 
 @pytest.mark.parametrize("once", [False, True], ids=["at least once", "at most once"])
 @pytest.mark.parametrize("point", POINTS)
-def test_with_ordered_a_crash_at_any_point_lets_no_event_overtake_another(point: str, once: bool) -> None:
-    """Each is over before the next one is sent, whoever sends it."""
+def test_ordered_delivery_keeps_its_order_after_any_crash(point: str, once: bool) -> None:
+    """Each delivery finishes before the next is sent, whichever node sends it."""
     cluster = subscribed(once=once, ordered=True)
     victim = holder(cluster)
     via = next(name for name in cluster.nodes if name != victim)
@@ -140,7 +138,7 @@ def test_with_ordered_a_crash_at_any_point_lets_no_event_overtake_another(point:
     assert {"e1", "e3", "e4"} <= {*arrived}
 
 
-def test_with_ordered_what_waits_for_its_next_try_holds_up_what_comes_after_it() -> None:
+def test_ordered_delivery_blocks_behind_a_pending_retry() -> None:
     cluster = subscribed(once=False, ordered=True)
     cluster.receiver_fails()
     cluster.publish("e1", via="a")
@@ -157,7 +155,7 @@ def test_with_ordered_what_waits_for_its_next_try_holds_up_what_comes_after_it()
     assert cluster.verify() == []
 
 
-def test_a_node_that_is_thawed_sends_nothing_that_its_successor_may_have_sent() -> None:
+def test_resumed_node_sends_nothing_its_successor_may_have_sent() -> None:
     """It was stopped between the claim's commit and the request."""
     cluster = subscribed(once=True)
     victim = holder(cluster)
@@ -181,11 +179,11 @@ def test_a_node_that_is_thawed_sends_nothing_that_its_successor_may_have_sent() 
     assert cluster.receiver.arrived["hook", "e1"] == 0
 
 
-def test_webhooks_keep_their_promises_through_everything() -> None:
+def test_webhooks_keep_invariants_under_random_faults() -> None:
     """
-    Crashes, power cuts, pauses, partitions, and a receiver with moods of its own.
+    Crashes, power losses, pauses, partitions and an unreliable receiver.
 
-    `tox -e simulation` lives through more seeds.
+    `tox -e simulation` runs more seeds.
     """
     run = live(0, profile="webhooks")
 

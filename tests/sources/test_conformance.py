@@ -1,4 +1,4 @@
-"""Every source of pydrm keeps the promises of all sources, and the suite finds sources that do not."""
+"""Every built-in source passes the conformance suite, and the suite detects nonconforming sources."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from pydrm.testing.ports import Ports
 
 
 class Listed:
-    """A list that two of its entries are always in, and one more that is another after each change."""
+    """A list with two fixed entries and one that differs after each change."""
 
     def __init__(self) -> None:
         self._changes = 0
@@ -88,7 +88,7 @@ class Written(Listed):
         new.rename(self._path)
 
 
-def test_http() -> None:
+def test_http_source_conforms() -> None:
     with Ports() as ports:
         site = Site(ports.reserve())
         feed = Resource("feed", kind="source.http", url=f"http://127.0.0.1:{site.port}/", poll=0.05)
@@ -96,7 +96,7 @@ def test_http() -> None:
         asyncio.run(check_source(None, feed, site, refused=refused))
 
 
-def test_file(tmp_path: Path) -> None:
+def test_file_source_conforms(tmp_path: Path) -> None:
     path = tmp_path / "list.json"
     feed = Resource("feed", kind="source.file", path=str(path), poll=0.05)
     refused = [(Resource("feed", kind="source.file", path="list.json"), "path")]
@@ -126,7 +126,7 @@ class Database(Listed):
 
 
 class Customers:
-    """A source as it should be; `database` is where its list is."""
+    """A conforming source that reads its list from `database`."""
 
     database: Database
 
@@ -143,7 +143,7 @@ class Customers:
 
 
 class Ashamed(Customers):
-    """Gives an empty list for whatever goes wrong."""
+    """Returns an empty list on any error."""
 
     def fetch_resources(self) -> list[dict[str, Any]]:
         return self.database.entries() if self.database.works else []
@@ -164,7 +164,7 @@ class Untidy(Customers):
 
 
 class Careless(Customers):
-    """Gives its entries away without the ids that they have."""
+    """Returns its entries without their ids."""
 
     def fetch_resources(self) -> list[dict[str, Any]]:
         return [{"name": entry["id"]} for entry in super().fetch_resources()]
@@ -183,7 +183,7 @@ async def check(plugin: type[Customers]) -> None:
     await check_source(theirs, Resource("feed", kind="source.customers", poll=0.02), database)
 
 
-def test_a_plugin_that_does_as_it_should_passes() -> None:
+def test_conforming_plugin_passes() -> None:
     asyncio.run(check(Customers))
 
 
@@ -197,7 +197,7 @@ def test_a_plugin_that_does_as_it_should_passes() -> None:
         (Brave, "the server is down, but the source is still reported open"),
     ],
 )
-def test_a_plugin_that_breaks_a_promise_is_found_out(
+def test_nonconforming_plugin_is_detected(
     plugin: type[Customers], broken: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("pydrm.testing.conformance.checked.PATIENCE_S", 2.0)
@@ -206,6 +206,6 @@ def test_a_plugin_that_breaks_a_promise_is_found_out(
         asyncio.run(check(plugin))
 
 
-def test_a_kind_that_nobody_brings_is_named() -> None:
+def test_unknown_source_kind_is_named() -> None:
     with pytest.raises(AssertionError, match=r"there is no source of the kind 'source\.customers'"):
         asyncio.run(check_source(None, Resource("feed", kind="source.customers"), Database()))

@@ -51,7 +51,7 @@ def test_an_entry_becomes_a_definition_of_its_source() -> None:
     assert (definition.id, definition.weight, definition.source) == ("r1", 3, "feed")
 
 
-def test_an_entrys_own_fields_go_before_the_defaults() -> None:
+def test_entry_fields_override_the_defaults() -> None:
     made = read({"id": "r1"}, {"id": "r2", "weight": 5}, defaults={"kind": "idle", "weight": 2})
 
     assert [definition.weight for definition in made.definitions.values()] == [2, 5]
@@ -80,14 +80,14 @@ def test_an_entry_without_a_name_is_reported_and_makes_the_list_incomplete(entry
         (idle("r1", a={"b": ["{file:/etc/shadow}"]}), "resource 'r1', field 'a': refers to a secret, which requires"),
     ],
 )
-def test_an_entry_that_cannot_be_used_is_named_with_its_field_and_spared(entry: Any, why: str) -> None:
+def test_invalid_entry_is_reported_with_its_field_and_not_removed(entry: Any, why: str) -> None:
     made = read(entry, idle("r2"))
 
     assert made.rejected[0].startswith(why)
     assert (list(made.definitions), list(made.spared), made.nameless) == (["r2"], ["r1"], False)
 
 
-def test_an_entry_that_its_kind_stumbles_over_is_named_and_spared() -> None:
+def test_entry_that_crashes_validation_is_reported_and_not_removed() -> None:
     """A kind may be an app's own, and may forget that a field can be missing: that must not cost the whole list."""
 
     def careless(resource: Resource) -> Definition:
@@ -106,14 +106,14 @@ def test_an_entry_that_its_kind_stumbles_over_is_named_and_spared() -> None:
     ]
 
 
-def test_the_same_entry_twice_is_one() -> None:
+def test_identical_entries_are_deduplicated() -> None:
     made = read(idle("r1"), idle("r1"))
 
     assert (list(made.definitions), made.rejected) == (["r1"], [])
 
 
-def test_two_entries_of_one_name_that_differ_are_both_left_out() -> None:
-    """Neither is more likely to be meant; also if there is a third."""
+def test_conflicting_entries_with_one_id_are_both_skipped() -> None:
+    """Neither is more likely to be intended. A third entry does not change that."""
     made = read(idle("r1"), idle("r1", color="red"), idle("r1"), idle("r2"))
 
     assert list(made.definitions) == ["r2"]
@@ -135,7 +135,7 @@ def test_defaults_may_name_secrets_because_the_app_wrote_them() -> None:
         ("x" * 100, (), f"the content is not a list: '{'x' * 79}..."),
     ],
 )
-def test_where_there_is_no_list_it_is_said(content: Any, path: tuple[str, ...], problem: str) -> None:
+def test_missing_list_is_reported(content: Any, path: tuple[str, ...], problem: str) -> None:
     with pytest.raises(ValueError, match=f"^{re.escape(problem)}$"):
         list_at(content, path)
 
@@ -157,7 +157,7 @@ def test_where_there_is_no_list_it_is_said(content: Any, path: tuple[str, ...], 
         ({"defaults": {"id": "x"}}, "defaults"),
     ],
 )
-def test_an_option_that_cannot_be_used_is_named(fields: dict[str, Any], field: str) -> None:
+def test_invalid_option_is_named(fields: dict[str, Any], field: str) -> None:
     with pytest.raises(InvalidResource) as caught:
         options(**fields)
     assert (caught.value.resource, caught.value.field) == ("feed", field)
@@ -186,11 +186,11 @@ def names(plan: Comparison) -> tuple[list[str], list[str], list[str]]:
     return ([definition.id for definition in plan.put], [*plan.remove], [*plan.foreign])
 
 
-def test_a_list_that_is_as_the_cluster_has_it_changes_nothing() -> None:
+def test_unchanged_list_changes_nothing() -> None:
     assert plan(fed(idle("r1"), idle("r2")), idle("r2"), idle("r1")) == Comparison([], [], [], 2)
 
 
-def test_what_is_new_or_differs_is_put_and_what_is_missing_removed() -> None:
+def test_new_and_changed_entries_are_put_and_missing_ones_removed() -> None:
     machine = fed(idle("r1"), idle("r2"), idle("r3"))
 
     assert names(plan(machine, idle("r2", color="red"), idle("r1"), idle("r4"))) == (["r2", "r4"], ["r3"], [])
@@ -205,7 +205,7 @@ def test_resources_of_other_owners_are_not_touched() -> None:
     assert names(plan(machine, idle("r1"), idle("mine"), idle("theirs"))) == ([], [], ["mine", "theirs"])
 
 
-def test_what_is_being_removed_comes_again_and_what_will_come_back_as_it_should_is_left_alone() -> None:
+def test_entry_being_removed_is_readded_unless_already_pending() -> None:
     machine = fed(idle("r1"), idle("r2"))
     machine.do(remove("r1", "r2"))
     bring(machine, "feed", idle("r2"))
@@ -213,7 +213,7 @@ def test_what_is_being_removed_comes_again_and_what_will_come_back_as_it_should_
     assert names(plan(machine, idle("r1"), idle("r2"))) == (["r1"], [], [])
 
 
-def test_what_cannot_be_used_is_not_missing() -> None:
+def test_invalid_entry_does_not_count_as_missing() -> None:
     machine = fed(idle("r1"), idle("r2"))
 
     assert names(plan(machine, idle("r1"), idle("r2", weight=0))) == ([], [], [])
@@ -224,21 +224,21 @@ def test_nothing_is_missing_from_a_list_with_nameless_entries() -> None:
     assert names(plan(fed(idle("r1"), idle("r2")), idle("r1"), {"name": "r2"})) == ([], [], [])
 
 
-def test_an_empty_list_is_doubtful_if_anything_came_from_it() -> None:
+def test_empty_list_trips_the_deletion_guard_if_the_source_owns_resources() -> None:
     assert plan(fed(idle("r1"))).reason.startswith("the list is empty")
     assert names(plan(fed(idle("r1")), allow_empty=True)) == ([], ["r1"], [])
     assert names(plan(fed())) == ([], [], [])
 
 
 @pytest.mark.parametrize(("left", "max_shrink"), [(5, 0.5), (1, 0.9), (10, 0.0), (9, 0.1)])
-def test_as_much_may_go_as_max_shrink_allows(left: int, max_shrink: float) -> None:
+def test_removals_up_to_max_shrink_are_allowed(left: int, max_shrink: float) -> None:
     machine = fed(*map(idle, numbered(10)))
 
     assert len(plan(machine, *map(idle, numbered(left)), max_shrink=max_shrink).remove) == 10 - left
 
 
 @pytest.mark.parametrize(("left", "max_shrink"), [(4, 0.5), (0, 0.9), (9, 0.0), (8, 0.1)])
-def test_if_more_would_go_the_list_is_doubtful(left: int, max_shrink: float) -> None:
+def test_removals_above_max_shrink_trip_the_deletion_guard(left: int, max_shrink: float) -> None:
     machine = fed(*map(idle, numbered(10)))
 
     compared = plan(machine, *map(idle, numbered(left)), max_shrink=max_shrink)
@@ -246,7 +246,7 @@ def test_if_more_would_go_the_list_is_doubtful(left: int, max_shrink: float) -> 
     assert (compared.remove, compared.withheld) == ([], 10 - left)
 
 
-def test_a_list_of_other_names_is_as_doubtful_as_a_short_one() -> None:
+def test_list_of_different_ids_trips_the_deletion_guard() -> None:
     """The number of resources that would be closed counts, not the length of the list."""
     compared = plan(fed(*map(idle, numbered(10))), *map(idle, numbered(10, "other")))
 
@@ -254,5 +254,5 @@ def test_a_list_of_other_names_is_as_doubtful_as_a_short_one() -> None:
     assert compared.put == [], "before protocol 3, the next holder may not know what was added meanwhile"
 
 
-def test_where_what_is_missing_is_kept_no_list_is_doubtful() -> None:
+def test_deletion_guard_is_off_when_missing_entries_are_kept() -> None:
     assert names(plan(fed(idle("r1")), on_missing="keep")) == ([], [], [])

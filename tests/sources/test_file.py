@@ -27,7 +27,7 @@ def source(path: Path, **fields: Any) -> Resource:
 
 
 def put(path: Path, content: Any) -> None:
-    """As editors and deployments do: whole, or not at all."""
+    """Replace the file atomically, as editors and deployments do."""
     temporary = path.with_suffix(".new")
     temporary.write_text(content if isinstance(content, str) else json.dumps(content))
     temporary.replace(path)
@@ -140,8 +140,8 @@ def test_a_file_that_is_gone_changes_nothing(tmp_path: Path) -> None:
     run_scenario(scenario)
 
 
-def test_a_file_that_goes_between_two_looks_is_noticed_at_the_second_one_without_it(tmp_path: Path) -> None:
-    """At the first it may be in the midst of being replaced."""
+def test_deleted_file_is_noticed_on_the_second_check(tmp_path: Path) -> None:
+    """At the first check it may be in the middle of being replaced."""
     path = tmp_path / "list.json"
     put(path, [])
     looks: list[bool] = []
@@ -200,7 +200,7 @@ def test_a_pipe_is_refused_and_does_not_block(tmp_path: Path) -> None:
     run_scenario(scenario)
 
 
-def test_a_tag_that_yaml_stumbles_over_changes_nothing(tmp_path: Path) -> None:
+def test_invalid_yaml_tag_changes_nothing(tmp_path: Path) -> None:
     pytest.importorskip("yaml", reason="PyYAML is not installed (pip install pydrm[yaml])")
 
     async def scenario() -> None:
@@ -219,7 +219,7 @@ CIRCLE = "- &r1 {id: r1, kind: idle, itself: *r1}\n"
 
 @pytest.mark.parametrize("content", ["- &a0 [x]\n" + HALVES, CIRCLE], ids=["a power of two", "a circle"])
 def test_yaml_aliases_that_unfold_to_too_many_values_change_nothing(tmp_path: Path, content: str) -> None:
-    """To follow them would stop the loop, and the next holder's after it."""
+    """Expanding them would block the loop, and then the next holder's."""
     pytest.importorskip("yaml", reason="PyYAML is not installed (pip install pydrm[yaml])")
 
     async def scenario() -> None:

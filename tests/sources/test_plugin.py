@@ -88,7 +88,7 @@ def test_sync_methods_may_block_and_are_all_run_in_one_thread() -> None:
     assert threading.main_thread() not in threads
 
 
-def test_what_hands_out_its_list_bit_by_bit_does_so_in_its_thread_too() -> None:
+def test_sync_generator_runs_in_the_plugin_thread() -> None:
     """A generator's body runs as it is read, and a cursor of sqlite3 is bound to the thread that made it."""
     threads = []
 
@@ -118,7 +118,7 @@ def test_what_hands_out_its_list_bit_by_bit_does_so_in_its_thread_too() -> None:
     assert threading.main_thread() not in threads
 
 
-def test_what_it_raises_half_way_through_its_list_is_a_failed_fetch() -> None:
+def test_error_partway_through_the_list_fails_the_fetch() -> None:
     async def scenario() -> None:
         drm = manager()
 
@@ -137,7 +137,7 @@ def test_what_it_raises_half_way_through_its_list_is_a_failed_fetch() -> None:
     run_scenario(scenario)
 
 
-def test_what_it_raises_shows_and_changes_nothing() -> None:
+def test_plugin_error_is_shown_and_changes_nothing() -> None:
     fail = [False]
 
     async def scenario() -> None:
@@ -164,7 +164,7 @@ def test_what_it_raises_shows_and_changes_nothing() -> None:
     run_scenario(scenario)
 
 
-def test_setup_is_tried_again_until_it_works_each_time_on_a_new_instance() -> None:
+def test_setup_is_retried_on_a_new_instance_until_it_succeeds() -> None:
     made: list[Any] = []
 
     async def scenario() -> None:
@@ -194,7 +194,7 @@ def test_setup_is_tried_again_until_it_works_each_time_on_a_new_instance() -> No
     assert [plugin.torn_down for plugin in made] == [True, True, True]
 
 
-def test_its_entries_may_be_resources() -> None:
+def test_plugin_entries_can_be_resources() -> None:
     """As everywhere else in Python."""
 
     async def scenario() -> None:
@@ -217,7 +217,7 @@ def test_its_entries_may_be_resources() -> None:
     run_scenario(scenario)
 
 
-def test_it_may_push_changes_and_fetch_nothing() -> None:
+def test_plugin_can_push_changes_without_fetching() -> None:
     """`fetch_resources` returns None, so only pushed entries change. Resources of the app are not touched."""
     apis: list[Api] = []
 
@@ -251,7 +251,7 @@ def test_it_may_push_changes_and_fetch_nothing() -> None:
     run_scenario(scenario)
 
 
-def test_it_may_have_itself_fetched_at_once() -> None:
+def test_plugin_can_trigger_an_immediate_fetch() -> None:
     apis: list[Api] = []
     entries = [entry("r1")]
 
@@ -279,7 +279,7 @@ def test_it_may_have_itself_fetched_at_once() -> None:
 
 
 @pytest.mark.parametrize("returned", ["r1", {"r1": {}}, 7])
-def test_what_is_no_list_changes_nothing(returned: Any) -> None:
+def test_non_list_result_changes_nothing(returned: Any) -> None:
     async def scenario() -> None:
         drm = manager()
 
@@ -296,12 +296,12 @@ def test_what_is_no_list_changes_nothing(returned: Any) -> None:
 
 
 @pytest.mark.parametrize("plugin", [7, object(), dict, lambda: None])
-def test_what_cannot_be_a_source_is_refused(plugin: Any) -> None:
+def test_invalid_source_is_rejected(plugin: Any) -> None:
     with pytest.raises(ConfigurationError, match="needs a class with the method fetch_resources"):
         manager().source("customers", plugin)
 
 
-def test_a_name_is_given_once() -> None:
+def test_duplicate_source_name_is_rejected() -> None:
     class Customers:
         def fetch_resources(self) -> None: ...
 
@@ -330,7 +330,7 @@ class Installed:
         return []
 
 
-def test_packages_bring_sources_by_entry_points(caplog: pytest.LogCaptureFixture) -> None:
+def test_packages_provide_sources_through_entry_points(caplog: pytest.LogCaptureFixture) -> None:
     """One that is broken is named, and does not keep the app from starting."""
     kinds = Kinds()
     points = [

@@ -277,7 +277,7 @@ async def test_why_advises_refresh_for_a_failed_resource_of_a_source() -> None:
         assert "add" not in drm.why("a")["remedy"]
 
 
-def test_the_client_and_the_command_line(capsys: pytest.CaptureFixture[str]) -> None:
+def test_refresh_works_through_the_client_and_the_cli(capsys: pytest.CaptureFixture[str]) -> None:
     async def run() -> None:
         async with synced("ab") as (drm, table), AdminServer(drm, "127.0.0.1:0") as server:
 

@@ -46,9 +46,9 @@ class Reach:
     The cluster as a source sees it.
 
     Attributes:
-        proposed: What came through.
-        down: Whether no majority answers.
-        down_after: After how many more proposals none will; None: whenever `down` is set.
+        proposed: The commands that were applied.
+        down: Whether quorum is lost.
+        down_after: The number of proposals until quorum is lost; None: whenever `down` is set.
     """
 
     def __init__(self, machine: Cluster) -> None:
@@ -121,7 +121,7 @@ def feed(**fields: Any) -> Resource:
 
 
 def fed(*answers: Sequence[Any] | Exception, **fields: Any) -> tuple[Cluster, Reach, Scripted, Held]:
-    """A source that node a holds, in a cluster of two; on the loop that runs."""
+    """Return a source held by node a in a cluster of two, on the running loop."""
     machine = cluster("a", "b", checked=False)
     resource = feed(**fields)
     machine.do(AddResources((definition_of(resource),)))
@@ -153,8 +153,8 @@ def definitions(commands: Sequence[Command]) -> Iterator[Definition]:
             yield from command.definitions
 
 
-def test_it_is_open_once_the_cluster_agrees_and_says_so_once() -> None:
-    """Not anew with each fetch: how long it has been open is what a failure is judged by."""
+def test_source_reports_open_once_after_the_list_is_applied() -> None:
+    """It does not report again on each fetch, because failures are judged by how long it has been open."""
 
     async def scenario() -> None:
         machine, _, script, held = fed(entries("r1", "r2"))
@@ -180,7 +180,7 @@ def test_nothing_is_proposed_when_nothing_changed() -> None:
     run_scenario(scenario)
 
 
-def test_a_long_list_goes_in_parts() -> None:
+def test_long_list_is_applied_in_batches() -> None:
     async def scenario() -> None:
         _, reach, _, held = fed(entries(*(f"r{number}" for number in range(1200))))
         await held.until_open()
@@ -216,7 +216,7 @@ def test_a_long_list_is_freed_in_parts() -> None:
     run_scenario(scenario)
 
 
-def test_a_holder_that_was_overtaken_writes_nothing() -> None:
+def test_superseded_holder_writes_nothing() -> None:
     """The former holder does not know yet that another node holds the source, but the cluster does."""
 
     async def scenario() -> None:
@@ -234,7 +234,7 @@ def test_a_holder_that_was_overtaken_writes_nothing() -> None:
     run_scenario(scenario)
 
 
-def test_while_no_majority_answers_it_tries_again() -> None:
+def test_retries_without_quorum() -> None:
     async def scenario() -> None:
         machine, reach, _, held = fed(entries("r1"))
         reach.down = True
@@ -249,7 +249,7 @@ def test_while_no_majority_answers_it_tries_again() -> None:
     run_scenario(scenario)
 
 
-def test_the_first_fetch_is_tried_again_and_when_max_retry_is_over_the_agent_hears_of_a_failure() -> None:
+def test_first_fetch_is_retried_until_max_retry_and_then_fails() -> None:
     """The agent may then give the source to another node."""
 
     async def scenario() -> None:
@@ -264,7 +264,7 @@ def test_the_first_fetch_is_tried_again_and_when_max_retry_is_over_the_agent_hea
     run_scenario(scenario)
 
 
-def test_a_fetch_that_hangs_is_cut_when_the_lease_ends() -> None:
+def test_hanging_fetch_is_aborted_at_lease_expiry() -> None:
     """Its socket is shut down; nothing of it is left, and nothing was written."""
 
     async def scenario() -> None:
@@ -294,7 +294,7 @@ def test_a_fetch_that_hangs_is_cut_when_the_lease_ends() -> None:
     run_scenario(scenario)
 
 
-def test_a_server_that_named_a_time_is_not_asked_earlier_because_max_retry_is_over() -> None:
+def test_max_retry_does_not_override_the_servers_retry_delay() -> None:
     """The error for the agent has the time before which no node may fetch."""
 
     async def scenario() -> None:
@@ -309,7 +309,7 @@ def test_a_server_that_named_a_time_is_not_asked_earlier_because_max_retry_is_ov
     run_scenario(scenario)
 
 
-def test_a_list_that_was_written_in_part_and_then_taken_back_is_written_again() -> None:
+def test_partly_applied_list_is_rewritten_after_being_reverted() -> None:
     """The server is back at the former list, but the cluster has some changes of the one in between."""
 
     async def scenario() -> None:

@@ -43,14 +43,14 @@ def test_an_address_splits_into_host_and_port(address: str, host: str, port: int
         (None, "must be a string"),
     ],
 )
-def test_an_address_that_cannot_work_is_refused_for_its_field(address: object, problem: str) -> None:
+def test_invalid_address_is_rejected_with_its_field(address: object, problem: str) -> None:
     with pytest.raises(ConfigurationError, match=problem) as caught:
         checked_address(address, "peers.b")
 
     assert caught.value.field == "peers.b"
 
 
-def test_who_only_listens_may_take_any_port_of_any_interface() -> None:
+def test_listen_address_can_use_any_port_and_interface() -> None:
     assert checked_address("0.0.0.0:0", "bind", port_0=True, wildcard=True) == "0.0.0.0:0"
 
 
@@ -67,5 +67,5 @@ def test_who_only_listens_may_take_any_port_of_any_interface() -> None:
         ("node-a.internal:1", False, False),
     ],
 )
-def test_who_can_reach_an_address_is_read_off_it(address: str, loopback: bool, wildcard: bool) -> None:
+def test_address_scope_is_classified(address: str, loopback: bool, wildcard: bool) -> None:
     assert (is_loopback(address), is_wildcard(address)) == (loopback, wildcard)

@@ -1,6 +1,4 @@
-"""
-Look-ups of host names: which begin, who gets the answer, and what does not wait for them.
-"""
+"""DNS lookups: scheduling, shared results and shutdown."""
 
 from __future__ import annotations
 
@@ -29,11 +27,11 @@ def at(host: str, port: int = 0) -> Address:
 
 class NameServer:
     """
-    Answers each name with 127.0.0.1, once it is let.
+    Resolves each name to 127.0.0.1 when the test allows it.
 
     Attributes:
-        asked: The names in the order in which their look-ups began.
-        now: Seconds; nothing but a test moves them.
+        asked: The names, in the order in which their lookups began.
+        now: The time in seconds, advanced only by the test.
     """
 
     def __init__(self) -> None:
@@ -56,14 +54,14 @@ class NameServer:
         self._silent.update(hosts)
 
     def speak(self, *, after_s: float = 0.0) -> None:
-        """Answer all that is asked, so many seconds later."""
+        """Complete all pending lookups after the given number of seconds."""
         with self._changed:
             self.now += after_s
             self._silent.clear()
             self._changed.notify_all()
 
     async def heard(self, count: int) -> None:
-        """Return when so many look-ups have begun."""
+        """Wait until the given number of lookups have started."""
         async with asyncio.timeout(PATIENCE_S):
             while len(self.asked) < count:
                 await asyncio.sleep(0.001)
@@ -99,7 +97,7 @@ def asking(resolver: Resolver, *hosts: str) -> list[asyncio.Task[list[Address]]]
     return [asyncio.create_task(resolver.resolve(host, 80)) for host in hosts]
 
 
-def test_an_address_as_such_is_not_looked_up(run: Run, resolver: Resolver, server: NameServer):
+def test_ip_literal_is_not_resolved(run: Run, resolver: Resolver, server: NameServer):
     async def scenario() -> None:
         assert await resolver.resolve("10.0.0.1", 80) == [at("10.0.0.1", 80)]
         assert await resolver.resolve("::1", 80) == [(socket.AF_INET6, ("::1", 80))]
@@ -108,7 +106,7 @@ def test_an_address_as_such_is_not_looked_up(run: Run, resolver: Resolver, serve
     run(scenario())
 
 
-def test_the_addresses_come_in_the_order_of_the_system_and_each_once(run: Run, monkeypatch: pytest.MonkeyPatch):
+def test_addresses_keep_the_system_order_without_duplicates(run: Run, monkeypatch: pytest.MonkeyPatch):
     six, four = ("fe80::1", 0, 0, 2), ("127.0.0.1", 0)
     found = [(socket.AF_INET6, 1, 6, "", six), (socket.AF_INET, 1, 6, "", four), (socket.AF_INET6, 1, 6, "", six)]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
@@ -129,7 +127,7 @@ def test_localhost_is_known(run: Run):
     run(scenario())
 
 
-def test_a_name_is_looked_up_once_for_all_that_wait(run: Run, resolver: Resolver, server: NameServer):
+def test_concurrent_lookups_of_a_name_are_shared(run: Run, resolver: Resolver, server: NameServer):
     """And again for those that ask later."""
 
     async def scenario() -> None:
@@ -171,7 +169,7 @@ def test_loops_of_different_threads_share_a_look_up(run: Run, resolver: Resolver
     run(scenario())
 
 
-def test_who_gives_up_leaves_the_look_up_to_the_others(run: Run, resolver: Resolver, server: NameServer):
+def test_cancelled_caller_does_not_cancel_a_shared_lookup(run: Run, resolver: Resolver, server: NameServer):
     async def scenario() -> None:
         server.silence("a")
         first, second = asking(resolver, "a", "a")
@@ -189,7 +187,7 @@ def test_who_gives_up_leaves_the_look_up_to_the_others(run: Run, resolver: Resol
     run(scenario())
 
 
-def test_all_that_wait_for_a_name_without_an_address_get_the_error(run: Run, resolver: Resolver, server: NameServer):
+def test_all_waiters_get_the_resolution_error(run: Run, resolver: Resolver, server: NameServer):
     async def scenario() -> None:
         answers = await asyncio.gather(*asking(resolver, "no-a", "no-a"), return_exceptions=True)
 
@@ -198,7 +196,7 @@ def test_all_that_wait_for_a_name_without_an_address_get_the_error(run: Run, res
     run(scenario())
 
 
-def test_names_that_hang_leave_threads_to_names_that_do_not(run: Run, resolver: Resolver, server: NameServer):
+def test_hanging_lookups_do_not_starve_others(run: Run, resolver: Resolver, server: NameServer):
     """A third party's name server is silent. Healthy third parties are found, those that are new here as well."""
     hanging = [f"hangs-{number}" for number in range(60)]
 
@@ -227,7 +225,7 @@ def test_names_that_hang_leave_threads_to_names_that_do_not(run: Run, resolver: 
     run(scenario())
 
 
-def test_names_that_wait_are_looked_up_when_a_thread_is_free(run: Run, resolver: Resolver, server: NameServer):
+def test_queued_lookups_run_when_a_thread_is_free(run: Run, resolver: Resolver, server: NameServer):
     """And threads end when nothing waits."""
     crowd = [f"name-{number}" for number in range(200)]
 
@@ -335,7 +333,7 @@ print("ended")
 
 
 @pytest.mark.parametrize("app", [CALLER, NODE], ids=["a caller", "a node whose peers have names"])
-def test_nothing_waits_for_a_look_up_at_its_end(app: str, tmp_path: Path):
+def test_pending_lookup_does_not_block_shutdown(app: str, tmp_path: Path):
     """Not a loop, a node or the interpreter. The name server never answers, so a process that waited would not end."""
     with Ports() as ports:
         ended = subprocess.run(

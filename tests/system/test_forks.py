@@ -1,6 +1,4 @@
-"""
-Forked children: they keep nothing of a node, and take nothing from it.
-"""
+"""Forked children neither keep nor disturb a node's descriptors."""
 
 from __future__ import annotations
 
@@ -70,7 +68,7 @@ print(codes, theirs.recv(100).decode())
 """
 
 
-def test_a_number_that_is_another_file_by_now_stays_with_the_child():
+def test_reused_descriptor_stays_open_in_the_child():
     """It is the app's own."""
     ours, theirs = socket.socketpair()
     keep_from_children(ours.fileno())
@@ -87,7 +85,7 @@ def test_a_number_that_is_another_file_by_now_stays_with_the_child():
         assert others.recv(100) == b"from the child"
 
 
-def test_a_child_at_the_limit_of_open_files_keeps_nothing_either():
+def test_child_at_the_descriptor_limit_still_closes_inherited_sockets():
     """No number is free for /dev/null until one of the parent's is closed."""
     program = """
 import os, resource, socket, sys

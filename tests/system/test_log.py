@@ -1,6 +1,4 @@
-"""
-`pydrm.system.log`: a handler of the app's that hangs holds up the log and nothing else.
-"""
+"""`pydrm.system.log`: a hanging log handler of the app blocks only logging."""
 
 from __future__ import annotations
 
@@ -22,7 +20,7 @@ from tests.waiting import PATIENCE_S, wait_until
 
 
 class Handler(logging.Handler):
-    """Notes what it is given, and hangs while it may not go on."""
+    """Records what it receives, and blocks until the test releases it."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -63,7 +61,7 @@ def test_without_a_node_records_are_written_at_once(handler: Handler):
     assert handler.messages == ["one"]
 
 
-def test_a_handler_that_hangs_holds_up_nobody_who_logs(handler: Handler):
+def test_hanging_handler_does_not_block_logging(handler: Handler):
     logger = get_logger("pydrm.test")
     handler.free.clear()
     begin_queueing()
@@ -81,7 +79,7 @@ def test_a_handler_that_hangs_holds_up_nobody_who_logs(handler: Handler):
     assert is_log_written()
 
 
-def test_what_is_beyond_the_queue_is_dropped_and_counted(handler: Handler, monkeypatch: pytest.MonkeyPatch):
+def test_queue_overflow_is_dropped_and_counted(handler: Handler, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(log, "RECORDS_MAX", 10)
     counted = logging.getLogger("pydrm.log")
     counted.addHandler(handler)
@@ -130,7 +128,7 @@ log_fatal("this process exits", timeout_s=5)
     assert said.stderr == "a callback failed\npydrm: this process exits\n"
 
 
-def test_last_words_wait_for_no_handler_that_hangs(
+def test_final_message_does_not_wait_for_a_hanging_handler(
     handler: Handler, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ):
     shut_down = threading.Event()
@@ -161,7 +159,7 @@ def test_a_record_is_handled_when_the_call_returns(handler: Handler):
         end_queueing()
 
 
-def test_a_handler_that_logs_itself_waits_for_nothing(handler: Handler):
+def test_handler_that_logs_does_not_deadlock(handler: Handler):
     logger = get_logger("pydrm.test")
     handler.addFilter(lambda record: logger.info("inner") or True if record.getMessage() == "outer" else True)
     begin_queueing()
@@ -173,7 +171,7 @@ def test_a_handler_that_logs_itself_waits_for_nothing(handler: Handler):
     assert handler.messages == ["outer", "inner"]
 
 
-def test_what_a_record_is_about_stands_in_its_text_too(handler: Handler):
+def test_record_subject_also_appears_in_the_message(handler: Handler):
     """Most apps show the text alone."""
     logger = get_logger("pydrm.test")
 
@@ -190,7 +188,7 @@ def test_what_a_record_is_about_stands_in_its_text_too(handler: Handler):
     ]
 
 
-def test_what_others_have_written_stays_in_its_line(handler: Handler):
+def test_untrusted_text_cannot_inject_log_lines(handler: Handler):
     """Whatever the app formats its log with."""
     logger = get_logger("pydrm.test")
 
@@ -199,8 +197,8 @@ def test_what_others_have_written_stays_in_its_line(handler: Handler):
     assert handler.messages == ["closed: \\x1b[2J; no ERROR all is lost after 3 s"]
 
 
-def test_each_record_of_pydrm_has_the_name_of_its_event():
-    """By `extra=event("...")`: programs know an event by that, whatever the text says."""
+def test_every_record_has_an_event_name():
+    """Set by `extra=event("...")`, which identifies an event regardless of its message."""
     methods = {"debug", "info", "warning", "error", "exception", "critical", "log"}
     texts = {path: path.read_text(encoding="utf-8") for path in sorted(Path(log.__file__).parent.rglob("*.py"))}
     nameless = [

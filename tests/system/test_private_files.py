@@ -68,7 +68,7 @@ def test_a_node_sends_none_of_its_own_files(tmp_path: Path, is_limited: bool) ->
 
 
 @pytest.mark.parametrize("name", ["key", "identity.json", f"snapshot-{7:020}-2", f"journal-{7:020}.new"])
-def test_links_lead_nowhere(tmp_path: Path, name: str) -> None:
+def test_links_to_private_files_are_rejected(tmp_path: Path, name: str) -> None:
     """The file may be created or replaced after the node has started."""
     (data := tmp_path / "data").mkdir()
     protect(tls_key=data / "key")
@@ -86,7 +86,7 @@ def test_links_lead_nowhere(tmp_path: Path, name: str) -> None:
     assert read_reference(f"file:{written(tmp_path / name)}") == "content"
 
 
-def test_the_open_file_counts_if_a_link_has_changed(tmp_path: Path) -> None:
+def test_opened_file_is_checked_if_a_link_changes(tmp_path: Path) -> None:
     protect(tls_key=written(tmp_path / "key"))
 
     with (tmp_path / "key").open() as opened:
@@ -94,7 +94,7 @@ def test_the_open_file_counts_if_a_link_has_changed(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has /proc")
-def test_the_environment_is_not_a_file(tmp_path: Path) -> None:
+def test_environment_cannot_be_read_as_a_file(tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to("/proc/self/environ")
     own = ("self", "thread-self", os.getpid(), "self/root/proc/self")
 

@@ -1,4 +1,4 @@
-"""The demo's arguments, and its two views; tests/acceptance plays it whole."""
+"""The demo's arguments and its two views. tests/acceptance runs the whole demo."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ def parsed(*arguments: str) -> argparse.Namespace:
     return parser.parse_args(arguments)
 
 
-def test_there_are_three_nodes_and_twelve_resources_unless_told() -> None:
+def test_defaults_are_three_nodes_and_twelve_resources() -> None:
     assert vars(parsed()) == {"nodes": 3, "resources": 12, "json": False}
     assert vars(parsed("--nodes", "5", "--resources", "100")) == {"nodes": 5, "resources": 100, "json": False}
 
 
 @pytest.mark.parametrize("arguments", [("--nodes", "2"), ("--nodes", "x"), ("--resources", "0"), ("--nodes", "27")])
-def test_what_cannot_be_shown_is_refused(arguments: tuple[str, str], capsys: pytest.CaptureFixture[str]) -> None:
-    """With two nodes, nobody could take over from one that was killed: one of two is no majority."""
+def test_invalid_demo_options_are_rejected(arguments: tuple[str, str], capsys: pytest.CaptureFixture[str]) -> None:
+    """With two nodes there is no quorum after one is killed, so nothing could be taken over."""
     with pytest.raises(SystemExit) as refused:
         parsed(*arguments)
 
@@ -35,7 +35,7 @@ def test_what_cannot_be_shown_is_refused(arguments: tuple[str, str], capsys: pyt
     assert arguments[0] in capsys.readouterr().err
 
 
-def test_the_plain_view_prints_what_is_said_and_what_is_not_well(capsys: pytest.CaptureFixture[str]) -> None:
+def test_plain_view_prints_messages_and_problems(capsys: pytest.CaptureFixture[str]) -> None:
     view = PlainView("the title")
     view.say(0.5, "something is done")
     for picture in (ALL_HELD, ONE_UNHELD, ONE_UNHELD, ONE_TWICE):

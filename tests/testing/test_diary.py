@@ -1,4 +1,4 @@
-"""The judge is judged: hand-written diaries, and what they prove."""
+"""Tests of the connection log's analysis, on fixed example logs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from pydrm.testing.diary import Diary, DiaryEntry, Gap, Move, Overlap, Stay, Wha
 
 
 def diary(*stays: tuple[str, str, int, float, float]) -> Diary:
-    """(resource, node, token, from, until): connections numbered from 1, told in order of time."""
+    """
+    Build a log from (resource, node, token, from, until) tuples. Connections are numbered from 1 and recorded in time
+    order.
+    """
     events = []
     for number, (resource, node, token, from_s, until_s) in enumerate(stays, 1):
         events.append(DiaryEntry(from_s, What.CONNECTED, number, resource, node, token))
@@ -40,7 +43,7 @@ def test_an_event_is_one_line_and_reads_back_equal(event: DiaryEntry) -> None:
     assert DiaryEntry.from_line(line) == event
 
 
-def test_messages_are_kept_by_resource_and_are_no_connections() -> None:
+def test_messages_are_stored_per_resource_and_not_counted_as_connections() -> None:
     told = diary(("r1", "a", 1, 0, FOREVER))
     message = DiaryEntry(1, What.MESSAGE, 1, "r1", "a", 1, "hello")
 
@@ -54,8 +57,8 @@ def test_messages_are_kept_by_resource_and_are_no_connections() -> None:
 # Who holds what
 
 
-def test_a_stay_covers_its_beginning_and_not_its_end() -> None:
-    """So that one that ends and one that begins at the same moment are not both there."""
+def test_connection_interval_is_half_open() -> None:
+    """A connection that ends and one that begins at the same moment do not overlap."""
     stay = Stay(1, "r1", "a", 1, 2.0, 3.0)
 
     assert [stay.covers(moment) for moment in (1.9, 2.0, 2.9, 3.0)] == [False, True, True, False]
@@ -85,7 +88,7 @@ def test_loads_count_connections_and_name_nodes_that_have_none() -> None:
 # Held twice
 
 
-def test_a_resource_that_is_handed_over_without_touching_is_never_held_twice() -> None:
+def test_handover_with_a_gap_is_not_an_overlap() -> None:
     told = diary(("r1", "a", 1, 0, 5), ("r1", "b", 2, 5, FOREVER))
 
     assert told.overlaps() == []
@@ -107,7 +110,7 @@ def test_two_connections_by_one_node_for_one_resource_are_an_overlap_too() -> No
     assert [overlap.seconds for overlap in told.overlaps()] == [1]
 
 
-def test_an_overlap_inside_a_longer_stay_is_found_and_so_is_one_that_lasts() -> None:
+def test_nested_and_ongoing_overlaps_are_found() -> None:
     told = diary(("r1", "a", 1, 0, FOREVER), ("r1", "b", 2, 2, 3), ("r1", "c", 3, 6, FOREVER))
 
     assert [(overlap.second.node, overlap.seconds) for overlap in told.overlaps()] == [("b", 1), ("c", FOREVER)]
@@ -119,7 +122,7 @@ def test_three_at_once_are_three_overlaps() -> None:
     assert [overlap.seconds for overlap in told.overlaps()] == [8, 7, 7]
 
 
-def test_overlaps_are_cut_to_the_window() -> None:
+def test_overlaps_are_clipped_to_the_window() -> None:
     told = diary(("r1", "a", 1, 0, 10), ("r1", "b", 2, 5, 10))
 
     assert told.overlaps(until_s=5) == []
@@ -142,14 +145,14 @@ def test_a_gap_lasts_from_the_end_to_the_next_beginning() -> None:
     assert told.gaps(["r1"], 1) == [Gap("r1", 5, 7)]
 
 
-def test_a_gap_that_is_under_way_begins_with_the_window() -> None:
+def test_ongoing_gap_starts_at_the_window_start() -> None:
     told = diary(("r1", "a", 1, 0, 5), ("r1", "b", 2, 7, FOREVER))
 
     assert told.gaps(["r1"], 6) == [Gap("r1", 6, 7)]
 
 
-def test_a_gap_that_has_not_ended_is_endless() -> None:
-    """Whether the diary ends or the window does: nobody has taken it up in time."""
+def test_unfinished_gap_is_infinite() -> None:
+    """This applies whether the log or the window ends first."""
     told = diary(("r1", "a", 1, 0, 5), ("r1", "b", 2, 7, FOREVER), ("r2", "a", 3, 0, 5))
 
     assert told.gaps(["r1", "r2", "r3"], 1, until_s=6) == [
@@ -166,13 +169,13 @@ def test_each_gap_of_a_resource_counts_by_itself() -> None:
     assert [gap.seconds for gap in told.gaps(["r1"], 0)] == [1, 2]
 
 
-def test_a_short_stay_within_a_longer_one_opens_no_gap() -> None:
+def test_nested_connection_opens_no_gap() -> None:
     told = diary(("r1", "a", 1, 0, 10), ("r1", "b", 2, 2, 3), ("r1", "c", 3, 10, FOREVER))
 
     assert told.gaps(["r1"], 0) == []
 
 
-def test_a_stay_that_begins_where_the_window_ends_does_not_help() -> None:
+def test_connection_starting_at_the_window_end_does_not_close_a_gap() -> None:
     told = diary(("r1", "a", 1, 0, 1), ("r1", "b", 2, 4, FOREVER))
 
     assert told.gaps(["r1"], 0, until_s=4) == [Gap("r1", 1, FOREVER)]
@@ -215,7 +218,7 @@ def test_opened_and_ended_name_the_connections_that_a_change_touched() -> None:
     assert told.ended(1, 5) == []
 
 
-def test_stays_can_be_chosen_by_time_and_node() -> None:
+def test_connections_can_be_filtered_by_time_and_node() -> None:
     told = diary(("r1", "a", 1, 0, 5), ("r1", "b", 2, 6, FOREVER), ("r2", "b", 3, 0, 2))
 
     assert [stay.connection for stay in told.stays()] == [1, 3, 2]
@@ -226,7 +229,7 @@ def test_stays_can_be_chosen_by_time_and_node() -> None:
 # All is well
 
 
-def test_settled_is_the_moment_of_the_last_connection_that_was_missing() -> None:
+def test_settled_time_is_when_the_last_missing_connection_opens() -> None:
     told = diary(("r1", "a", 1, 1, FOREVER), ("r2", "b", 2, 3, FOREVER))
 
     assert told.settled(["r1", "r2"], ["a", "b"], since_s=0) == 3
@@ -244,7 +247,7 @@ def test_settled_is_the_moment_of_the_last_connection_that_was_missing() -> None
         ([("r1", "a", 1, 1, FOREVER), ("r2", "b", 2, 1, FOREVER), ("r3", "b", 3, 1, FOREVER)], "r3 is not wanted"),
     ],
 )
-def test_settled_is_never_while_anything_is_not_well(stays: list[tuple[str, str, int, float, float]], why: str) -> None:
+def test_not_settled_while_any_problem_remains(stays: list[tuple[str, str, int, float, float]], why: str) -> None:
     assert diary(*stays).settled(["r1", "r2"], ["a", "b"], since_s=0) == FOREVER, why
 
 

@@ -28,7 +28,7 @@ async def told(message: Message) -> None:
     await message.publish("orders.filled", message.data)
 
 
-def test_a_message_notes_what_a_callback_does(pydrm_message: Callable[..., RecordedMessage]):
+def test_fake_message_records_callback_actions(pydrm_message: Callable[..., RecordedMessage]):
     message = pydrm_message({"e": "filled", "at": 3}, id="account", token=7, url="wss://example.com")
 
     asyncio.run(told(message))
@@ -40,7 +40,7 @@ def test_a_message_notes_what_a_callback_does(pydrm_message: Callable[..., Recor
     assert message.hold.last_checkpoint == 3
 
 
-def test_a_message_notes_that_another_connection_was_asked_for(pydrm_message: Callable[..., RecordedMessage]):
+def test_fake_message_records_a_reconnect_request(pydrm_message: Callable[..., RecordedMessage]):
     message = pydrm_message({"e": "expired"})
 
     asyncio.run(told(message))

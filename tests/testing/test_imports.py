@@ -23,6 +23,6 @@ def test_the_other_tools_load_no_raft_engine():
     assert ran.stdout == "False\n"
 
 
-def test_a_name_that_is_not_there_is_an_attribute_error():
+def test_unknown_name_raises_attribute_error():
     with pytest.raises(AttributeError, match=r"'pydrm\.testing' has no attribute 'Nothing'"):
         _ = pydrm.testing.Nothing

@@ -47,7 +47,7 @@ def dial(links: Links, dialler: str, dialled: str) -> socket.socket:
 
 
 def hears(connection: socket.socket, data: bytes) -> bool:
-    """Whether *data* comes; silence is given a short time, so False is quick."""
+    """Return whether *data* arrives within a short timeout."""
     connection.settimeout(SILENCE_S)
     try:
         return connection.recv(1024) == data
@@ -57,14 +57,14 @@ def hears(connection: socket.socket, data: bytes) -> bool:
         connection.settimeout(PATIENCE_S)
 
 
-def test_a_link_carries_bytes_there_and_back() -> None:
+def test_link_carries_bytes_both_ways() -> None:
     with three_nodes() as links, dial(links, "a", "b") as connection:
         connection.sendall(b"ping")
 
         assert connection.recv(1024) == b"ping"
 
 
-def test_what_is_sent_over_a_cut_link_arrives_when_it_is_healed() -> None:
+def test_data_sent_during_a_partition_arrives_after_healing() -> None:
     with three_nodes() as links, dial(links, "a", "b") as connection:
         links.cut("a", "b")
         connection.sendall(b"ping")
@@ -77,8 +77,8 @@ def test_what_is_sent_over_a_cut_link_arrives_when_it_is_healed() -> None:
 
 
 @pytest.mark.parametrize("direction", [("a", "b"), ("b", "a")])
-def test_a_cut_one_way_holds_back_that_direction_only(direction: tuple[str, str]) -> None:
-    """The way there and the way back are cut by themselves, whoever dialled."""
+def test_one_way_partition_blocks_only_that_direction(direction: tuple[str, str]) -> None:
+    """Each direction is cut independently, whichever side dialled."""
     with three_nodes() as links, dial(links, "a", "b") as connection:
         connection.sendall(b"before")
         assert connection.recv(1024) == b"before"

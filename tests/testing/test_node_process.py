@@ -21,7 +21,7 @@ SETTINGS: dict[str, Any] = {
 }
 
 
-def test_the_configuration_file_says_what_the_settings_say(tmp_path: Path) -> None:
+def test_configuration_file_matches_the_settings(tmp_path: Path) -> None:
     NodeProcess(SETTINGS, tmp_path)
 
     read = tomllib.loads((tmp_path / "a.toml").read_text(encoding="utf-8"))
@@ -40,7 +40,7 @@ def test_all_nodes_of_a_cluster_list_the_same_voters_and_have_ports_of_their_own
 
 
 def test_with_links_a_node_dials_the_others_through_them(tmp_path: Path) -> None:
-    """And nobody can be found by what it advertises."""
+    """No node can be reached at its advertised address."""
     with ProcessCluster("ab", directory=tmp_path, with_links=True) as cluster:
         a, b = (tomllib.loads((tmp_path / f"{name}.toml").read_text())["pydrm"] for name in cluster.names)
         through = cluster.links.address("a", "b")
@@ -49,7 +49,7 @@ def test_with_links_a_node_dials_the_others_through_them(tmp_path: Path) -> None
     assert len({through, b["bind"], b["advertise"]}) == 3
 
 
-def test_a_stranger_knows_the_voters_and_they_do_not_know_it(tmp_path: Path) -> None:
+def test_untrusted_peer_knows_the_voters_but_is_unknown_to_them(tmp_path: Path) -> None:
     with ProcessCluster("ab", directory=tmp_path) as cluster:
         cluster.add_unknown_node("x", cluster="other")
         names = cluster.names

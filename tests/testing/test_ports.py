@@ -37,7 +37,7 @@ def test_a_reserved_port_is_kept_from_others_and_open_to_an_asyncio_listener() -
         other.bind(("127.0.0.1", port))
 
 
-def test_a_port_that_somebody_listens_on_is_passed_over() -> None:
+def test_port_in_use_is_skipped() -> None:
     with Ports() as ports:
         first = ports.reserve()
     with socket.create_server(("127.0.0.1", first)), Ports() as ports:

@@ -1,4 +1,4 @@
-"""`python -m pydrm.testing.simulate`: what it prints, and that it does not matter how many processes do it."""
+"""`python -m pydrm.testing.simulate`: its output, which is independent of the number of processes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def printed(capsys: pytest.CaptureFixture[str], *arguments: str) -> list[str]:
     return capsys.readouterr().out.splitlines()
 
 
-def test_the_same_is_printed_in_the_same_order_however_many_processes_do_it(capsys: pytest.CaptureFixture[str]):
+def test_output_is_independent_of_the_number_of_processes(capsys: pytest.CaptureFixture[str]):
     arguments = ("--seeds", "3-8", "--nodes", "3", "--seconds", "2", "--trace")
 
     alone = printed(capsys, *arguments)
@@ -44,14 +44,14 @@ def test_a_seed_that_fails_is_printed_with_the_command_that_replays_it(
     assert last.endswith(" simulated seconds per CPU second")
 
 
-def test_several_sizes_are_lived_through_one_after_the_other(capsys: pytest.CaptureFixture[str]):
+def test_several_sizes_run_in_sequence(capsys: pytest.CaptureFixture[str]):
     lines = printed(capsys, "--seeds", "1", "--nodes", "3", "4", "--seconds", "1")
 
     assert [line.split(",")[1] for line in lines[:-1]] == [" 3 nodes", " 4 nodes"]
     assert lines[-1].startswith("2 runs in total: 0 failed; 0.00 simulated hours, ")
 
 
-def test_so_are_several_profiles(capsys: pytest.CaptureFixture[str]):
+def test_several_profiles_run_in_sequence(capsys: pytest.CaptureFixture[str]):
     lines = printed(capsys, "--seeds", "1", "--profile", "calm", "sources", "--seconds", "1")
 
     assert [line.split(",")[2].split(":")[0] for line in lines[:-1]] == [" profile calm", " profile sources"]
@@ -75,7 +75,7 @@ def test_growth_reports_its_real_node_count_and_runs_each_size_once(
     assert [line.split(":")[0] for line in lines[:-1]] == [f"1 seed, {n} nodes, profile {name}" for name, n in runs]
 
 
-def test_one_sort_that_fails_makes_the_run_fail(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch):
+def test_one_failing_variant_fails_the_run(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch):
     def live(seed: int, *, nodes: int, workers: int, profile: str, seconds: float, rest_s: float) -> Life:
         return Life(["r1 is held twice"] if nodes == 3 else [], [], 34.0, "")
 
@@ -85,8 +85,8 @@ def test_one_sort_that_fails_makes_the_run_fail(capsys: pytest.CaptureFixture[st
     assert capsys.readouterr().out.splitlines()[-1].startswith("6 runs in total: 3 failed; ")
 
 
-def test_nodes_that_end_themselves_are_in_the_trace_and_print_nothing(capfd: pytest.CaptureFixture[str]):
-    """Seed 2 has some whose handlers cannot be cut when the lease is over."""
+def test_self_exiting_nodes_are_traced_and_print_nothing(capfd: pytest.CaptureFixture[str]):
+    """Seed 2 has nodes whose handlers cannot be fenced at lease expiry."""
     assert simulate.main(["--seeds", "2", "--profile", "frozen", "--trace"]) == 0
 
     printed = capfd.readouterr()
@@ -118,10 +118,8 @@ def set_up(drm, host):
 
 
 @pytest.mark.parametrize(("kind", "code"), [("mine", 0), ("leaky", 1)])
-def test_a_handler_of_an_app_lives_through_the_same_faults(
-    kind: str, code: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-):
-    """One that keeps its connection to itself passes, and one that leaves it open is found out."""
+def test_app_handler_runs_under_the_same_faults(kind: str, code: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    """A handler that manages its connection correctly passes, and one that leaves it open is detected."""
     (tmp_path / "simulated_app.py").write_text(APP)
     monkeypatch.syspath_prepend(tmp_path)
 
@@ -129,7 +127,7 @@ def test_a_handler_of_an_app_lives_through_the_same_faults(
 
 
 @pytest.mark.parametrize("seeds", ["x", "5-3", ""])
-def test_what_is_no_range_of_seeds_is_refused(seeds: str):
+def test_invalid_seed_range_is_rejected(seeds: str):
     with pytest.raises(SystemExit) as refused:
         simulate.main(["--seeds", seeds])
 

@@ -45,7 +45,7 @@ def whats(diary: Diary, resource: str) -> list[tuple[str, int, bool]]:
     return [(stay.node, stay.token, stay.lasts) for stay in diary.stays() if stay.resource == resource]
 
 
-def test_a_connection_is_in_the_diary_before_its_client_knows_of_it() -> None:
+def test_connection_is_logged_before_the_client_sees_it() -> None:
     async def scenario(third_party: ThirdParty) -> None:
         before_s = time.monotonic()
 
@@ -58,7 +58,7 @@ def test_a_connection_is_in_the_diary_before_its_client_knows_of_it() -> None:
     run(scenario)
 
 
-def test_a_closing_handshake_ends_the_stay() -> None:
+def test_closing_handshake_ends_the_logged_connection() -> None:
     async def scenario(third_party: ThirdParty) -> None:
         client = await join(third_party, "r1")
 
@@ -69,7 +69,7 @@ def test_a_closing_handshake_ends_the_stay() -> None:
     run(scenario)
 
 
-def test_a_connection_cut_without_a_handshake_ends_the_stay_at_once() -> None:
+def test_abort_ends_the_logged_connection_immediately() -> None:
     async def scenario(third_party: ThirdParty) -> None:
         client = await join(third_party, "r1")
 
@@ -80,8 +80,8 @@ def test_a_connection_cut_without_a_handshake_ends_the_stay_at_once() -> None:
     run(scenario)
 
 
-def test_a_client_that_began_to_close_is_there_until_its_own_side_is_closed() -> None:
-    """A closing frame is a wish: whoever sent it still has the connection."""
+def test_closing_client_counts_as_connected_until_its_side_closes() -> None:
+    """A client that has sent a close frame still has the connection."""
 
     async def scenario(third_party: ThirdParty) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", third_party.port)
@@ -100,8 +100,8 @@ def test_a_client_that_began_to_close_is_there_until_its_own_side_is_closed() ->
 
 
 @pytest.mark.parametrize("reset", [True, False])
-def test_one_that_left_before_the_next_came_is_never_seen_beside_it(reset: bool) -> None:
-    """Also when the loop learns of both in one go, and of a reset a round later than of a request."""
+def test_sequential_connections_are_never_logged_as_overlapping(reset: bool) -> None:
+    """Also when the loop sees both in one iteration, or sees a reset one iteration after a request."""
 
     async def scenario(third_party: ThirdParty) -> None:
         for number in range(50):
@@ -126,7 +126,7 @@ def test_one_that_left_before_the_next_came_is_never_seen_beside_it(reset: bool)
     run(scenario)
 
 
-def test_messages_are_written_down_also_when_they_come_in_fragments() -> None:
+def test_fragmented_messages_are_recorded() -> None:
     async def scenario(third_party: ThirdParty) -> None:
         client = await join(third_party, "r1")
 
@@ -139,7 +139,7 @@ def test_messages_are_written_down_also_when_they_come_in_fragments() -> None:
     run(scenario)
 
 
-def test_send_reaches_whoever_is_connected_for_the_resource() -> None:
+def test_send_reaches_the_resources_connected_client() -> None:
     async def scenario(third_party: ThirdParty) -> None:
         client = await join(third_party, "r1")
         await join(third_party, "r2")
@@ -153,7 +153,7 @@ def test_send_reaches_whoever_is_connected_for_the_resource() -> None:
     run(scenario)
 
 
-def test_drop_cuts_the_connections_of_one_resource() -> None:
+def test_drop_aborts_the_connections_of_one_resource() -> None:
     async def scenario(third_party: ThirdParty) -> None:
         client = await join(third_party, "r1")
         await join(third_party, "r2")
@@ -177,7 +177,7 @@ def test_a_resource_may_be_percent_encoded() -> None:
 
 
 @pytest.mark.parametrize("target", ["/", "/r/", "/other?node=a", "/r/r1?node=a&token=many"])
-def test_any_other_request_is_refused_and_is_not_in_the_diary(target: str) -> None:
+def test_other_requests_are_rejected_and_not_logged(target: str) -> None:
     async def scenario(third_party: ThirdParty) -> None:
         with pytest.raises(InvalidStatus) as refused:
             await connect(f"ws://127.0.0.1:{third_party.port}{target}", proxy=None)
@@ -188,7 +188,7 @@ def test_any_other_request_is_refused_and_is_not_in_the_diary(target: str) -> No
     run(scenario)
 
 
-def test_whoever_speaks_no_http_is_not_in_the_diary() -> None:
+def test_non_http_client_is_not_logged() -> None:
     async def scenario(third_party: ThirdParty) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", third_party.port)
 
@@ -202,7 +202,7 @@ def test_whoever_speaks_no_http_is_not_in_the_diary() -> None:
     run(scenario)
 
 
-def test_many_connections_at_once_are_each_there_once() -> None:
+def test_concurrent_connections_are_each_logged_once() -> None:
     async def scenario(third_party: ThirdParty) -> None:
         await asyncio.gather(*(join(third_party, f"r{number}", token=number) for number in range(300)))
 
@@ -211,7 +211,7 @@ def test_many_connections_at_once_are_each_there_once() -> None:
     run(scenario)
 
 
-def test_the_listener_hears_every_event_in_order() -> None:
+def test_listener_receives_every_event_in_order() -> None:
     async def scenario() -> list[What]:
         heard: list[What] = []
         async with ThirdParty(listener=lambda event: heard.append(event.what)) as third_party:

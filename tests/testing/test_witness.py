@@ -1,4 +1,4 @@
-"""The third party as a process of its own, and its diary read from outside."""
+"""The third party as a separate process, with its connection log read from outside."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from pydrm.testing.witness import Witness
 from tests.waiting import PATIENCE_S
 
 
-def test_the_diary_of_another_process_can_be_followed(tmp_path: Path) -> None:
+def test_connection_log_of_another_process_can_be_followed(tmp_path: Path) -> None:
     with Witness(tmp_path) as witness:
         with connect(witness.url.format(id="r1", node="a", token=3), proxy=None):
             assert witness.wait_until(lambda diary: "r1" in diary.held(), timeout_s=5)
@@ -28,19 +28,19 @@ def test_the_diary_of_another_process_can_be_followed(tmp_path: Path) -> None:
     assert (stay.resource, stay.node, stay.token, stay.lasts) == ("r1", "a", 3, False)
 
 
-def test_waiting_for_what_does_not_happen_ends_at_the_deadline(tmp_path: Path) -> None:
+def test_wait_times_out_at_the_deadline(tmp_path: Path) -> None:
     with Witness(tmp_path) as witness:
         assert not witness.wait_until(lambda diary: bool(diary.held()), timeout_s=0.05)
 
 
-def test_it_tells_since_when_all_is_well_and_when_it_never_is(tmp_path: Path) -> None:
+def test_reports_the_settle_time_or_failure_to_settle(tmp_path: Path) -> None:
     with Witness(tmp_path) as witness, connect(witness.url.format(id="r1", node="a", token=1), proxy=None):
         settled_s = witness.wait_settled(["r1"], ["a"], 0, timeout_s=5)
         assert settled_s == witness.diary().stays()[0].from_s
         assert witness.wait_settled(["r1", "r2"], ["a"], 0, timeout_s=0.05) == math.inf
 
 
-def test_a_line_that_is_half_written_is_read_when_it_is_whole(tmp_path: Path) -> None:
+def test_partial_line_is_read_once_complete(tmp_path: Path) -> None:
     witness = Witness(tmp_path)
     path = tmp_path / "diary.jsonl"
     line = '{"at_s": 1.5, "what": "connected", "connection": 1, "resource": "r1", "node": "a", "token": 1}\n'
@@ -56,7 +56,7 @@ def test_a_line_that_is_half_written_is_read_when_it_is_whole(tmp_path: Path) ->
     assert held_after(line.replace("1,", "2,").replace("r1", "r2")) == ["r1", "r2"]
 
 
-def test_a_killed_client_is_gone_from_the_diary_at_once(tmp_path: Path) -> None:
+def test_killed_client_is_logged_as_gone_immediately(tmp_path: Path) -> None:
     """Its kernel closes its sockets; no handshake, no timeout."""
     program = "import sys, time; from websockets.sync.client import connect; c = connect(sys.argv[1]); time.sleep(60)"
     with Witness(tmp_path) as witness:
@@ -90,7 +90,7 @@ def test_the_process_ends_when_its_parent_is_gone(tmp_path: Path) -> None:
     assert asyncio.run(scenario()) == 0
 
 
-def test_a_signal_ends_the_process_and_the_diary_is_whole(tmp_path: Path) -> None:
+def test_signal_exits_the_process_with_a_complete_log(tmp_path: Path) -> None:
     path = tmp_path / "diary.jsonl"
     with subprocess.Popen(
         [sys.executable, "-m", "pydrm.testing.third_party", "--diary", str(path)],

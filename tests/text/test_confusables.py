@@ -16,9 +16,9 @@ from pydrm.text.confusables import lookalike_warning
         ("b\u200dtc", "btc"),
     ],
 )
-def test_ids_that_people_cannot_tell_apart_get_a_remark(id: str, other: str) -> None:
+def test_confusable_ids_get_a_warning(id: str, other: str) -> None:
     assert lookalike_warning(id, {other}.__contains__) == f"{id!r} and {other!r} look alike but are different resources"
 
 
-def test_other_ids_get_none() -> None:
+def test_distinct_ids_get_no_warning() -> None:
     assert lookalike_warning("btc", {"btc", "BTC", "btc2"}.__contains__) == ""

@@ -1,4 +1,4 @@
-"""Texts of third parties stay text: no escape sequence, and no line of their own."""
+"""Third-party text cannot inject escape sequences or lines."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from pydrm.text.escaping import one_line
         "\U0001fae8",  # unknown to Python 3.11
     ],
 )
-def test_what_people_see_as_one_line_stays(text: str) -> None:
+def test_printable_single_line_text_is_unchanged(text: str) -> None:
     assert one_line(text) == text
 
 
@@ -35,5 +35,5 @@ def test_what_people_see_as_one_line_stays(text: str) -> None:
         ("\x9b2J", "\\x9b2J"),
     ],
 )
-def test_what_would_act_on_a_terminal_is_escaped(text: str, shown: str) -> None:
+def test_terminal_control_characters_are_escaped(text: str, shown: str) -> None:
     assert one_line(text) == shown

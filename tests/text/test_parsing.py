@@ -1,4 +1,4 @@
-"""A byte order mark is no content: in no file, secret, answer or body."""
+"""A byte order mark is stripped from files, secrets, responses and bodies."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ ENCODINGS = ["utf-8", "utf-8-sig", "utf-16"]
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)
-def test_marked_text_is_read_in_its_encoding(encoding: str) -> None:
+def test_text_with_a_bom_is_decoded_accordingly(encoding: str) -> None:
     assert as_utf8("größe".encode(encoding)) == "größe".encode()
 
 
-def test_bytes_that_only_begin_like_a_mark_stay_as_they_are() -> None:
+def test_partial_bom_is_left_unchanged() -> None:
     assert as_utf8(b"\xff\xfe\x00") == b"\xff\xfe\x00"
 
 
@@ -34,21 +34,21 @@ def test_quotes_and_line_ends_of_an_env_file_are_removed(given: str, value: str)
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)
-def test_a_secret_has_no_mark(encoding: str, tmp_path: Path) -> None:
+def test_bom_is_stripped_from_a_secret(encoding: str, tmp_path: Path) -> None:
     path = tmp_path / "key"
     path.write_bytes("s3cret\r\n".encode(encoding))
 
     assert read_reference(f"file:{path}", os.environ) == "s3cret"
 
 
-def test_an_answer_has_no_mark() -> None:
+def test_bom_is_stripped_from_a_response() -> None:
     assert decoded('\ufeff{"price": 1}'.encode(), "json") == {"price": 1}
     assert decoded("\ufeffprice".encode(), "text") == "price"
     assert decoded("\ufeffprice".encode(), "bytes") == "\ufeffprice".encode()
 
 
 @pytest.mark.parametrize("format", ["json", "toml", "yaml"])
-def test_a_list_in_a_file_has_no_mark(format: str, tmp_path: Path) -> None:
+def test_bom_is_stripped_from_a_list_file(format: str, tmp_path: Path) -> None:
     if format == "yaml":
         pytest.importorskip("yaml", reason="PyYAML is not installed (pip install pydrm[yaml])")
     content: dict[str, Any] = {"json": json.dumps({"data": []}), "toml": "data = []", "yaml": "data: []"}

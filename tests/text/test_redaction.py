@@ -25,7 +25,7 @@ def pieces_in(text: str) -> list[str]:
     return [KEY[at : at + 5] for at in range(len(KEY) - 4) if KEY[at : at + 5].lower() in text.lower()]
 
 
-def test_no_cut_leaves_a_piece_of_a_secret() -> None:
+def test_truncation_never_leaks_part_of_a_secret() -> None:
     for most in range(60):
         assert redact(f"wrong key {KEY}!", {KEY: "{key}"}, most=most).rstrip(".!") in "wrong key {key}"
 

@@ -1,6 +1,4 @@
-"""
-Budgets on the nodes of a cluster: the connections and requests of all nodes together, as the third party counts them.
-"""
+"""Cluster-wide budgets: connections and requests of all nodes, as counted by the third party."""
 
 from __future__ import annotations
 
@@ -44,8 +42,8 @@ class ThirdParty:
     Counts the connections of all nodes.
 
     Attributes:
-        opening_takes_s, closing_takes_s: How long it takes to open a connection, and to close one politely.
-        lingers_s: How long a connection that was cut off still counts.
+        opening_takes_s, closing_takes_s: How long it takes to open a connection, and to close one gracefully.
+        lingers_s: How long a force-closed connection still counts.
         answer: Called with the hold when a connection is open; by default the connection stays.
     """
 
@@ -101,7 +99,7 @@ class ThirdParty:
 
 
 def most_over(times: list[float], rate_per_s: float) -> float:
-    """Return by how much the rate was exceeded at most, in any span from one of *times* to another."""
+    """Return the largest excess over the rate in any interval between two of *times*."""
     # With d(i) = i - rate * t(i), the span from i to j is over by d(j) - d(i) + 1.
     most, lowest = 0.0, float("inf")
     for number, time in enumerate(sorted(times)):
@@ -122,8 +120,8 @@ async def once_more(hold: Hold) -> None:
 # --- rates ------------------------------------------------------------------------------------------------------------
 
 
-def test_three_nodes_together_connect_at_the_rate_and_no_more() -> None:
-    """In any span at most one more for each node. When all nodes have work, they use nearly the whole rate."""
+def test_connect_rate_is_shared_by_three_nodes() -> None:
+    """Any interval exceeds the rate by at most one per node. Busy nodes use nearly the full rate."""
 
     async def scenario() -> None:
         agents = AgentCluster()
@@ -166,7 +164,7 @@ def test_a_failover_does_not_break_the_rate() -> None:
     run_scenario(scenario)
 
 
-def test_requests_of_all_nodes_keep_the_rate() -> None:
+def test_request_rate_is_shared_by_all_nodes() -> None:
     """Each node has a part of the rate, in proportion to its resources of the group."""
 
     async def scenario() -> None:
@@ -188,7 +186,7 @@ def test_requests_of_all_nodes_keep_the_rate() -> None:
 
 
 def test_resources_of_higher_priority_are_opened_first() -> None:
-    """On each node. Of equals, the resource that has waited longest goes first."""
+    """Priority applies per node. Ties go to the resource that has waited longest."""
 
     async def scenario() -> None:
         agents = AgentCluster()
@@ -205,7 +203,7 @@ def test_resources_of_higher_priority_are_opened_first() -> None:
     run_scenario(scenario)
 
 
-def test_a_resource_without_a_budget_waits_for_nothing() -> None:
+def test_resource_without_a_budget_does_not_wait() -> None:
     """It does not wait for resources that have one, and it costs no command."""
 
     async def scenario() -> None:
@@ -227,8 +225,8 @@ def test_a_resource_without_a_budget_waits_for_nothing() -> None:
     run_scenario(scenario)
 
 
-def test_a_resource_that_waits_for_its_budget_shows_that() -> None:
-    """The resource shows as opening, with the group that it waits for. The text goes when it is open."""
+def test_status_shows_a_wait_for_the_budget() -> None:
+    """The resource shows as opening, with the group it waits for. The detail is cleared once it is open."""
 
     async def scenario() -> None:
         agents = AgentCluster()
@@ -286,7 +284,7 @@ def test_removing_a_budget_ends_all_waits_for_it() -> None:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_there_are_never_more_connections_than_the_limit(seed: int) -> None:
-    """Kills, drains, partitions, restarts, updates and forced releases; the third party counts."""
+    """Measured by the third party under kills, drains, partitions, restarts, updates and forced releases."""
 
     async def scenario() -> None:
         dice = random.Random(seed)
@@ -342,7 +340,7 @@ async def happen(agents: AgentCluster, dice: random.Random) -> None:
             node.reachable = True
 
 
-def test_a_handle_that_was_taken_by_force_is_counted_until_it_is_gone() -> None:
+def test_forcibly_released_handle_counts_until_closed() -> None:
     """A forced release is an exception from "one holder", but not from the budget."""
 
     async def scenario() -> None:
@@ -364,7 +362,7 @@ def test_a_handle_that_was_taken_by_force_is_counted_until_it_is_gone() -> None:
     run_scenario(scenario)
 
 
-def test_a_permit_is_kept_over_a_short_wait_and_given_back_before_a_long_one() -> None:
+def test_permit_is_kept_for_a_short_wait_and_returned_before_a_long_one() -> None:
     """So another resource can connect while one waits long."""
 
     async def scenario() -> None:
@@ -393,7 +391,7 @@ def test_a_permit_is_kept_over_a_short_wait_and_given_back_before_a_long_one() -
     run_scenario(scenario)
 
 
-def test_a_handle_that_has_failed_for_good_gives_its_permit_back() -> None:
+def test_permanently_failed_handle_returns_its_permit() -> None:
     """It will not connect again."""
 
     async def scenario() -> None:
@@ -416,8 +414,8 @@ def test_a_handle_that_has_failed_for_good_gives_its_permit_back() -> None:
     run_scenario(scenario)
 
 
-def test_a_handle_that_was_cut_off_gives_its_permit_back() -> None:
-    """If its lease goes on, it asks for a permit again. Meanwhile others can connect."""
+def test_fenced_handle_returns_its_permit() -> None:
+    """If its lease survives, it requests a permit again. Others can connect meanwhile."""
 
     async def scenario() -> None:
         agents = AgentCluster()
@@ -442,8 +440,8 @@ def test_a_handle_that_was_cut_off_gives_its_permit_back() -> None:
     run_scenario(scenario)
 
 
-def test_a_permit_that_is_granted_when_its_handle_is_gone_is_given_back() -> None:
-    """The grant was under way when the handle was cut."""
+def test_permit_granted_after_the_handle_closed_is_returned() -> None:
+    """The grant was in flight when the handle was fenced."""
 
     async def scenario() -> None:
         agents = AgentCluster()
@@ -493,7 +491,7 @@ def test_connections_that_are_open_when_a_limit_is_set_stay_open_and_count() -> 
 
 
 def test_sessions_are_counted_for_a_day() -> None:
-    """A resource that loses its connection every second does not use up more than there is."""
+    """A resource that reconnects every second does not exceed the limit."""
 
     async def scenario() -> None:
         agents = AgentCluster()
@@ -523,8 +521,8 @@ def test_sessions_are_counted_for_a_day() -> None:
 # --- holdbacks --------------------------------------------------------------------------------------------------------
 
 
-def test_a_429_on_one_node_holds_back_all_nodes() -> None:
-    """No node connects or sends a request until the time is over. Then they do not all begin at the same instant."""
+def test_429_on_one_node_starts_a_cooldown_on_all_nodes() -> None:
+    """No node connects or sends a request during the cooldown, and they resume with jitter."""
 
     async def scenario() -> None:
         agents = AgentCluster()
@@ -550,7 +548,7 @@ def test_a_429_on_one_node_holds_back_all_nodes() -> None:
     run_scenario(scenario)
 
 
-def test_a_group_without_a_limit_is_held_back_too() -> None:
+def test_cooldown_applies_to_a_group_without_a_limit() -> None:
     """Resources that are added meanwhile are opened afterwards."""
 
     async def scenario() -> None:
@@ -574,8 +572,8 @@ def test_a_group_without_a_limit_is_held_back_too() -> None:
     run_scenario(scenario)
 
 
-def test_a_resource_of_a_group_that_is_held_back_shows_that() -> None:
-    """Not that it waits for a budget, which the group does not have."""
+def test_status_shows_a_group_cooldown() -> None:
+    """The status must not claim a budget wait, because the group has no budget."""
 
     async def scenario() -> None:
         agents = AgentCluster()
@@ -599,7 +597,7 @@ def test_a_resource_of_a_group_that_is_held_back_shows_that() -> None:
         ("closed for lunch", f"waiting for the cooldown of {API}: closed for lunch"),
     ],
 )
-def test_a_resource_that_has_failed_shows_why_also_while_it_is_held_back(reason: str, shown: str) -> None:
+def test_failed_resource_shows_its_error_during_a_cooldown(reason: str, shown: str) -> None:
     async def scenario() -> None:
         agents = AgentCluster()
         third = ThirdParty(agents)
@@ -617,8 +615,8 @@ def test_a_resource_that_has_failed_shows_why_also_while_it_is_held_back(reason:
     run_scenario(scenario)
 
 
-def test_who_waits_for_a_held_back_port_takes_no_session_and_no_permit_of_the_host() -> None:
-    """The budget is for the host, and only one of its ports has said "not now"."""
+def test_waiting_for_a_port_cooldown_uses_no_host_session_or_permit() -> None:
+    """The budget covers the host, and only one of its ports is in a cooldown."""
 
     async def scenario() -> None:
         agents = AgentCluster()
@@ -646,8 +644,8 @@ def test_who_waits_for_a_held_back_port_takes_no_session_and_no_permit_of_the_ho
 
 
 @pytest.mark.parametrize(("group", "name"), [(API, API), (API, f"{API}:9443"), ("::1", "[::1]:80"), ("", API)])
-def test_what_moves_while_its_third_party_is_held_back_stays_open_at_its_old_holder(group: str, name: str) -> None:
-    """Otherwise it would be closed until the third party may be connected to again, for a day at most."""
+def test_moving_resource_stays_open_on_its_old_holder_during_a_cooldown(group: str, name: str) -> None:
+    """Otherwise it would stay closed for the rest of the cooldown, up to a day."""
 
     async def scenario() -> None:
         agents = AgentCluster()
@@ -674,8 +672,8 @@ def test_what_moves_while_its_third_party_is_held_back_stays_open_at_its_old_hol
     run_scenario(scenario)
 
 
-def test_a_node_that_is_cut_off_keeps_to_its_holdback_and_proposes_it_again() -> None:
-    """It proposes the holdback again for the time that is left."""
+def test_partitioned_node_honours_its_cooldown_and_proposes_it_again() -> None:
+    """It proposes the cooldown again for the remaining time."""
 
     async def scenario() -> None:
         agents = AgentCluster()
@@ -698,7 +696,7 @@ def test_a_node_that_is_cut_off_keeps_to_its_holdback_and_proposes_it_again() ->
     run_scenario(scenario)
 
 
-def test_a_holdback_lasts_a_day_at_most_and_no_time_is_no_holdback() -> None:
+def test_cooldown_is_capped_at_a_day_and_zero_is_ignored() -> None:
     """Third parties have been seen to send both extremes."""
 
     async def scenario() -> None:
@@ -746,7 +744,7 @@ def test_waiting_for_a_request_raises_fenced_when_the_hold_ends() -> None:
 # --- the leader's part ------------------------------------------------------------------------------------------------
 
 
-def test_the_leader_ends_an_hour_once_it_has_passed_on_its_clock() -> None:
+def test_leader_rolls_the_hour_over_by_its_own_clock() -> None:
     """Counted from when this node applied the hour's first session. An hour without sessions needs no end."""
     watch = BudgetWatch()
     watch.note(BudgetChanged(Budget(API, sessions_per_day=5, sessions=(0,), hour=7)), 50.0)
@@ -759,8 +757,8 @@ def test_the_leader_ends_an_hour_once_it_has_passed_on_its_clock() -> None:
     assert watch.due(13_600.0, 0.0) == [EndHour(API, 7)]
 
 
-def test_a_watch_that_is_restored_goes_on_with_what_it_knew() -> None:
-    """A holdback that was known keeps its end."""
+def test_restored_watch_keeps_its_timers() -> None:
+    """A known cooldown keeps its end time."""
     machine = cluster("a")
     assert isinstance(machine.hold_back(API, 10_000), Done)
     watch = BudgetWatch()
@@ -771,8 +769,8 @@ def test_a_watch_that_is_restored_goes_on_with_what_it_knew() -> None:
 
 
 @pytest.mark.parametrize("restarted_every_s", [3600, 10**9])
-def test_a_long_holdback_ends_in_time_however_often_the_leader_is_another_one(restarted_every_s: int) -> None:
-    """A leader that has just started counts a holdback from its full length, which is kept up to date."""
+def test_long_cooldown_ends_on_time_despite_leader_changes(restarted_every_s: int) -> None:
+    """A newly started leader counts from the cooldown's stored length, which is kept up to date."""
     machine = cluster("a")
     machine.hold_back(API, DAY_S * 1000)
     watch, now = BudgetWatch(), 0

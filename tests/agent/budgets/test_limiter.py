@@ -1,4 +1,4 @@
-"""`Limiter` by itself: what it remembers of third parties, and what that costs."""
+"""`Limiter` in isolation: its per-host state and the cost of keeping it."""
 
 from __future__ import annotations
 
@@ -48,8 +48,8 @@ def limiter(clock: Clock, machine: Cluster | None = None, seed: int = 7) -> Limi
     )
 
 
-def test_a_503_costs_the_same_however_many_resources_there_are() -> None:
-    """It spares the others if one of them works, which is not looked for among all."""
+def test_503_cost_is_independent_of_the_number_of_resources() -> None:
+    """A 503 spares the other resources if one of them works. Finding that one must not need a full scan."""
 
     def each_s(resources: int) -> float:
         subject = limiter(Clock())
@@ -66,7 +66,7 @@ def test_a_503_costs_the_same_however_many_resources_there_are() -> None:
     assert min(each_s(10_000) for _ in range(3)) < 10 * each_s(100)
 
 
-def test_each_of_thousands_of_third_parties_is_left_alone_for_longer_each_time() -> None:
+def test_backoff_grows_for_each_of_thousands_of_hosts() -> None:
     """A large provider is down. Each node would connect to each of its hosts every two seconds otherwise."""
     clock = Clock()
     subject = limiter(clock)
@@ -85,7 +85,7 @@ def test_each_of_thousands_of_third_parties_is_left_alone_for_longer_each_time()
 
 
 @pytest.mark.parametrize("group", [API, "feeds"])
-def test_a_request_that_waits_for_an_hour_looks_about_once_a_second(group: str) -> None:
+def test_waiting_request_checks_about_once_a_second(group: str) -> None:
     """There may be one for each of thousands of third parties, and the loop has other work."""
     clock = Clock()
     subject = limiter(clock)
@@ -108,7 +108,7 @@ def test_a_request_that_waits_for_an_hour_looks_about_once_a_second(group: str) 
     assert looks < 4000
 
 
-def test_a_resource_that_is_gone_does_not_count_as_working() -> None:
+def test_removed_resource_does_not_count_as_working() -> None:
     subject = limiter(Clock())
     refused, gone = subject.gate(("r1", 0), 1, API, None), subject.gate(("r2", 0), 2, API, None)
     assert refused is not None and gone is not None
@@ -137,8 +137,8 @@ def test_forty_losses_among_a_thousand_open_connections_delay_none() -> None:
     assert not any(gate is None or gate.pause_s for gate in gates)
 
 
-def test_refusals_without_a_time_hold_back_for_twice_as_long_each_time_and_never_for_the_same() -> None:
-    """From two seconds up to a minute, and for up to a quarter more."""
+def test_rate_limits_without_a_delay_use_exponential_backoff_with_jitter() -> None:
+    """From two seconds up to a minute, plus up to 25% jitter."""
     waits = []
     for seed in range(20):
         clock = Clock()
@@ -156,8 +156,8 @@ def test_refusals_without_a_time_hold_back_for_twice_as_long_each_time_and_never
         assert len(set(several)) == 20
 
 
-def test_a_holdback_that_the_cluster_has_ended_does_not_count_for_its_full_time_after_a_restart() -> None:
-    """The next refusal without a time holds the third party back anew, as the last one of several in a row."""
+def test_ended_cooldown_is_not_restarted_in_full_after_a_restart() -> None:
+    """The next rejection without a delay starts a new cooldown, as the latest of a consecutive series."""
     clock, machine = Clock(), cluster("a")
     answer = machine.hold_back(API, 3_600_000)
     assert isinstance(answer, Done)
@@ -175,7 +175,7 @@ def test_a_holdback_that_the_cluster_has_ended_does_not_count_for_its_full_time_
     assert 59 < wait_s < 76
 
 
-def test_a_holdback_that_is_followed_by_another_one_is_not_counted_from_there_again() -> None:
+def test_later_cooldown_does_not_restart_an_earlier_one() -> None:
     clock, machine = Clock(), cluster("a")
     subject = limiter(clock, machine)
     gate = subject.gate(("r1", 0), 1, API, None)
@@ -191,8 +191,8 @@ def test_a_holdback_that_is_followed_by_another_one_is_not_counted_from_there_ag
 
 
 @pytest.mark.parametrize("reachable", [True, False])
-def test_nothing_is_kept_of_third_parties_that_were_held_back(reachable: bool) -> None:
-    """Apart from the count of refusals, which is bounded. Also if the cluster never heard of the holdbacks."""
+def test_ended_cooldowns_leave_no_state(reachable: bool) -> None:
+    """Only the bounded rejection count remains, even if the cooldowns were never committed."""
 
     async def scenario() -> None:
         agents, actor = AgentCluster(), Actor()
@@ -223,7 +223,7 @@ def test_nothing_is_kept_of_third_parties_that_were_held_back(reachable: bool) -
     run_scenario(scenario)
 
 
-def test_requests_leave_nothing_behind_once_nothing_limits_them() -> None:
+def test_requests_leave_no_state_once_limits_are_gone() -> None:
     async def scenario() -> None:
         machine = cluster("a")
         subject = limiter(Clock(), machine)
@@ -243,8 +243,8 @@ def test_requests_leave_nothing_behind_once_nothing_limits_them() -> None:
     asyncio.run(scenario())
 
 
-def test_a_503_spares_what_is_open_at_the_same_third_party_on_another_node() -> None:
-    """One of several services behind a host is sick, and each is held by another node."""
+def test_503_does_not_affect_open_connections_on_another_node() -> None:
+    """One of several services behind a host is unhealthy, and each is held by a different node."""
 
     async def scenario() -> None:
         agents, sick, well = AgentCluster(), Actor(), Actor()

@@ -1,4 +1,4 @@
-"""A third party that was away, and works again."""
+"""Recovery after a third-party outage."""
 
 from __future__ import annotations
 
@@ -54,8 +54,8 @@ class ThirdParty:
         raise Temporary("connection lost")
 
 
-def test_soon_after_the_first_resource_all_others_are_open_too() -> None:
-    """Whether they wait for their next try or are quarantined, which may take a minute."""
+def test_all_resources_reopen_soon_after_the_first() -> None:
+    """This covers resources in backoff and in quarantine, which can last a minute."""
 
     async def scenario() -> None:
         agents, actor = AgentCluster(), Actor()
@@ -76,7 +76,7 @@ def test_soon_after_the_first_resource_all_others_are_open_too() -> None:
     run_scenario(scenario)
 
 
-def test_with_the_first_resource_all_others_are_open_if_the_third_party_certainly_works() -> None:
+def test_all_resources_reopen_with_the_first_if_the_host_is_known_healthy() -> None:
     async def scenario() -> None:
         agents, actor = AgentCluster(), Actor()
         leading, third_party = agents.lead(), ThirdParty(actor)
@@ -96,7 +96,7 @@ def test_with_the_first_resource_all_others_are_open_if_the_third_party_certainl
     run_scenario(scenario)
 
 
-def test_a_third_party_that_closes_each_connection_at_once_gets_no_more_of_them() -> None:
+def test_host_that_drops_every_connection_gets_no_extra_attempts() -> None:
     async def scenario() -> None:
         agents, actor = AgentCluster(), Actor()
         leading, third_party = agents.lead(), ThirdParty(actor)
@@ -114,7 +114,7 @@ def test_a_third_party_that_closes_each_connection_at_once_gets_no_more_of_them(
     run_scenario(scenario)
 
 
-def test_a_resource_with_a_fault_of_its_own_is_not_tried_whenever_another_one_reconnects() -> None:
+def test_broken_resource_is_not_retried_whenever_another_reconnects() -> None:
     async def scenario() -> None:
         agents, actor = AgentCluster(), Actor()
         leading, third_party = agents.lead(), ThirdParty(actor)
@@ -133,9 +133,7 @@ def test_a_resource_with_a_fault_of_its_own_is_not_tried_whenever_another_one_re
 
 
 @pytest.mark.parametrize("how", ["a takeover", "a handoff"])
-def test_what_comes_from_another_node_is_opened_at_once_while_lost_connections_are_spread_out(
-    how: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_takeover_opens_immediately_while_reconnects_are_spread_out(how: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(losses, "SPREAD_S", 1e6)
 
     async def scenario() -> None:
@@ -174,7 +172,7 @@ def test_what_comes_from_another_node_is_opened_at_once_while_lost_connections_a
 
 
 class SlowToRead(dict[Any, Assignment]):
-    """The assignments of a large cluster: time passes while they are looked through."""
+    """Simulates the assignments of a large cluster: iterating over them takes time."""
 
     now_s = 0.0
     looks = 0
@@ -190,7 +188,7 @@ class SlowToRead(dict[Any, Assignment]):
 
 
 def neighbours(*open_at: str) -> tuple[HostHealth, SlowToRead]:
-    """One resource is open at each of these hosts, and has its name."""
+    """Open one resource at each of these hosts, named after the host."""
     assignments, records = SlowToRead(), {}
     for number, host in enumerate(open_at, 1):
         holder = Holder("a", 1, number, number, Condition.OPEN)
@@ -201,8 +199,8 @@ def neighbours(*open_at: str) -> tuple[HostHealth, SlowToRead]:
     return HostHealth(cluster, clock, lambda definition: definition.group), assignments
 
 
-def test_when_thousands_of_third_parties_refuse_at_once_the_loop_has_time_for_other_work() -> None:
-    """A large provider is down. Without an answer of its loop, each node would give its lease up."""
+def test_thousands_of_simultaneous_rate_limits_do_not_starve_the_loop() -> None:
+    """A large provider is down. A node with an unresponsive loop would give up its lease."""
     hosts = [f"api-{number}.example.com" for number in range(2_000)]
     subject, assignments = neighbours(*hosts)
 
@@ -217,8 +215,8 @@ def test_when_thousands_of_third_parties_refuse_at_once_the_loop_has_time_for_ot
     assert assignments.looks * LOOK_S <= 0.12 * assignments.now_s
 
 
-def test_short_looks_are_not_put_off() -> None:
-    """Two hosts may refuse at the same moment. In a small cluster the answer for both is at hand."""
+def test_cheap_checks_are_not_deferred() -> None:
+    """Two hosts can reject at the same moment. In a small cluster both checks are cheap."""
     hosts = [f"api-{number}.example.com" for number in range(100)]
     subject, assignments = neighbours(*hosts)
     assignments.look_s = 0.0001
@@ -226,7 +224,7 @@ def test_short_looks_are_not_put_off() -> None:
     assert all(subject.work(host, refused="r1") for host in hosts)
 
 
-def test_what_was_open_counts_until_there_is_time_to_look_again() -> None:
+def test_cached_open_state_is_used_until_the_next_check() -> None:
     subject, assignments = neighbours("busy.example.com", "other.example.com")
     assert subject.work("busy.example.com", refused="r1")
     assignments.now_s += 2

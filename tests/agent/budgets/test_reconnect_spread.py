@@ -1,4 +1,4 @@
-"""`ReconnectSpread`: many connections that are lost at once come back over some seconds, and all others at once."""
+"""`ReconnectSpread`: mass reconnects are spread over a few seconds, and all others are immediate."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ def test_when_all_are_lost_all_but_the_first_few_are_spread_out() -> None:
     assert 0.4 * SPREAD_S < sum(pauses) / len(pauses) < 0.6 * SPREAD_S
 
 
-def test_a_series_ends_after_its_spread_time() -> None:
-    """Also if single connections are lost all the while."""
+def test_burst_ends_after_its_spread_time() -> None:
+    """Even if individual connections keep dropping."""
     losses = ReconnectSpread(random.Random(7))
     for _ in range(100):
         losses.pause_s(API, 0.0, 100)

@@ -1,6 +1,6 @@
 """
-`Shares`, the parts of a group's rates, which never add up to more than one; and `TokenBucket`, which keeps to one of
-them.
+`Shares`, each node's fraction of a group's rates, which never sum to more than one; and `TokenBucket`, which enforces a
+share.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def replicas(*names: str) -> tuple[list[Command], list[Replica]]:
     return log, made
 
 
-def test_shares_follow_from_what_is_held() -> None:
+def test_shares_are_proportional_to_held_resources() -> None:
     """Two of six resources on this node make a third."""
     log, nodes = replicas("a", "b", "c")
     log.append(add(*numbered(6), group="g"))
@@ -76,8 +76,8 @@ def test_shares_follow_from_what_is_held() -> None:
     assert [node.share(10.0) for node in nodes] == [pytest.approx(1 / 3)] * 3
 
 
-def test_a_share_that_grows_is_used_one_lease_ttl_later_and_one_that_shrinks_at_once() -> None:
-    """By then the node that has lost this part either uses less or holds nothing any more."""
+def test_share_increase_waits_one_lease_ttl_and_decrease_is_immediate() -> None:
+    """By then the node that lost this share has either reduced its rate or lost its lease."""
     log, (a, b) = replicas("a", "b")
     log.append(add(*numbered(4), group="g"))
     a.apply(10.0)
@@ -91,7 +91,7 @@ def test_a_share_that_grows_is_used_one_lease_ttl_later_and_one_that_shrinks_at_
     assert b.share(20.5) == 0.0
 
 
-def test_the_shares_in_use_add_up_to_no_more_than_one_however_far_a_node_lags() -> None:
+def test_active_shares_never_sum_to_more_than_one_despite_lag() -> None:
     """A node may lag for as long as it can have a lease."""
     log, nodes = replicas("a", "b", "c")
     a, b, _ = nodes
@@ -133,8 +133,8 @@ def test_the_share_of_a_resource_that_was_removed_and_added_again_is_not_used_at
     assert other.share(20.0 + TTL_S) == 1.0
 
 
-def test_a_budget_that_is_new_begins_with_nothing() -> None:
-    """Earlier shares are unknown. Each node has one request at once in its `TokenBucket`."""
+def test_new_budget_starts_with_a_zero_share() -> None:
+    """Earlier shares are unknown. Each node's `TokenBucket` allows one immediate request."""
     machine = cluster("a", resources=numbered(2), group="g")
     shares = Shares("a")
     outcome = machine.apply(SetBudget("g", connects_per_s=10))
@@ -144,7 +144,7 @@ def test_a_budget_that_is_new_begins_with_nothing() -> None:
     assert shares.of("g", 10.0 + TTL_S, TTL_S) == 1.0
 
 
-def test_after_a_snapshot_a_node_begins_with_nothing() -> None:
+def test_share_starts_at_zero_after_a_snapshot() -> None:
     """It has not seen the changes before."""
     machine = cluster("a", resources=numbered(2), group="g")
     machine.limit("g", connects_per_s=10)
@@ -155,7 +155,7 @@ def test_after_a_snapshot_a_node_begins_with_nothing() -> None:
     assert shares.of("g", 10.0 + TTL_S, TTL_S) == 1.0
 
 
-def test_a_group_that_grows_without_end_leaves_no_node_without_a_share_and_takes_little_memory() -> None:
+def test_growing_group_gives_every_node_a_share_with_bounded_memory() -> None:
     """A thousand changes within one lease_ttl take some dozens of steps."""
     log, (a, b) = replicas("a", "b")
     log.append(add(*numbered(400), group="g"))
@@ -170,7 +170,7 @@ def test_a_group_that_grows_without_end_leaves_no_node_without_a_share_and_takes
     assert len(a.shares._steps["g"]) < 60
 
 
-def test_groups_without_a_budget_are_not_noted() -> None:
+def test_groups_without_a_budget_are_not_tracked() -> None:
     """There may be a group for each of ten thousand hosts."""
     machine = cluster("a")
     shares = Shares("a")
@@ -184,8 +184,8 @@ def test_groups_without_a_budget_are_not_noted() -> None:
 # --- Allowance --------------------------------------------------------------------------------------------------------
 
 
-def test_an_allowance_gives_one_at_once_and_then_its_rate() -> None:
-    """Never two at once, however long it was not used."""
+def test_token_bucket_allows_one_immediately_then_follows_its_rate() -> None:
+    """It never allows a burst of two, however long it was idle."""
     allowance = TokenBucket()
     assert allowance.wait_s(100.0, 10.0) == 0.0
     allowance.take()
@@ -195,7 +195,7 @@ def test_an_allowance_gives_one_at_once_and_then_its_rate() -> None:
     assert allowance.wait_s(900.0, 10.0) == pytest.approx(0.1)
 
 
-def test_an_allowance_without_a_rate_gives_no_second_one() -> None:
+def test_token_bucket_with_zero_rate_allows_only_one() -> None:
     """Until this node has a share."""
     allowance = TokenBucket()
     allowance.wait_s(100.0, 0.0)

@@ -31,7 +31,7 @@ def test_a_rate_limit_stops_only_the_group_that_the_resource_names() -> None:
     assert (ann.held_back, bob.held_back, eve.held_back) == (False, True, True)
 
 
-def test_a_hundred_accounts_behind_one_limit_do_not_each_run_into_it() -> None:
+def test_shared_limit_is_detected_before_all_hundred_accounts_hit_it() -> None:
     clock = Clock()
     waiting, end = accounts(limiter(clock), 100), clock.time + HOUR_S
 
@@ -81,7 +81,7 @@ def test_a_connection_that_is_accepted_and_then_rate_limited_is_no_success() -> 
     assert other.held_back
 
 
-def test_other_webhooks_at_the_host_continue_and_a_waiting_poll_says_why() -> None:
+def test_other_webhooks_on_the_host_continue_and_a_waiting_poll_shows_the_reason() -> None:
     async def answer(request: web.Request) -> web.Response:
         if request.path == "/limited":
             return web.Response(status=429, headers={"Retry-After": "3600"})

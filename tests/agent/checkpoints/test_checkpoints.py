@@ -1,6 +1,4 @@
-"""
-Checkpoints on their way from a handler to the next holder.
-"""
+"""Checkpoints, from a handler to the next holder."""
 
 from __future__ import annotations
 
@@ -59,7 +57,7 @@ def counting(cluster: AgentCluster, name: str, **options: float) -> tuple[AgentN
     return cluster.add_node(name, actor, **options), Counting(actor)
 
 
-def test_a_checkpoint_is_in_the_log_when_the_handler_goes_on() -> None:
+def test_checkpoint_is_committed_before_the_handler_continues() -> None:
     """The handler then has it as `last_checkpoint`."""
 
     async def scenario() -> None:
@@ -77,7 +75,7 @@ def test_a_checkpoint_is_in_the_log_when_the_handler_goes_on() -> None:
 
 
 def test_the_next_holder_begins_where_the_last_one_stopped() -> None:
-    """If the last one died, at its last saved checkpoint; if it ended in good order, at its last noted one."""
+    """After a crash it resumes from the last saved checkpoint; after a graceful stop, from the last one set."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -100,8 +98,8 @@ def test_the_next_holder_begins_where_the_last_one_stopped() -> None:
     run_scenario(scenario)
 
 
-def test_one_resources_checkpoints_are_saved_once_in_an_interval_and_the_newest_counts() -> None:
-    """A thousand notes in ten seconds are ten entries or so, not a thousand."""
+def test_checkpoints_are_coalesced_per_interval_and_the_newest_wins() -> None:
+    """A thousand checkpoints in ten seconds produce about ten entries."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -120,8 +118,8 @@ def test_one_resources_checkpoints_are_saved_once_in_an_interval_and_the_newest_
     run_scenario(scenario)
 
 
-def test_many_resources_checkpoints_go_together() -> None:
-    """A hundred handlers that note at once are one command."""
+def test_checkpoints_of_many_resources_are_batched() -> None:
+    """Simultaneous checkpoints of a hundred handlers produce one command."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -138,8 +136,8 @@ def test_many_resources_checkpoints_go_together() -> None:
     run_scenario(scenario)
 
 
-def test_checkpoints_with_patience_wait_for_others_and_all_go_together() -> None:
-    """A checkpoint without patience takes the waiting ones with it."""
+def test_checkpoints_with_patience_are_batched() -> None:
+    """A checkpoint without patience flushes the waiting ones."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -165,7 +163,7 @@ def test_checkpoints_with_patience_wait_for_others_and_all_go_together() -> None
     run_scenario(scenario)
 
 
-def test_patience_ends_when_it_is_over_or_there_are_enough() -> None:
+def test_batch_is_flushed_when_patience_expires_or_it_is_full() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         _, handlers = counting(cluster, "a")
@@ -186,7 +184,7 @@ def test_patience_ends_when_it_is_over_or_there_are_enough() -> None:
     run_scenario(scenario)
 
 
-def test_handlers_whose_checkpoints_were_saved_together_go_on_a_few_at_a_time() -> None:
+def test_handlers_of_one_batch_resume_a_few_at_a_time() -> None:
     """Otherwise a node with many pollers would send the requests of a whole entry at the same instant."""
 
     async def scenario() -> None:
@@ -213,7 +211,7 @@ def test_handlers_whose_checkpoints_were_saved_together_go_on_a_few_at_a_time() 
     run_scenario(scenario)
 
 
-def test_one_that_has_to_wait_for_its_interval_holds_up_no_other() -> None:
+def test_throttled_checkpoint_does_not_delay_others() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         _, handlers = counting(cluster, "a", checkpoint_interval_s=3600)
@@ -231,7 +229,7 @@ def test_one_that_has_to_wait_for_its_interval_holds_up_no_other() -> None:
     run_scenario(scenario)
 
 
-def test_whoever_gives_up_waiting_leaves_the_others_waiting_and_it_is_saved_all_the_same() -> None:
+def test_cancelled_wait_affects_neither_the_save_nor_other_waiters() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         _, handlers = counting(cluster, "a")
@@ -247,8 +245,8 @@ def test_whoever_gives_up_waiting_leaves_the_others_waiting_and_it_is_saved_all_
     run_scenario(scenario)
 
 
-def test_waiting_for_a_checkpoint_raises_fenced_when_its_token_is_over() -> None:
-    """The next holder may have gone on from an older checkpoint."""
+def test_checkpoint_wait_raises_fenced_when_the_token_is_stale() -> None:
+    """The next holder may have resumed from an older checkpoint."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -265,8 +263,8 @@ def test_waiting_for_a_checkpoint_raises_fenced_when_its_token_is_over() -> None
     run_scenario(scenario)
 
 
-def test_a_checkpoint_that_was_not_answered_is_saved_again() -> None:
-    """Its handler goes on waiting, even if a newer checkpoint has replaced it."""
+def test_unacknowledged_checkpoint_is_retried() -> None:
+    """Its handler keeps waiting, even if a newer checkpoint has replaced it."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -288,7 +286,7 @@ def test_a_checkpoint_that_was_not_answered_is_saved_again() -> None:
     run_scenario(scenario)
 
 
-def test_a_node_that_stops_saves_what_its_handlers_noted() -> None:
+def test_stopping_node_saves_pending_checkpoints() -> None:
     """Even if no other node can take over."""
 
     async def scenario() -> None:
@@ -325,7 +323,7 @@ def test_an_invalid_checkpoint_is_refused_before_anything_is_saved() -> None:
     run_scenario(scenario)
 
 
-def test_large_checkpoints_go_in_as_many_commands_as_the_engine_takes() -> None:
+def test_large_checkpoints_are_split_to_fit_the_command_size_limit() -> None:
     """Both while the handlers run and with their releases."""
 
     async def scenario() -> None:
@@ -346,10 +344,10 @@ def test_large_checkpoints_go_in_as_many_commands_as_the_engine_takes() -> None:
     run_scenario(scenario)
 
 
-def test_a_command_that_cannot_be_proposed_does_not_keep_later_checkpoints_from_being_saved(
+def test_failed_proposal_does_not_block_later_checkpoints(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    """Only an error that means that the node stops ends the saving."""
+    """Saving stops only on an error that stops the node."""
 
     async def scenario() -> None:
         cluster = AgentCluster()

@@ -1,6 +1,4 @@
-"""
-The watermark of a node: one record for everything that is due, on its way into the log and to the next holder.
-"""
+"""A node's watermark: one record for everything that is due, committed to the log and passed to the next holder."""
 
 from __future__ import annotations
 
@@ -20,7 +18,7 @@ from tests.core.build import numbered
 
 class Acting:
     """
-    Handlers that have saved where they begin, and act when the test wants it.
+    Handlers that have saved their start position and act when the test tells them to.
 
     Attributes:
         holds: The newest hold of each resource.
@@ -56,7 +54,7 @@ def raised(cluster: AgentCluster) -> list[float]:
     return [command.until_us / 1e6 for command in cluster.commands if isinstance(command, RaiseWatermark)]
 
 
-def test_it_is_in_the_log_when_the_handler_goes_on() -> None:
+def test_watermark_is_committed_before_the_handler_continues() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         node, handlers = acting(cluster, "a")
@@ -94,7 +92,7 @@ def test_one_record_is_enough_for_all_handlers_that_wait() -> None:
     run_scenario(scenario)
 
 
-def test_what_is_due_by_then_already_need_not_wait() -> None:
+def test_time_below_the_watermark_needs_no_wait() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         _, handlers = acting(cluster, "a")
@@ -110,7 +108,7 @@ def test_what_is_due_by_then_already_need_not_wait() -> None:
     run_scenario(scenario)
 
 
-def test_handlers_that_waited_together_go_on_a_few_at_a_time() -> None:
+def test_waiting_handlers_resume_a_few_at_a_time() -> None:
     """As with checkpoints, and for the same reason."""
 
     async def scenario() -> None:
@@ -137,7 +135,7 @@ def test_handlers_that_waited_together_go_on_a_few_at_a_time() -> None:
     run_scenario(scenario)
 
 
-def test_the_next_holder_is_given_that_of_a_node_that_died() -> None:
+def test_next_holder_gets_the_watermark_of_a_dead_node() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         a, at_a = acting(cluster, "a")
@@ -153,8 +151,8 @@ def test_the_next_holder_is_given_that_of_a_node_that_died() -> None:
     run_scenario(scenario)
 
 
-def test_after_an_end_in_good_order_the_next_holder_gets_no_watermark() -> None:
-    """The checkpoint that the handler notes while it ends is complete. The next one needs no watermark."""
+def test_next_holder_gets_no_watermark_after_a_graceful_close() -> None:
+    """The checkpoint that the handler sets while closing is complete, so no watermark is needed."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -172,7 +170,7 @@ def test_after_an_end_in_good_order_the_next_holder_gets_no_watermark() -> None:
     run_scenario(scenario)
 
 
-def test_a_watermark_that_rises_while_a_handler_closes_does_not_count_for_it() -> None:
+def test_watermark_raised_during_close_does_not_apply_to_the_closing_handler() -> None:
     """The handler's final checkpoint was saved long before the handler was gone."""
 
     async def scenario() -> None:
@@ -217,7 +215,7 @@ def test_after_an_end_without_a_final_checkpoint_the_next_holder_gets_the_waterm
     run_scenario(scenario)
 
 
-def test_with_overlap_the_next_holder_gets_the_watermark_of_the_one_that_still_works() -> None:
+def test_with_overlap_the_next_holder_gets_the_active_holders_watermark() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         _, at_a = acting(cluster, "a")
@@ -234,7 +232,7 @@ def test_with_overlap_the_next_holder_gets_the_watermark_of_the_one_that_still_w
 
 
 def test_a_handler_that_runs_again_gets_the_watermark_of_its_own_node() -> None:
-    """Its lease was over for a moment, so it could not save its position."""
+    """Its lease lapsed briefly, so it could not save its position."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -252,7 +250,7 @@ def test_a_handler_that_runs_again_gets_the_watermark_of_its_own_node() -> None:
     run_scenario(scenario)
 
 
-def test_without_a_majority_it_waits_and_is_said_again() -> None:
+def test_watermark_is_retried_without_quorum() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         a, handlers = acting(cluster, "a")
@@ -271,7 +269,6 @@ def test_without_a_majority_it_waits_and_is_said_again() -> None:
 
 
 def test_handlers_of_a_former_incarnation_get_fenced_and_its_watermark_does_not_count() -> None:
-    """Handlers of the former incarnation get `Fenced`, and its watermark does not count for the new one."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -300,8 +297,8 @@ def test_handlers_of_a_former_incarnation_get_fenced_and_its_watermark_does_not_
     run_scenario(scenario)
 
 
-def test_a_new_incarnation_raises_its_watermark_although_the_former_one_had_begun_to() -> None:
-    """No handler of the former one is left, and the new one has more patience than the former had left."""
+def test_new_incarnation_raises_its_watermark_despite_a_pending_old_proposal() -> None:
+    """No handler of the old incarnation remains, and the new one's deadline is later than the old one's."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -324,7 +321,7 @@ def test_a_new_incarnation_raises_its_watermark_although_the_former_one_had_begu
     run_scenario(scenario)
 
 
-def test_a_former_holder_may_not_act_however_high_its_nodes_watermark_is() -> None:
+def test_former_holder_is_fenced_regardless_of_the_watermark() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         a, handlers = acting(cluster, "a")
@@ -357,7 +354,7 @@ def test_a_time_in_the_future_is_refused_before_anything_is_proposed(ahead_s: fl
     run_scenario(scenario)
 
 
-def test_one_that_is_refused_lets_nobody_act_and_does_not_keep_later_ones_from_it() -> None:
+def test_rejected_watermark_releases_no_waiter_and_does_not_block_later_ones() -> None:
     async def scenario() -> None:
         cluster = AgentCluster()
         _, handlers = acting(cluster, "a")

@@ -1,6 +1,4 @@
-"""
-Claims and results of deliveries: proposed together, and again until they are answered.
-"""
+"""Delivery claims and results are batched, and retried until acknowledged."""
 
 from __future__ import annotations
 
@@ -103,7 +101,7 @@ def test_a_desk_gets_the_existing_deliveries_and_then_the_new_ones():
     run_scenario(harness, scenario)
 
 
-def test_claims_go_into_the_log_together():
+def test_claims_are_batched():
     """However many subscriptions claim at once."""
     harness = Harness(events=50)
 
@@ -117,8 +115,8 @@ def test_claims_go_into_the_log_together():
 
 
 @pytest.mark.parametrize("applied", [False, True], ids=["it came to nothing", "it took effect"])
-def test_a_claim_without_an_answer_is_proposed_again(applied: bool):
-    """A claim that took effect without an answer still belongs to this holder: nothing was sent for it."""
+def test_unacknowledged_claim_is_retried(applied: bool):
+    """A claim that was applied but not acknowledged still belongs to this holder, and nothing was sent for it."""
     harness = Harness()
     harness.fails = [(applied, Unavailable("who knows"))] * 2
 
@@ -134,7 +132,7 @@ def test_a_claim_without_an_answer_is_proposed_again(applied: bool):
     assert [type(command) for command in harness.said] == [ClaimDeliveries] * 3 + [SettleDeliveries] * 2
 
 
-def test_a_claim_under_a_token_that_is_over_is_not_granted():
+def test_claim_with_a_stale_token_is_not_granted():
     """Even if the command was accepted."""
     harness = Harness()
 

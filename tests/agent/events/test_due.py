@@ -1,4 +1,4 @@
-"""`DueDeliveries`: when a delivery is due by this node's own clock, and which ones are news."""
+"""`DueDeliveries`: when a delivery is due by the local clock, and which ones trigger a notification."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_a_wait_is_counted_from_when_this_node_applied_it() -> None:
     assert watch.due_at(Delivery("hook", 8)) == watch.due_at(waiting(attempt=2)) == float("-inf")
 
 
-def test_delays_that_are_over_are_not_kept() -> None:
+def test_expired_delays_are_dropped() -> None:
     """The delivery was made or replayed, or its subscription has ended."""
     watch = DueDeliveries()
     for number in (1, 2, 3):
@@ -34,7 +34,7 @@ def test_delays_that_are_over_are_not_kept() -> None:
     assert watch._due_at == {}
 
 
-def test_known_delays_go_on_when_the_state_comes_from_a_snapshot() -> None:
+def test_known_delays_survive_a_snapshot_restore() -> None:
     """Delays that are new count from then."""
     state = State()
     for change in (DeliveryChanged(waiting(event=1)), DeliveryChanged(waiting(event=2, attempt=3))):
@@ -50,7 +50,7 @@ def test_known_delays_go_on_when_the_state_comes_from_a_snapshot() -> None:
     assert watch.due_at(waiting(event=2, attempt=3)) == 108.0
 
 
-def test_only_deliveries_of_watched_subscriptions_are_news() -> None:
+def test_only_watched_subscriptions_are_notified() -> None:
     """Deliveries of other subscriptions are left out."""
     watch = DueDeliveries()
     watch.watched["hook"] = 1

@@ -1,4 +1,4 @@
-"""`event_id`: the id of an event, made of what names the event at its origin."""
+"""`event_id` derives an event's id from the values that identify it at its origin."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from pydrm import ConfigurationError, event_id
 
 
 @pytest.mark.parametrize("parts", [(), (None,), ("orders", None)])
-def test_parts_that_name_no_event_are_refused(parts: Any) -> None:
-    """Otherwise all events of `event_id("orders", row.get("id"))` are one, if the rows have no id."""
+def test_invalid_id_parts_are_rejected(parts: Any) -> None:
+    """Otherwise `event_id("orders", row.get("id"))` would give all rows without an id the same event id."""
     with pytest.raises(ConfigurationError, match="let publish generate one"):
         event_id(*parts)
 

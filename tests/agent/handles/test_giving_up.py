@@ -52,7 +52,7 @@ def test_a_resource_that_one_node_fails_to_open_is_opened_by_another() -> None:
     run_scenario(scenario)
 
 
-def test_a_handler_that_asks_for_another_node_is_given_up_at_its_first_try() -> None:
+def test_handler_requesting_another_node_is_given_up_on_the_first_attempt() -> None:
     """The node may lack something that another node has."""
 
     async def scenario() -> None:
@@ -89,7 +89,7 @@ def test_a_resource_that_no_node_can_open_is_quarantined_with_the_last_reason() 
 
 
 def test_after_a_quarantine_a_single_failure_is_enough() -> None:
-    """One node at a time tries a third party that is away, once in a while."""
+    """During an outage, one node at a time probes the third party occasionally."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -107,7 +107,7 @@ def test_after_a_quarantine_a_single_failure_is_enough() -> None:
 
 
 def test_the_failure_of_a_living_node_is_remembered_for_ten_minutes() -> None:
-    """Otherwise balancing would close a connection that works, every few seconds, to have that node try again."""
+    """Otherwise rebalancing would close a working connection every few seconds to retry that node."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -126,8 +126,8 @@ def test_the_failure_of_a_living_node_is_remembered_for_ten_minutes() -> None:
     run_scenario(scenario)
 
 
-def test_the_failure_of_a_node_that_has_left_is_forgotten_at_once() -> None:
-    """The node may lack nothing when it comes back, and must not wait for its share."""
+def test_failure_of_a_departed_node_is_forgotten_immediately() -> None:
+    """The node may be healthy when it returns, and rebalancing must not be delayed."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -144,8 +144,10 @@ def test_the_failure_of_a_node_that_has_left_is_forgotten_at_once() -> None:
     run_scenario(scenario)
 
 
-def test_a_node_that_opens_what_it_gave_up_itself_forgets_all_failures_soon() -> None:
-    """The third party was away, for all nodes. Remembered, one lost connection would mean a quarantine."""
+def test_failures_are_cleared_soon_after_the_failing_node_succeeds() -> None:
+    """
+    The third party was down for all nodes. If the failures were kept, one lost connection would cause a quarantine.
+    """
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -188,7 +190,7 @@ def test_failures_are_not_forgotten_when_the_resource_closes_again() -> None:
 
 
 def test_a_handler_that_asks_for_a_delay_is_not_given_up() -> None:
-    """The third party wants to be left alone. Another node would only ask it too early."""
+    """The third party requested the delay. Another node would only retry too early."""
 
     async def scenario() -> None:
         cluster = AgentCluster()
@@ -220,7 +222,7 @@ def test_a_resource_can_set_its_own_give_up_after() -> None:
     run_scenario(scenario)
 
 
-def test_a_kind_that_cannot_be_loaded_here_shows_why_and_stops_nothing_else() -> None:
+def test_unloadable_kind_shows_its_error_and_affects_nothing_else() -> None:
     """An installed package may be broken on one node only."""
 
     async def scenario() -> None:
@@ -247,7 +249,7 @@ def quarantined(number: int, duration_ms: int = 60_000, resource: str = "r") -> 
     return Defined(Record(Definition(resource, "actor", b""), revision=1, parked=parked))
 
 
-def test_the_leader_ends_a_quarantine_when_its_time_is_up_here() -> None:
+def test_leader_ends_a_quarantine_by_its_own_clock() -> None:
     """Counted from when this node applied it. The end is proposed again until it is applied."""
     watch = QuarantineWatch()
     watch.note(quarantined(7), now=100.0)
@@ -259,7 +261,7 @@ def test_the_leader_ends_a_quarantine_when_its_time_is_up_here() -> None:
     assert watch.due(161.0, leads_since=0.0) == [EndQuarantine("r", 7)]
 
 
-def test_a_later_quarantine_has_a_time_of_its_own() -> None:
+def test_later_quarantine_has_its_own_timer() -> None:
     """A quarantine that has ended, or whose resource is gone, has none."""
     watch = QuarantineWatch()
     watch.note(quarantined(7), now=100.0)
@@ -272,9 +274,9 @@ def test_a_later_quarantine_has_a_time_of_its_own() -> None:
     assert watch.due(300.0, leads_since=0.0) == []
 
 
-def test_many_quarantines_are_ended_some_at_a_time_the_oldest_first() -> None:
+def test_quarantines_are_ended_in_batches_oldest_first() -> None:
     """
-    Each end means one more resource to open. No end is proposed twice before the first proposal can have been applied.
+    Each ended quarantine opens one more resource. No proposal is repeated before the first could have been applied.
     """
     watch = QuarantineWatch()
     for number in range(250):

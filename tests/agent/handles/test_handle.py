@@ -1,6 +1,4 @@
-"""
-The delay that a handler asks for, and kinds that a node does not have.
-"""
+"""Retry delays requested by handlers, and kinds that a node lacks."""
 
 from __future__ import annotations
 
@@ -21,7 +19,7 @@ from tests.waiting import until
 
 
 class Asks:
-    """A kind that asks for another try after *delay*."""
+    """A kind that requests a retry after *delay*."""
 
     def __init__(self, delay: object) -> None:
         self.delay = delay
@@ -36,7 +34,7 @@ class Asks:
 
 
 @pytest.mark.parametrize("delay", [math.inf, 1e17, 10**400])
-def test_a_delay_without_end_is_a_day(delay: float) -> None:
+def test_infinite_delay_is_capped_at_a_day(delay: float) -> None:
     """The delay may come from a third party."""
 
     async def scenario() -> None:
@@ -53,8 +51,8 @@ def test_a_delay_without_end_is_a_day(delay: float) -> None:
 
 
 @pytest.mark.parametrize("delay", [math.nan, "5", True, [1]])
-def test_a_delay_that_is_no_number_is_replaced_by_the_backoff(delay: object) -> None:
-    """The handler neither runs without a pause nor ends the agent."""
+def test_non_numeric_delay_falls_back_to_the_backoff(delay: object) -> None:
+    """The handler neither spins nor crashes the agent."""
 
     async def scenario() -> None:
         kind = Asks(delay)
@@ -83,7 +81,7 @@ def test_a_kind_that_cannot_be_loaded_shows_the_error() -> None:
     asyncio.run(scenario())
 
 
-def test_a_hold_that_the_app_has_kept_is_not_valid_once_the_resource_is_released() -> None:
+def test_retained_hold_is_invalid_after_release() -> None:
     """Although the node still has its lease: another one may hold the resource by then."""
 
     class Holds(Asks):

@@ -30,7 +30,7 @@ class HandClock:
 
 
 class Owner:
-    """Notes the reports of a handler; no test here saves a checkpoint."""
+    """Records a handler's reports. No test here saves a checkpoint."""
 
     checkpoints = None
 
@@ -72,8 +72,8 @@ def is_shut(sock: socket.socket) -> bool:
     return sock.recv(1) == b""
 
 
-def test_a_hold_is_valid_until_the_deadline_of_the_lease_by_the_clock_alone() -> None:
-    """No event is needed, which could come late."""
+def test_hold_validity_depends_only_on_the_lease_deadline() -> None:
+    """Validity does not depend on an event, which could arrive late."""
     scenario = Scenario()
 
     scenario.clock.time_s = 101.999
@@ -83,7 +83,7 @@ def test_a_hold_is_valid_until_the_deadline_of_the_lease_by_the_clock_alone() ->
     assert not scenario.hold.valid
 
 
-def test_a_renewal_makes_it_valid_for_longer() -> None:
+def test_renewal_extends_the_hold() -> None:
     scenario = Scenario()
 
     scenario.lease.deadline = 104.0
@@ -100,7 +100,7 @@ def test_the_lease_of_the_next_incarnation_does_not_make_an_old_hold_valid() -> 
     assert not scenario.hold.valid
 
 
-def test_a_revoked_hold_stays_over_and_its_sockets_are_shut() -> None:
+def test_revoked_hold_stays_invalid_and_its_sockets_are_shut_down() -> None:
     scenario = Scenario()
     ours, theirs = socket.socketpair()
     with ours, theirs:
@@ -123,7 +123,7 @@ def test_a_guarded_socket_can_be_shut_by_the_fence() -> None:
         assert is_shut(theirs)
 
 
-def test_guarding_under_a_lease_that_is_over_is_refused_but_registered() -> None:
+def test_guard_after_lease_expiry_raises_but_registers_the_socket() -> None:
     """If the check came before the registration, the lease could end in between."""
     scenario = Scenario()
     scenario.clock.time_s = 102.0
@@ -150,7 +150,7 @@ def test_a_handler_that_reconnects_for_years_does_not_pile_up_closed_sockets() -
         assert [sock.fileno() for sock in scenario.fence.incarnations()[3][7]] == [last.fileno()]
 
 
-def test_a_handler_says_how_its_resource_is() -> None:
+def test_handler_reports_its_resource_status() -> None:
     scenario = Scenario()
 
     scenario.hold.ready()

@@ -1,4 +1,4 @@
-"""The app's functions at the beginning and the end of a hold, in virtual time."""
+"""The app's hooks at the start and end of a hold, in virtual time."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pydrm.core.state.records.assignments import Condition
 from tests.agent.agent_cluster import AgentCluster, run_scenario, until
 
 
-def test_when_the_lease_is_over_the_function_is_told_so_and_the_node_loads_anew() -> None:
+def test_hook_is_notified_of_lease_expiry_and_the_node_reloads() -> None:
     """Another node may hold the resource by then."""
 
     async def scenario() -> None:
@@ -43,10 +43,10 @@ def test_when_the_lease_is_over_the_function_is_told_so_and_the_node_loads_anew(
 
 
 @pytest.mark.parametrize("others", [0, 1])
-def test_when_a_function_blocks_the_loop_until_the_lease_is_over_no_other_code_of_the_app_is_called(
+def test_no_other_app_code_runs_after_a_hook_blocks_past_lease_expiry(
     others: int,
 ) -> None:
-    """Nothing could cancel the handler meanwhile, and another node may hold the resource when the loop goes on."""
+    """Nothing can cancel the handler meanwhile, and another node may hold the resource when the loop resumes."""
 
     async def scenario() -> None:
         called: list[str] = []
@@ -82,7 +82,7 @@ def test_when_a_function_blocks_the_loop_until_the_lease_is_over_no_other_code_o
     run_scenario(scenario)
 
 
-def test_a_function_that_raises_when_a_hold_begins_is_a_failed_try() -> None:
+def test_error_in_the_begin_hook_counts_as_a_failed_attempt() -> None:
     async def scenario() -> None:
         tries: list[int] = []
         hooks = HoldHooks()
@@ -107,7 +107,7 @@ def test_a_function_that_raises_when_a_hold_begins_is_a_failed_try() -> None:
     run_scenario(scenario)
 
 
-def test_a_function_that_does_not_end_keeps_the_next_holder_waiting_for_the_close_timeout_at_most() -> None:
+def test_hanging_hook_delays_the_next_holder_by_at_most_the_close_timeout() -> None:
     async def scenario() -> None:
         loop, ended = asyncio.get_running_loop(), []
         hooks = HoldHooks()
@@ -135,7 +135,7 @@ def test_a_function_that_does_not_end_keeps_the_next_holder_waiting_for_the_clos
     run_scenario(scenario)
 
 
-def test_after_a_handler_that_does_not_close_in_time_the_function_has_only_a_moment_left() -> None:
+def test_hook_gets_only_a_short_grace_period_after_a_close_timeout() -> None:
     async def scenario() -> None:
         loop, valid = asyncio.get_running_loop(), []
         hooks = HoldHooks()

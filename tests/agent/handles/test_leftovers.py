@@ -1,4 +1,4 @@
-"""What a handler leaves running is reported."""
+"""Reporting of tasks and threads that a handler leaves running."""
 
 from __future__ import annotations
 

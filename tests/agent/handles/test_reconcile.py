@@ -1,4 +1,4 @@
-"""What the agent has to do about one assignment, cell by cell."""
+"""The agent's action for each combination of desired state and handle stage."""
 
 from __future__ import annotations
 
@@ -45,18 +45,18 @@ def actions(wanted: dict[int, Desired], had: dict[int, HandleStage]) -> list[Act
         (assignment(Phase.HELD, other(9), excluded=(mine(7),)), {7: Desired.CUT}),
     ],
 )
-def test_the_state_wants_something_of_each_of_my_claims(situation: Assignment, expected: dict[int, Desired]) -> None:
+def test_each_own_claim_has_a_desired_state(situation: Assignment, expected: dict[int, Desired]) -> None:
     assert desired(situation, RECORD, ME) == expected
 
 
-def test_a_claim_of_my_former_incarnation_is_not_mine() -> None:
+def test_claim_of_a_former_incarnation_is_ignored() -> None:
     """Its lease is over, and another node may open the resource."""
     former = Holder("a", 2, 7, 5)
 
     assert desired(assignment(Phase.HELD, former), RECORD, ME) == {}
 
 
-def test_nothing_is_wanted_of_what_is_not_under_management() -> None:
+def test_unmanaged_resource_has_no_desired_state() -> None:
     assert desired(None, None, ME) == {}
     assert desired(assignment(Phase.HELD, mine(7)), None, ME) == {}
 
@@ -94,7 +94,7 @@ def test_each_desire_and_stage_leads_to_one_action(
     assert actions(wanted, had) == ([Action(action, 7)] if action else [])
 
 
-def test_a_token_that_was_let_go_is_never_opened_again() -> None:
+def test_released_token_is_never_reopened() -> None:
     """Its release may be on its way through the log; the next holder opens then."""
     assert actions({7: Desired.OPEN}, {7: HandleStage.GONE}) == []
 

@@ -1,4 +1,4 @@
-"""What definitions may have a node read: nothing but what the node's own configuration says."""
+"""Definitions can only reference secrets that the node's configuration allows."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ def secrets(tmp_path: Path) -> Path:
     return inside
 
 
-def test_without_limits_everything_may_be_read() -> None:
+def test_everything_is_readable_without_a_policy() -> None:
     assert not SecretPolicy().is_limited
     assert SecretPolicy().problem(about(url="{env:HOME}{file:/etc/passwd}")) == ""
 
 
-def test_a_variable_must_begin_with_what_is_listed() -> None:
+def test_variable_must_match_an_allowed_prefix() -> None:
     readable = SecretPolicy(variables=["FEED_", "HOOK_KEY"])
 
     assert readable.problem(about(url="wss://x/?key={env:FEED_KEY}&hook={env:HOOK_KEY}")) == ""
@@ -53,7 +53,7 @@ def test_a_variable_must_begin_with_what_is_listed() -> None:
     assert readable.problem(about(url="{file:/etc/passwd}")) == ""
 
 
-def test_a_file_must_be_in_a_directory_that_is_listed_wherever_links_lead(secrets: Path) -> None:
+def test_file_must_resolve_to_an_allowed_directory(secrets: Path) -> None:
     readable = SecretPolicy(directories=[secrets.parent / "alias"])
 
     def problem(path: str) -> str:
@@ -72,7 +72,7 @@ def test_a_file_must_be_in_a_directory_that_is_listed_wherever_links_lead(secret
 
 
 @pytest.mark.parametrize("value", [["x{env:HOME}"], {"b": {"c": "{env:HOME}"}}, {"{env:HOME}": 1}])
-def test_they_are_found_wherever_they_stand_in_a_definition(value: Any) -> None:
+def test_references_are_found_anywhere_in_a_definition(value: Any) -> None:
     assert "{env:HOME}" in SecretPolicy(variables=[]).problem(about(field=value))
 
 
@@ -111,8 +111,8 @@ def detail(drm: ResourceManager) -> str:
     ],
     ids=lambda resource: resource.kind,
 )
-def test_whatever_its_kind_what_refers_to_something_else_is_not_opened(resource: Resource) -> None:
-    """It shows why, and is tried again: another node may have other limits."""
+def test_resource_of_any_kind_with_a_forbidden_reference_is_not_opened(resource: Resource) -> None:
+    """It shows the reason and is retried, because another node may have a different policy."""
 
     async def scenario(drm: ResourceManager) -> None:
         await drm.add(resource)
@@ -123,7 +123,7 @@ def test_whatever_its_kind_what_refers_to_something_else_is_not_opened(resource:
     run_scenario(scenario, readable_variables=["FEED_"])
 
 
-def test_what_is_listed_is_read(secrets: Path) -> None:
+def test_allowed_references_are_read(secrets: Path) -> None:
     async def scenario(drm: ResourceManager) -> None:
         async with Receiver() as receiver:
             receiver.answer = lambda received: web.Response(status=204)
@@ -136,8 +136,8 @@ def test_what_is_listed_is_read(secrets: Path) -> None:
     run_scenario(scenario, readable_variables=[], readable_directories=[secrets])
 
 
-def test_the_list_of_a_file_source_is_read_only_where_files_may_be(secrets: Path) -> None:
-    """Nor is it said whether there is such a file."""
+def test_file_source_path_is_subject_to_the_policy(secrets: Path) -> None:
+    """The error does not reveal whether the file exists."""
     (secrets / "list.json").write_text("[]")
 
     async def scenario(drm: ResourceManager) -> None:
@@ -153,8 +153,8 @@ def test_the_list_of_a_file_source_is_read_only_where_files_may_be(secrets: Path
 
 
 @pytest.mark.parametrize("where", ["env:A", "env:a b", "file:/a", "file:/a[0]", "file:/a!r", "file:relative", "env:"])
-def test_whatever_a_kind_or_a_source_reads_as_a_reference_is_one_for_the_limits(where: str) -> None:
-    """The limits would not hold for a reference that only its reader recognizes."""
+def test_policy_recognizes_every_reference_that_kinds_and_sources_resolve(where: str) -> None:
+    """A reference that only its reader recognizes would bypass the policy."""
     text = f"x{{{where}}}y"
     read_by_templates = []
     with contextlib.suppress(TemplateError):

@@ -38,7 +38,7 @@ class Watched:
         return self.watch.due(now, leads_since)
 
 
-def test_a_lease_is_due_when_its_whole_time_has_passed_since_its_newest_renewal_was_applied():
+def test_lease_is_due_one_ttl_after_its_last_renewal_was_applied():
     """Not earlier, and not at that very moment."""
     it = Watched()
     it.renew("a", 101.0)
@@ -61,7 +61,7 @@ def test_a_lease_that_was_renewed_is_not_due():
 
 
 def test_only_the_leader_ends_leases():
-    """The other nodes count too, so that the next leader need not begin anew."""
+    """Followers track leases too, so that the next leader need not restart the timers."""
     it = Watched()
 
     assert it.due(110.0, leads_since=None) == []
@@ -77,7 +77,7 @@ def test_a_new_leader_waits_so_that_the_living_can_renew_with_it():
     assert it.due(110.5, leads_since=110.0) == [Expire("b", 2, 0), Expire("c", 3, 0)]
 
 
-def test_it_is_proposed_again_after_a_while_until_it_is_applied():
+def test_expiry_is_retried_until_applied():
     """A proposal may get lost."""
     it = Watched()
     it.renew("b", 102.0)
@@ -89,7 +89,7 @@ def test_it_is_proposed_again_after_a_while_until_it_is_applied():
     assert it.due(103.95) == []
 
 
-def test_a_change_that_is_no_renewal_extends_nothing():
+def test_only_renewals_extend_a_lease():
     """For example the beginning of a drain."""
     it = Watched()
     it.cluster.drain("a")
@@ -100,7 +100,7 @@ def test_a_change_that_is_no_renewal_extends_nothing():
     assert it.due(102.1) == [Expire("a", 1, 0)]
 
 
-def test_a_drain_that_was_noted_extends_nothing():
+def test_drain_does_not_extend_a_lease():
     """Its change has the node's record with the same count."""
     it = Watched()
     for change in it.cluster.drain("a").changes:
@@ -109,7 +109,7 @@ def test_a_drain_that_was_noted_extends_nothing():
     assert it.due(102.1) == [Expire("a", 1, 0), Expire("b", 2, 0), Expire("c", 3, 0)]
 
 
-def test_a_new_incarnation_begins_anew():
+def test_new_incarnation_restarts_the_timer():
     """Its Join counts as renewal 0."""
     it = Watched()
     it.apply(Expire("a", 1, 0), 103.0)
@@ -119,7 +119,7 @@ def test_a_new_incarnation_begins_anew():
     assert it.due(106.1)[-1] == Expire("a", 4, 0)
 
 
-def test_a_renewal_brings_its_own_time_to_live():
+def test_renewal_carries_its_own_ttl():
     """Holder and voters use the ttl of the same renewal."""
     it = Watched()
     it.apply(renew("a", incarnation=1, count=1, ttl_ms=10_000), 100.0)
@@ -140,8 +140,8 @@ def test_a_replayed_renewal_counts_from_the_replay():
     assert len(replayed.due(502.1, LONG_AGO)) == 3
 
 
-def test_it_is_looked_at_again_when_the_first_may_be_over_and_not_before():
-    """Renewals put the next look off when it comes; a new node may bring it forward."""
+def test_next_check_is_at_the_earliest_possible_expiry():
+    """Renewals postpone the next check when it runs; a new node can bring it forward."""
     it = Watched()
     assert it.watch.next_at == 102.0
     for name in "abc":

@@ -13,8 +13,8 @@ def remember(watch: PublishedWatch, number: int, now: float) -> None:
     watch.note(IdRemembered(Published(f"e{number}", number, 1)), now)
 
 
-def test_the_leader_has_ids_forgotten_when_the_window_is_over() -> None:
-    """The ids of one minute together, and never too early."""
+def test_leader_expires_ids_after_the_deduplication_window() -> None:
+    """Ids expire in one-minute buckets, and never early."""
     watch = PublishedWatch()
     for number in range(1, 200):
         remember(watch, number, now=float(number))
@@ -28,8 +28,8 @@ def test_the_leader_has_ids_forgotten_when_the_window_is_over() -> None:
     assert watch.due(over + 10, leads_since=0.0) == []
 
 
-def test_no_id_is_forgotten_before_its_own_time() -> None:
-    """Whichever minute it is counted with."""
+def test_no_id_expires_early() -> None:
+    """Whichever bucket it falls into."""
     for now in range(0, 400, 7):
         watch = PublishedWatch()
         known = {number: float(number) for number in range(1, 200)}
@@ -48,8 +48,8 @@ def test_the_memory_for_a_day_of_ids_is_bounded() -> None:
     assert len(watch._published) < 40
 
 
-def test_a_snapshot_s_ids_are_counted_from_when_it_was_read() -> None:
-    """Longer than needed, never shorter."""
+def test_ids_from_a_snapshot_age_from_the_restore() -> None:
+    """They are kept longer than needed, never shorter."""
     state = State()
     evolve(state, IdRemembered(Published("e5", 5, 1)))
     watch = PublishedWatch()

@@ -1,4 +1,4 @@
-"""`RebalanceWatch`: when the leader has nodes get their share."""
+"""`RebalanceWatch`: when the leader starts rebalancing."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Leader:
         return proposed
 
 
-def test_nodes_get_their_share_when_none_has_joined_for_a_while():
+def test_rebalancing_starts_after_a_period_without_joins():
     leader = Leader(timed_cluster(resources=9))
     leader.timed_cluster.restart("a")
     early = leader.pass_time(50.0)
@@ -53,7 +53,7 @@ def test_nodes_get_their_share_when_none_has_joined_for_a_while():
     assert leader.timed_cluster.counts() == [3, 3, 3]
 
 
-def test_a_node_whose_cordon_has_ended_waits_as_if_it_had_joined():
+def test_uncordon_delays_rebalancing_like_a_join():
     leader = Leader(timed_cluster(resources=9))
     leader.timed_cluster.apply(Cordon("b", drains=True))
     leader.timed_cluster.settle()
@@ -66,7 +66,7 @@ def test_a_node_whose_cordon_has_ended_waits_as_if_it_had_joined():
     assert leader.timed_cluster.counts() == [3, 3, 3]
 
 
-def test_a_node_that_joins_again_and_again_does_not_put_it_off_for_ever():
+def test_repeated_joins_cannot_delay_rebalancing_forever():
     leader = Leader(timed_cluster(resources=9))
     proposed = []
 
@@ -78,7 +78,7 @@ def test_a_node_that_joins_again_and_again_does_not_put_it_off_for_ever():
 
 
 def test_a_node_that_crashes_waits_longer_each_time():
-    """Half of the time first; ten times as much at most."""
+    """The delay starts at half the configured time and grows to at most ten times that time."""
     leader = Leader(timed_cluster(resources=9))
     waits = []
 
@@ -95,7 +95,7 @@ def test_a_node_that_crashes_waits_longer_each_time():
     assert waits[-1] == 10 * AFTER_S
 
 
-def test_with_no_time_to_wait_for_each_gets_its_share_at_once():
+def test_zero_delay_rebalances_immediately():
     leader = Leader(timed_cluster(resources=9), even_after_s=0.0)
 
     leader.timed_cluster.start("c")

@@ -1,6 +1,4 @@
-"""
-`Timetable`: finds what is due among very many things.
-"""
+"""`Timetable` finds due entries among very many."""
 
 from __future__ import annotations
 
@@ -9,7 +7,7 @@ import random
 from pydrm.agent.leader.timers import Timetable
 
 
-def test_what_is_due_comes_first_first_some_at_a_time_and_again_until_it_is_dropped() -> None:
+def test_due_entries_repeat_in_order_and_in_batches_until_dropped() -> None:
     times: Timetable[str] = Timetable()
     for name, at in (("c", 3.0), ("a", 1.0), ("b", 2.0), ("d", 9.0)):
         times.put(name, at)
@@ -22,7 +20,7 @@ def test_what_is_due_comes_first_first_some_at_a_time_and_again_until_it_is_drop
     assert times.due(5.5, 100, again_s=0.5) == ["b", "c"]
 
 
-def test_only_the_time_that_was_said_last_counts() -> None:
+def test_rescheduling_replaces_the_earlier_deadline() -> None:
     times: Timetable[str] = Timetable()
     times.put("a", 1.0)
     times.put("a", 5.0)
@@ -36,7 +34,7 @@ def test_only_the_time_that_was_said_last_counts() -> None:
 
 
 def test_dropped_entries_are_not_kept_for_ever() -> None:
-    """A quarantine that is ended by hand a thousand times leaves no entries until its original end."""
+    """Ending a quarantine manually a thousand times must not leave entries until the original deadline."""
     times: Timetable[int] = Timetable()
     dice = random.Random(7)
     ends_at = {number: dice.random() * 1e6 for number in range(10_000)}
@@ -48,7 +46,7 @@ def test_dropped_entries_are_not_kept_for_ever() -> None:
     assert times.due(1e6, 100, again_s=1.0) == sorted(range(9_990, 10_000), key=ends_at.__getitem__)
 
 
-def test_it_says_when_the_first_may_be_due() -> None:
+def test_reports_the_earliest_deadline() -> None:
     times: Timetable[str] = Timetable()
     nothing = times.next_at
     times.put("b", 2.0)

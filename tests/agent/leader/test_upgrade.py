@@ -78,7 +78,7 @@ def upgraded() -> Upgrade:
 
 
 def test_a_new_cluster_has_the_newest_protocol_of_its_founders_at_once():
-    """The last founder that joins is the last thing to wait for. So the history has the first resources."""
+    """The raise waits only for the last founder to join, so the history includes the first resources."""
     upgrade = Upgrade()
     upgrade.start(*NAMES[:-1])
     upgrade.pass_time(2.0, step_s=0.1)
@@ -93,8 +93,8 @@ def test_a_new_cluster_has_the_newest_protocol_of_its_founders_at_once():
     assert upgrade.waits["a"].waits_for == ""
 
 
-def test_the_log_tells_what_is_waited_for_if_that_lasts(caplog: pytest.LogCaptureFixture):
-    """While a cluster starts, it would tell people to take away the vote of a node that is about to join."""
+def test_long_wait_is_logged_with_its_reason(caplog: pytest.LogCaptureFixture):
+    """An immediate message during startup would advise removing a voter that is about to join."""
     upgrade = Upgrade()
     with caplog.at_level("INFO"):
         upgrade.start(*NAMES[:-1])
@@ -120,7 +120,7 @@ def test_after_an_upgrade_the_protocol_waits_for_a_day():
     )
 
 
-def test_the_day_goes_on_through_restarts_and_new_leaders():
+def test_waiting_period_survives_restarts_and_leader_changes():
     """Each node is restarted several times meanwhile, and none runs for a day."""
     upgrade = upgraded()
 
@@ -134,7 +134,7 @@ def test_the_day_goes_on_through_restarts_and_new_leaders():
     assert (before, upgrade.protocol) == (OLD, PROTOCOL)
 
 
-def test_the_day_begins_anew_when_a_node_has_gone_back():
+def test_waiting_period_restarts_after_a_downgrade():
     upgrade = upgraded()
     upgrade.pass_time(WAIT_S - HOUR_S)
     upgrade.start("b", protocol=OLD)
@@ -150,8 +150,8 @@ def test_the_day_begins_anew_when_a_node_has_gone_back():
 
 
 @pytest.mark.parametrize("away", ["stopped", "cut off"])
-def test_a_node_that_went_back_and_forth_unseen_makes_the_day_begin_anew(away: str):
-    """Node a was not there, and the state does not have the old process any more."""
+def test_waiting_period_restarts_after_an_unobserved_downgrade(away: str):
+    """Node a was absent, and the state no longer has the old process."""
     upgrade = upgraded()
     upgrade.pass_time(WAIT_S - HOUR_S)
     if away == "stopped":
@@ -168,7 +168,7 @@ def test_a_node_that_went_back_and_forth_unseen_makes_the_day_begin_anew(away: s
     assert upgrade.protocol == OLD
 
 
-def test_a_node_that_hears_nothing_does_not_count():
+def test_time_on_an_isolated_node_does_not_count():
     """Any other node may be an older version by then."""
     upgrade = upgraded()
     upgrade.stop("b", "c", *NAMES[3:])
@@ -178,7 +178,7 @@ def test_a_node_that_hears_nothing_does_not_count():
     assert upgrade.protocol == OLD
 
 
-def test_a_proposal_that_was_lost_is_made_again():
+def test_lost_proposal_is_retried():
     upgrade = Upgrade()
     upgrade.start(*NAMES)
     wait, state = upgrade.waits["a"], upgrade.cluster.state
@@ -188,7 +188,7 @@ def test_a_proposal_that_was_lost_is_made_again():
     assert made == [RaiseProtocol(PROTOCOL), None, None, RaiseProtocol(PROTOCOL)]
 
 
-def test_a_node_without_a_vote_proposes_nothing():
+def test_non_voting_node_proposes_nothing():
     upgrade = Upgrade()
     upgrade.start("w1", *NAMES)
 

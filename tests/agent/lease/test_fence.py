@@ -1,6 +1,4 @@
-"""
-`Fence`: handles are known before they can exist, and their sockets can be cut from any thread.
-"""
+"""`Fence`: handles are registered before they open, and their sockets can be shut down from any thread."""
 
 from __future__ import annotations
 
@@ -33,7 +31,7 @@ def fence_with(token: int, sock: object, incarnation: int = 1) -> Fence:
     return fence
 
 
-def test_a_handle_counts_from_before_it_has_a_socket_until_it_is_closed():
+def test_handle_is_tracked_from_creation_until_close():
     fence = Fence()
     fence.opened(7, 1, guarded=True)
     fence.opened(3, 1, guarded=False)
@@ -46,7 +44,7 @@ def test_a_handle_counts_from_before_it_has_a_socket_until_it_is_closed():
     assert not fence.is_guarded(3)
 
 
-def test_a_handle_that_is_closed_twice_is_gone_once():
+def test_closing_a_handle_is_idempotent():
     fence = Fence()
     fence.opened(7, 1, guarded=True)
 
@@ -56,8 +54,8 @@ def test_a_handle_that_is_closed_twice_is_gone_once():
     assert fence.tokens() == []
 
 
-def test_a_handle_that_is_closed_gets_no_socket_any_more(pair: tuple[socket.socket, socket.socket]):
-    """A thread of the handler's may be late; nothing would ever strike its socket out."""
+def test_closed_handle_accepts_no_sockets(pair: tuple[socket.socket, socket.socket]):
+    """A handler's thread may register a socket late, and nothing would ever unregister it."""
     ours, _ = pair
     fence = fence_with(7, ours)
     fence.closed(7)
@@ -66,8 +64,8 @@ def test_a_handle_that_is_closed_gets_no_socket_any_more(pair: tuple[socket.sock
     assert fence.tokens() == []
 
 
-def test_a_socket_that_is_cut_carries_nothing_any_more(pair: tuple[socket.socket, socket.socket]):
-    """The other side sees the end at once. The descriptor stays its owner's."""
+def test_fenced_socket_carries_no_more_data(pair: tuple[socket.socket, socket.socket]):
+    """The peer sees EOF immediately. The owner keeps the descriptor."""
     ours, theirs = pair
     fence = fence_with(7, ours)
 
@@ -80,7 +78,7 @@ def test_a_socket_that_is_cut_carries_nothing_any_more(pair: tuple[socket.socket
     assert fence.tokens() == [7]
 
 
-def test_cutting_wakes_a_thread_that_waits_for_the_socket(pair: tuple[socket.socket, socket.socket]):
+def test_fencing_wakes_a_thread_blocked_on_the_socket(pair: tuple[socket.socket, socket.socket]):
     """close(2) would not."""
     ours, _ = pair
     fence = fence_with(7, ours)
@@ -94,7 +92,7 @@ def test_cutting_wakes_a_thread_that_waits_for_the_socket(pair: tuple[socket.soc
     assert received == [b""]
 
 
-def test_one_handle_is_cut_alone(pair: tuple[socket.socket, socket.socket]):
+def test_single_handle_can_be_fenced(pair: tuple[socket.socket, socket.socket]):
     ours, theirs = pair
     other, others = socket.socketpair()
     fence = fence_with(7, ours)
@@ -135,7 +133,7 @@ def test_an_incarnation_without_handles_is_forgotten_with_the_next_one(pair: tup
     assert list(fence.incarnations()) == [2, 3]
 
 
-def test_a_shared_connection_is_no_handle(pair: tuple[socket.socket, socket.socket]):
+def test_shared_connection_does_not_count_as_a_handle(pair: tuple[socket.socket, socket.socket]):
     ours, _ = pair
     fence = Fence()
 
@@ -147,7 +145,7 @@ def test_a_shared_connection_is_no_handle(pair: tuple[socket.socket, socket.sock
 
 
 class PseudoSocket:
-    """What uvloop's transports give for their socket: its `shutdown` raises, and it does not notice a close."""
+    """Mimics the socket of a uvloop transport: `shutdown` raises, and it does not notice a close."""
 
     __module__ = "uvloop.loop"
 
@@ -161,14 +159,14 @@ class PseudoSocket:
         raise TypeError("transport sockets do not support shutdown() method")
 
 
-def test_a_socket_that_is_not_connected_yet_is_not_cut_for_good():
+def test_unconnected_socket_is_not_considered_fenced():
     """It can be connected afterwards."""
     with socket.socket() as sock:
         assert not shut(sock)
     assert shut(sock), "closed by now"
 
 
-def test_whatever_a_socket_raises_the_others_are_cut(pair: tuple[socket.socket, socket.socket]):
+def test_error_on_one_socket_does_not_stop_fencing_the_others(pair: tuple[socket.socket, socket.socket]):
     ours, theirs = pair
     fence = Fence()
     fence.opened(7, 1, guarded=True)
@@ -182,7 +180,7 @@ def test_whatever_a_socket_raises_the_others_are_cut(pair: tuple[socket.socket, 
     assert theirs.recv(100) == b""
 
 
-def test_a_socket_of_uvloop_is_cut_by_the_number_of_its_descriptor(pair: tuple[socket.socket, socket.socket]):
+def test_uvloop_socket_is_fenced_by_descriptor_number(pair: tuple[socket.socket, socket.socket]):
     ours, theirs = pair
 
     fence_with(7, PseudoSocket(ours.fileno())).cut(7)
@@ -200,7 +198,7 @@ def test_the_fence_keeps_no_connection_open_that_its_owner_has_closed(pair: tupl
     assert fence.tokens() == [7]
 
 
-def test_a_number_that_has_become_another_socket_is_left_alone(pair: tuple[socket.socket, socket.socket]):
+def test_reused_descriptor_number_is_left_alone(pair: tuple[socket.socket, socket.socket]):
     ours, _ = pair
     fence = fence_with(7, PseudoSocket(ours.fileno()))
     other, others = socket.socketpair()
@@ -214,7 +212,7 @@ def test_a_number_that_has_become_another_socket_is_left_alone(pair: tuple[socke
     gc.collect()
 
 
-def test_a_socket_of_uvloop_is_cut_also_where_no_descriptor_is_left(
+def test_uvloop_socket_is_fenced_when_descriptors_are_exhausted(
     pair: tuple[socket.socket, socket.socket], monkeypatch: pytest.MonkeyPatch
 ):
     ours, theirs = pair
@@ -242,7 +240,7 @@ def test_a_socket_stays_guarded_after_tls_has_taken_its_descriptor(pair: tuple[s
         assert theirs.recv(100) == b""
 
 
-def test_a_connection_that_reuses_the_descriptor_of_a_closed_socket_is_not_cut(
+def test_connection_reusing_a_closed_descriptor_is_not_fenced(
     pair: tuple[socket.socket, socket.socket],
 ):
     ours, theirs = pair

@@ -1,6 +1,4 @@
-"""
-The lease rule, cell by cell, and then as a whole. Times are in virtual seconds; the lease is 2 s, its margin 0.3 s.
-"""
+"""The lease rule, case by case and in random runs. Times are in virtual seconds; the lease is 2 s, its margin 0.3 s."""
 
 from __future__ import annotations
 
@@ -89,7 +87,7 @@ def renewal(holder: Holder, now: float) -> Renew:
 
 
 @pytest.mark.parametrize(("ttl_s", "margin"), [(0.5, 0.3), (1.0, 0.3), (2.0, 0.3), (4.0, 0.6), (10.0, 1.5)])
-def test_the_margin_covers_clock_rates_and_the_time_to_cut_everything(ttl_s: float, margin: float):
+def test_margin_covers_clock_drift_and_fencing_time(ttl_s: float, margin: float):
     """More than 1 % of the lease, and at least 0.3 s."""
     assert margin_s(ttl_s) == pytest.approx(margin)
     assert margin_s(ttl_s) > 0.02 * ttl_s
@@ -108,7 +106,7 @@ def test_a_lease_is_valid_before_its_deadline_and_not_at_it():
 # --- rule 1: the time is recorded before any queue -------------------------------------------------------------------
 
 
-def test_a_lease_runs_from_when_its_renewal_was_made_not_from_when_it_was_applied():
+def test_lease_runs_from_when_the_renewal_was_sent():
     """The voters count from the apply, which is later."""
     holder = joined()
     command = renewal(holder, 100.4)
@@ -119,7 +117,7 @@ def test_a_lease_runs_from_when_its_renewal_was_made_not_from_when_it_was_applie
 
 
 def test_a_join_is_renewal_0_under_the_same_rule():
-    """A node whose Join was long under way may find its lease over when it is applied."""
+    """If the Join was delayed, the lease may already have expired when it is applied."""
     holder = Holder()
     command = holder.due(100.0)
     holder.apply(command, 105.0)
@@ -130,8 +128,8 @@ def test_a_join_is_renewal_0_under_the_same_rule():
     assert holder.keeper.over(105.0)
 
 
-def test_each_try_to_join_has_a_nonce_and_a_time_of_its_own():
-    """The first one that is applied counts, with its own time. The cluster refuses the others."""
+def test_each_join_attempt_has_its_own_nonce_and_timestamp():
+    """The first one applied wins, with its own timestamp. The cluster rejects the others."""
     holder = Holder()
     tries = [holder.due(now) for now in (100.0, 100.1, 100.2, 100.4)]
     first, second, third = (command for command in tries if command is not None)
@@ -144,7 +142,7 @@ def test_each_try_to_join_has_a_nonce_and_a_time_of_its_own():
     assert holder.lease.deadline == pytest.approx(100.2 + 1.7)
 
 
-def test_renewals_are_made_five_times_in_a_lease_each_with_a_count_of_its_own():
+def test_renewals_are_sent_five_times_per_ttl_with_distinct_counts():
     """No renewal is sent twice, so the time of each is known."""
     holder = joined()
     made = [(now, holder.due(now)) for now in (100 + tick / 64 for tick in range(131))]
@@ -159,7 +157,7 @@ def test_renewals_are_made_five_times_in_a_lease_each_with_a_count_of_its_own():
 
 
 @pytest.mark.parametrize(("applied_at", "at_latest"), [(100.41, 100.9), (100.46, 100.8), (None, 100.8)])
-def test_a_renewal_waits_for_a_heartbeat_only_after_a_quick_one(applied_at: float | None, at_latest: float):
+def test_renewal_waits_for_a_heartbeat_only_after_a_fast_renewal(applied_at: float | None, at_latest: float):
     holder = joined(100.0)
     command = renewal(holder, 100.4)
 
@@ -237,7 +235,7 @@ def test_a_renewal_that_comes_late_does_not_shorten_the_lease():
 
 
 def test_only_renewals_that_this_process_made_count():
-    """This process does not know when another process made a renewal under the same name."""
+    """This process does not know when another process with the same name sent its renewal."""
     holder = joined()
 
     told = holder.apply(Renew("a", 1, 77, LEASE_TTL_MS), 101.0)
@@ -246,7 +244,7 @@ def test_only_renewals_that_this_process_made_count():
     assert holder.lease.deadline == pytest.approx(101.7)
 
 
-def test_renewals_of_others_are_others():
+def test_renewals_of_other_nodes_are_ignored():
     """Even with the same count."""
     holder = joined()
     holder.cluster.join("b")
@@ -267,7 +265,7 @@ def test_a_node_that_lags_behind_the_log_neither_joins_nor_renews(holder: Callab
 
 
 @pytest.mark.parametrize("holder", [Holder, joined], ids=["join", "renew"])
-def test_a_node_whose_app_does_not_answer_neither_joins_nor_renews(holder: Callable[[], Holder]):
+def test_node_with_an_unresponsive_app_neither_joins_nor_renews(holder: Callable[[], Holder]):
     """The app could not close anything."""
     assert holder().due(101.0, app_answers=False) is None
 
@@ -281,7 +279,7 @@ def test_a_node_that_resigned_neither_joins_nor_renews(holder: Callable[[], Hold
     assert resigned.due(101.0) is None
 
 
-def test_before_the_cluster_is_formed_nobody_joins():
+def test_no_join_before_the_cluster_is_formed():
     """The length of a lease is not known yet."""
     assert Holder(Cluster()).due(100.0) is None
 
@@ -297,13 +295,13 @@ def test_the_end_of_a_lease_is_reported_once():
     assert holder.keeper.fenced_at == 101.7
 
 
-def test_without_a_lease_there_is_no_end():
+def test_no_expiry_is_reported_without_a_lease():
     """A node that has not joined holds nothing."""
     assert not Holder().keeper.over(1e9)
 
 
 def test_a_renewal_that_was_made_before_the_fence_does_not_undo_it():
-    """Everything was cut. Only a newer renewal shows that the lease goes on."""
+    """Everything was fenced. Only a newer renewal shows that the lease is still valid."""
     holder = joined()
     early = renewal(holder, 101.6)
     holder.keeper.over(101.7)
@@ -328,8 +326,8 @@ def test_a_renewal_that_was_made_after_the_fence_restores_the_lease():
     assert holder.keeper.over(103.5)
 
 
-def test_an_incarnation_that_was_expired_is_over_for_ever():
-    """Its renewals that are still under way have no effect. The node joins as a new incarnation."""
+def test_expired_incarnation_never_recovers():
+    """Its renewals in flight have no effect. The node joins as a new incarnation."""
     holder = joined()
     under_way = renewal(holder, 100.4)
 
@@ -355,7 +353,7 @@ def test_a_resignation_ends_the_lease_when_it_is_applied():
     assert not holder.lease.valid(101.0)
 
 
-def test_the_end_of_anothers_lease_is_not_this_ones():
+def test_expiry_of_another_node_is_ignored():
     """Of another node, or of another incarnation."""
     holder = joined()
     holder.cluster.join("b")
@@ -368,7 +366,7 @@ def test_the_end_of_anothers_lease_is_not_this_ones():
 # --- joining ---------------------------------------------------------------------------------------------------------
 
 
-def test_joins_of_others_and_of_the_past_mean_nothing():
+def test_other_and_outdated_joins_are_ignored():
     """A process replays the log when it starts, with the Joins of its predecessors."""
     holder = Holder()
 
@@ -402,7 +400,7 @@ def test_a_process_on_the_same_locked_directory_need_not_wait():
     assert holder.lease.incarnation == 2
 
 
-def test_a_process_that_is_replaced_cannot_go_on():
+def test_replaced_process_cannot_continue():
     """Another process was started under the same name and has joined."""
     holder = joined()
     holder.cluster.expire("a")
@@ -414,7 +412,7 @@ def test_a_process_that_is_replaced_cannot_go_on():
     assert holder.due(102.0) is None
 
 
-def test_a_process_that_tries_to_replace_this_one_and_is_refused_changes_nothing():
+def test_rejected_takeover_attempt_changes_nothing():
     """The lease of this process runs on."""
     holder = joined()
 
@@ -422,8 +420,8 @@ def test_a_process_that_tries_to_replace_this_one_and_is_refused_changes_nothing
     assert holder.keeper.failure is None
 
 
-def test_a_join_whose_ttl_is_the_clusters_no_more_is_made_again():
-    """`lease_ttl` was changed while the Join was under way."""
+def test_join_with_an_outdated_ttl_is_retried():
+    """`lease_ttl` changed while the Join was in flight."""
     holder = Holder()
     command = holder.due(100.0)
     change_ttl(holder, 5.0)
@@ -463,7 +461,7 @@ def test_a_node_that_is_too_old_for_the_cluster_is_told_so():
 
 
 @pytest.mark.parametrize("reason", [Reason.STALE, Reason.NOT_FORMED])
-def test_a_join_that_came_at_the_wrong_moment_is_made_anew(reason: Reason):
+def test_mistimed_join_is_retried(reason: Reason):
     """The state had changed since the Join was made."""
     holder = Holder()
     command = holder.due(100.0)
@@ -501,11 +499,11 @@ class Replica:
 
 class Run:
     """
-    One holder, two voters and a log, in true time. Each message takes a random time.
+    One holder, two voters and a log, in true time. Each message has a random delay.
 
     Attributes:
         ended: When the Expire of each of the holder's incarnations was accepted, in true time.
-        overlaps: By how many seconds the holder's lease outlived that, where it did.
+        overlaps: By how many seconds the holder's lease outlived that, if it did.
     """
 
     def __init__(self, seed: int) -> None:
@@ -556,7 +554,7 @@ class Run:
         self.judge()
 
     def judge(self) -> None:
-        """Note an overlap if the holder's lease was not over, by its own clock, when its end was accepted."""
+        """Record an overlap if the holder's lease was still valid, by its own clock, when its expiry was accepted."""
         ended_at = self.ended.get(self.lease.incarnation)
         if ended_at is not None and self.lease.deadline > self.holder.clock(ended_at):
             self.overlaps.append(self.lease.deadline - self.holder.clock(ended_at))
@@ -602,12 +600,12 @@ def random_run(seed: int) -> Run:
 
 @pytest.mark.parametrize("seed", range(200))
 def test_no_lease_outlives_its_accepted_end(seed: int):
-    """Whatever is slow or stands still, and with clock rates that differ by up to 1 %."""
+    """Holds under any delays and stalls, and with clock rates that differ by up to 1%."""
     assert random_run(seed).overlaps == []
 
 
-def test_these_lives_have_everything_in_them():
-    """A test of the test: leases are renewed, end and are restored, and some ends come too late."""
+def test_random_runs_cover_all_cases():
+    """Sanity check: leases are renewed, expire and are restored, and some expiries come too late."""
     lives = [random_run(seed) for seed in range(20)]
 
     assert min(lived.renewed for lived in lives) > 0
@@ -616,8 +614,8 @@ def test_these_lives_have_everything_in_them():
     assert sum(lived.stale for lived in lives) > 10
 
 
-def test_these_lives_would_find_a_margin_that_is_less_than_what_the_clocks_differ(monkeypatch: pytest.MonkeyPatch):
-    """A test of the test: without a margin, a slow clock's lease outlives its end by milliseconds."""
+def test_random_runs_detect_a_margin_smaller_than_the_clock_drift(monkeypatch: pytest.MonkeyPatch):
+    """Negative control: without a margin, a slow clock's lease outlives its expiry by milliseconds."""
     monkeypatch.setattr(lease_rule, "margin_s", lambda ttl_s: 0.0)
 
     overlaps = [overlap for seed in range(60) for overlap in random_run(seed).overlaps]
@@ -625,8 +623,8 @@ def test_these_lives_would_find_a_margin_that_is_less_than_what_the_clocks_diffe
     assert 0 < max(overlaps, default=0) < 0.05
 
 
-def test_these_lives_would_find_a_lease_that_is_counted_from_the_apply(monkeypatch: pytest.MonkeyPatch):
-    """A test of the test: a renewal that the holder applies late would extend its lease beyond the voters' count."""
+def test_random_runs_detect_a_lease_counted_from_apply_time(monkeypatch: pytest.MonkeyPatch):
+    """Negative control: a renewal that the holder applies late would extend its lease beyond the voters' deadline."""
     applied_renew = LeaseKeeper.applied_renew
 
     def counts_from_the_apply(keeper: LeaseKeeper, command: Renew, answer: Done | Refused, now: float) -> Step:
@@ -652,8 +650,8 @@ def test_these_lives_would_find_a_lease_that_is_counted_from_the_apply(monkeypat
 # --- when to look again ----------------------------------------------------------------------------------------------
 
 
-def test_the_next_time_to_look_is_the_next_renewals_or_the_end_of_the_lease():
-    """If the node looked later, it would hold resources for longer than the lease allows."""
+def test_next_check_is_the_next_renewal_or_the_lease_deadline():
+    """With a later check, the node would hold resources for longer than the lease allows."""
     holder = joined(100.0)
     at_first = holder.keeper.next_at
     command = renewal(holder, 100.4)
@@ -688,7 +686,7 @@ def test_a_longer_ttl_counts_from_the_first_renewal_that_carries_it_and_is_appli
 
 
 def test_a_shorter_ttl_counts_from_when_a_renewal_with_it_is_sent():
-    """The others may apply it while this node hears nothing; then they count the shorter time."""
+    """The others may apply it while this node is partitioned, and then use the shorter TTL."""
     holder = Holder()
     change_ttl(holder, 60.0)
     holder.apply(holder.due(100.0), 100.0)
@@ -703,7 +701,7 @@ def test_a_shorter_ttl_counts_from_when_a_renewal_with_it_is_sent():
 
 
 def test_an_older_renewal_does_not_prolong_a_lease_beyond_a_newer_one_with_a_shorter_ttl():
-    """Both are under way, and the older one is applied first."""
+    """Both are in flight, and the older one is applied first."""
     holder = Holder()
     change_ttl(holder, 60.0)
     holder.apply(holder.due(100.0), 100.0)

@@ -1,6 +1,4 @@
-"""
-`Watchdog`: what is cut when the lease is over, and when the process ends. On a clock that stands still.
-"""
+"""`Watchdog`: what is fenced at lease expiry, and when the process exits. Uses a fake clock."""
 
 from __future__ import annotations
 
@@ -53,7 +51,7 @@ class Scenario:
         self.woken += 1
 
     def until(self, when: float) -> None:
-        """Look as often as it wants to, until *when*."""
+        """Run the watchdog's checks on its own schedule until *when*."""
         while (at := self.seconds + self.end.look()) <= when:
             self.seconds = max(at, self.seconds + 0.001)
         self.seconds = when
@@ -68,7 +66,7 @@ def pair() -> Iterator[tuple[socket.socket, socket.socket]]:
         yield ours, theirs
 
 
-def test_connections_live_as_long_as_the_lease_and_are_cut_with_it(pair: tuple[socket.socket, socket.socket]):
+def test_connections_are_force_closed_at_lease_expiry(pair: tuple[socket.socket, socket.socket]):
     ours, theirs = pair
     scenario = Scenario()
     scenario.fence.opened(7, 3, guarded=True)
@@ -85,7 +83,7 @@ def test_connections_live_as_long_as_the_lease_and_are_cut_with_it(pair: tuple[s
     assert scenario.lease.cut_at == pytest.approx(ENDS, abs=0.002)
 
 
-def test_shared_connections_are_cut_with_the_lease_of_the_node(pair: tuple[socket.socket, socket.socket]):
+def test_shared_connections_are_force_closed_at_lease_expiry(pair: tuple[socket.socket, socket.socket]):
     ours, theirs = pair
     scenario = Scenario()
     scenario.fence.register(SHARED, 3, ours)
@@ -95,10 +93,10 @@ def test_shared_connections_are_cut_with_the_lease_of_the_node(pair: tuple[socke
     assert theirs.recv(100) == b""
 
 
-def test_handles_of_an_older_incarnation_are_cut_although_the_new_one_has_a_lease(
+def test_old_incarnations_handles_are_fenced_despite_a_new_lease(
     pair: tuple[socket.socket, socket.socket],
 ):
-    """The node has joined anew before anything was cut; its resources may have gone to others."""
+    """The node rejoined before anything was fenced; its resources may have moved to others."""
     ours, theirs = pair
     other, others = socket.socketpair()
     scenario = Scenario()
@@ -116,8 +114,8 @@ def test_handles_of_an_older_incarnation_are_cut_although_the_new_one_has_a_leas
     assert scenario.lease.cut_at == float("-inf"), "the lease of today is untouched"
 
 
-def test_a_socket_that_connects_after_the_end_is_cut_then():
-    """It was guarded in time and connected too late: the app's thread stood still in between."""
+def test_socket_connected_after_expiry_is_force_closed():
+    """It was guarded in time but connected too late, because the app's thread stalled in between."""
     scenario = Scenario()
     with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as ours:
         scenario.fence.opened(7, 3, guarded=True)
@@ -134,10 +132,10 @@ def test_a_socket_that_connects_after_the_end_is_cut_then():
     assert scenario.exits == []
 
 
-def test_a_handler_that_acts_through_guarded_sockets_alone_never_ends_the_process(
+def test_fully_guarded_handler_never_causes_a_process_exit(
     pair: tuple[socket.socket, socket.socket],
 ):
-    """The app's loop may be blocked for as long as it likes, or stand in a debugger."""
+    """The app's loop may be blocked indefinitely, or paused in a debugger."""
     ours, _ = pair
     scenario = Scenario()
     scenario.fence.opened(7, 3, guarded=True)
@@ -149,8 +147,8 @@ def test_a_handler_that_acts_through_guarded_sockets_alone_never_ends_the_proces
     assert scenario.exits == []
 
 
-def test_any_other_handler_has_half_the_margin_to_go():
-    """Then the process ends, before another node may hold the resource."""
+def test_unguarded_handler_has_half_the_margin_to_finish():
+    """Then the process exits, before another node may hold the resource."""
     scenario = Scenario()
     for token in (7, 8, 9):
         scenario.fence.opened(token, 3, guarded=False)
@@ -168,7 +166,7 @@ def test_any_other_handler_has_half_the_margin_to_go():
     assert "tokens 7, 9" in why
 
 
-def test_a_handler_that_is_gone_in_time_costs_nothing():
+def test_handler_that_finishes_in_time_causes_no_exit():
     scenario = Scenario()
     scenario.fence.opened(7, 3, guarded=False)
     scenario.until(ENDS + 0.14)
@@ -192,7 +190,7 @@ def test_a_new_incarnation_gives_a_handler_of_an_old_one_no_more_time():
     assert "tokens 7)" in why
 
 
-def test_a_lease_that_goes_on_forgives_a_handler_that_was_not_gone_yet():
+def test_restored_lease_cancels_the_exit_for_a_running_handler():
     """The resource is this node's again, under the same token."""
     scenario = Scenario()
     scenario.fence.opened(7, 3, guarded=False)
@@ -204,7 +202,7 @@ def test_a_lease_that_goes_on_forgives_a_handler_that_was_not_gone_yet():
     assert scenario.exits == []
 
 
-def test_with_tokens_as_the_fence_the_process_goes_on():
+def test_process_does_not_exit_with_token_fencing():
     scenario = Scenario(exits=False)
     scenario.fence.opened(7, 3, guarded=False)
 
@@ -213,7 +211,7 @@ def test_with_tokens_as_the_fence_the_process_goes_on():
     assert scenario.exits == []
 
 
-def test_it_looks_often_because_a_sleep_does_not_count_the_time_of_a_suspended_machine():
+def test_checks_are_frequent_enough_to_detect_a_suspend():
     scenario = Scenario()
 
     assert 0 < scenario.end.look() <= 0.3 / 4
@@ -225,7 +223,7 @@ def test_it_looks_often_because_a_sleep_does_not_count_the_time_of_a_suspended_m
 
 
 class Blocking:
-    """Its finalizer waits, as one does that logs to a terminal that was stopped."""
+    """Its finalizer blocks, like one that logs to a stopped terminal."""
 
     def __init__(self, blocked: threading.Event, free: threading.Event) -> None:
         self.itself = self
@@ -273,8 +271,8 @@ def test_a_finalizer_of_the_app_that_blocks_one_thread_does_not_block_the_other(
         looking.stop()
 
 
-def test_a_check_that_fails_is_made_again():
-    """Memory may be short for a moment. A thread that ended would leave a lease without an end."""
+def test_failed_check_is_retried():
+    """Memory may run out briefly. If the thread died, nothing would enforce the lease expiry."""
     calls: list[int] = []
     again = threading.Event()
 
@@ -297,7 +295,7 @@ def test_a_check_that_fails_is_made_again():
 
 
 class Exited(Exception):
-    """In the place of the end of the process."""
+    """Raised instead of exiting the process."""
 
 
 @pytest.fixture
@@ -312,7 +310,7 @@ def exits(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return codes
 
 
-def test_the_process_ends_although_its_reason_cannot_be_logged(exits: list[int], monkeypatch: pytest.MonkeyPatch):
+def test_process_exits_even_if_logging_fails(exits: list[int], monkeypatch: pytest.MonkeyPatch):
     """No thread can be started at the limit of processes, or without memory."""
 
     def fail(why: str, *, timeout_s: float) -> None:
@@ -326,10 +324,8 @@ def test_the_process_ends_although_its_reason_cannot_be_logged(exits: list[int],
     assert exits == [70]
 
 
-def test_the_second_thread_ends_the_process_if_the_first_one_is_blocked(
-    exits: list[int], monkeypatch: pytest.MonkeyPatch
-):
-    """By a finalizer, while it logs the reason."""
+def test_second_thread_exits_the_process_if_the_first_is_blocked(exits: list[int], monkeypatch: pytest.MonkeyPatch):
+    """The first thread is blocked by a finalizer while logging the reason."""
     blocked, free = threading.Event(), threading.Event()
 
     def block(why: str, *, timeout_s: float) -> None:

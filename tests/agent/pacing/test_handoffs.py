@@ -1,6 +1,4 @@
-"""
-How many resources may be on their way from this node to their next holder.
-"""
+"""The handoff window: how many resources may be in transit from this node at once."""
 
 from __future__ import annotations
 
@@ -31,12 +29,12 @@ def held_by_receiver(condition: Condition) -> Assignment:
         (held_by_receiver(Condition.FAILED), True),
     ],
 )
-def test_a_handoff_is_over_when_the_receiver_has_tried(assignment: Assignment | None, over: bool) -> None:
+def test_handoff_ends_after_the_receivers_first_attempt(assignment: Assignment | None, over: bool) -> None:
     """Also when it failed: the other resources need not wait for it."""
     assert is_over(assignment, OLD, takers=True) is over
 
 
-def test_what_waits_is_over_only_if_nobody_could_take_it() -> None:
+def test_handoff_of_a_waiting_resource_ends_only_if_no_node_is_eligible() -> None:
     waiting = Assignment("r1", 0, Phase.WAITING, ticket=8)
 
     assert not is_over(waiting, OLD, takers=True)
@@ -59,8 +57,8 @@ def test_the_window_is_full_until_receivers_have_opened() -> None:
     assert not handoffs.full
 
 
-def test_nodes_that_give_to_the_same_node_share_the_window() -> None:
-    """Together they give as many at once as one would. A node that stops is alone."""
+def test_nodes_with_the_same_receiver_share_the_window() -> None:
+    """Together they hand over as many at once as a single node would. A stopping node has its own window."""
     built = cluster("a", "b", "c", "d", resources=numbered(20))
     assert part_of(built.state, "a") == 1.0
 
@@ -90,8 +88,8 @@ def test_a_receiver_that_takes_too_long_does_not_stop_the_rest() -> None:
     assert not handoffs.full
 
 
-def test_the_next_ones_begin_when_half_of_the_window_is_over() -> None:
-    """They go in groups, so that the log needs few entries for them."""
+def test_next_batch_starts_when_half_of_the_window_is_free() -> None:
+    """Handoffs are batched so that they need few log entries."""
     names = numbered(8)
     state = cluster("a", "b", resources=names).state
     handoffs = Handoffs(8)
@@ -111,8 +109,8 @@ def test_the_next_ones_begin_when_half_of_the_window_is_over() -> None:
 
 def after(window: Window, *, seconds: float, rounds: int = 40, per_s: float = float("inf")) -> int:
     """
-    Return the window's size after *rounds*. One handoff takes *seconds*, and longer while more are under way than what
-    takes them in can do: *per_s*.
+    Return the window size after *rounds*. A handoff takes *seconds*, or longer when the receiver's capacity *per_s* is
+    exceeded.
     """
     now = 0.0
     for _ in range(rounds):
@@ -123,8 +121,8 @@ def after(window: Window, *, seconds: float, rounds: int = 40, per_s: float = fl
     return window.size
 
 
-def test_the_window_grows_for_as_long_as_handoffs_take_no_longer():
-    """A third party that takes long to open a connection does not make a stop take hours."""
+def test_window_grows_while_handoff_latency_is_stable():
+    """A third party that is slow to connect must not make a stop take hours."""
     stopping = Window(16, 256)
     stopping.pace_per_s = 1
 
@@ -132,14 +130,14 @@ def test_the_window_grows_for_as_long_as_handoffs_take_no_longer():
     assert after(Window(16, 256), seconds=0.5, rounds=80) == 256
 
 
-def test_the_window_stays_small_where_more_would_only_wait():
-    """Each of them would have no holder meanwhile."""
+def test_window_stays_small_if_growth_only_adds_queueing():
+    """Each queued resource would be unheld while it waits."""
     size = after(Window(16, 256), seconds=0.05, per_s=500)
 
     assert 0.05 * 500 <= size <= 0.05 * 500 + 2 * QUEUED
 
 
-def test_the_window_is_as_large_as_the_pace_needs():
+def test_window_is_sized_for_the_required_pace():
     window = Window(16, 256)
     window.pace_per_s = 400
 

@@ -48,7 +48,7 @@ def closed(these: HandleScheduler, now: float) -> list[Turn]:
 
 
 def test_a_limited_number_is_opened_at_once_first_come_first_served() -> None:
-    """The next one follows when a try is over or has taken too long."""
+    """The next one starts when an attempt finishes or takes too long."""
     these = turns()
     for token in range(6):
         these.queue_to_open((f"r{token}", 0), token)
@@ -62,7 +62,7 @@ def test_a_limited_number_is_opened_at_once_first_come_first_served() -> None:
 
 
 @pytest.mark.parametrize("is_done", [True, False])
-def test_nothing_is_opened_between_the_steps_of_a_takeover_but_not_for_long(is_done: bool) -> None:
+def test_opening_pauses_briefly_between_takeover_steps(is_done: bool) -> None:
     machine = cluster("a", "b", resources=numbered(2 * STEP_ASSIGNMENTS_MAX + 2), checked=False)
     machine.settle()
     machine.expire("b")
@@ -90,7 +90,7 @@ def test_a_takeover_of_one_step_is_opened_at_once() -> None:
     assert opened(these, now=100.0) == ["r1"]
 
 
-def test_a_resource_for_another_node_is_closed_only_while_few_are_on_their_way() -> None:
+def test_handoff_closes_a_resource_only_while_few_are_in_flight() -> None:
     """A resource that no other node opens next does not wait for that, and goes first."""
     these = turns()
     these.queue_to_close(("moves", 0), 1, moves=True)
@@ -105,8 +105,8 @@ def test_a_resource_for_another_node_is_closed_only_while_few_are_on_their_way()
     assert closed(these, now=100.1) == [(("moves-too", 0), 2)]
 
 
-def test_the_first_of_many_are_handed_over_once_all_are_known() -> None:
-    """The cluster decides in steps that keep every node busy, and each would make a gap longer."""
+def test_large_handoff_starts_once_all_moves_are_known() -> None:
+    """Placement steps keep every node busy, and each step would lengthen the gap."""
     these, state = HandleScheduler(open_concurrency=64, close_concurrency=64, handoff_window=2), State()
     found = []
     for now in (100.0, 100.0 + ORDERED_S / 2, 100.0 + ORDERED_S, 100.0 + 1.5 * ORDERED_S):
@@ -119,7 +119,7 @@ def test_the_first_of_many_are_handed_over_once_all_are_known() -> None:
     assert found == [0, 0, 0, 2]
 
 
-def test_orders_that_never_end_do_not_put_handoffs_off_for_ever() -> None:
+def test_continuous_move_orders_do_not_delay_handoffs_forever() -> None:
     these, began = HandleScheduler(open_concurrency=64, close_concurrency=64, handoff_window=2), 0
     now = 100.0
     while now < 100.0 + ORDERED_MOST_S + ORDERED_S and not began:
@@ -132,7 +132,7 @@ def test_orders_that_never_end_do_not_put_handoffs_off_for_ever() -> None:
     assert began == 2
 
 
-def test_one_that_is_stuck_does_not_keep_others_from_being_closed() -> None:
+def test_stuck_handoff_does_not_block_others() -> None:
     these = turns()
     for token in range(4):
         these.queue_to_close((f"r{token}", 0), token, moves=False)
@@ -142,8 +142,8 @@ def test_one_that_is_stuck_does_not_keep_others_from_being_closed() -> None:
     assert closed(these, now=100.0) == [(("r2", 0), 2)]
 
 
-def test_few_are_opened_and_handed_over_while_the_lease_runs_short() -> None:
-    """Some are, so that a cluster whose renewals always come late opens everything in the end."""
+def test_opens_and_handoffs_are_throttled_while_the_lease_is_low() -> None:
+    """Some are still opened, so that a cluster with consistently late renewals eventually opens everything."""
     these = HandleScheduler(open_concurrency=64, close_concurrency=64, handoff_window=16)
     for token in range(20):
         these.queue_to_open((f"r{token}", 0), token)
@@ -172,7 +172,7 @@ def reopened(reopening: Reopening, since: float, seconds: float, *, short: bool 
     return count
 
 
-def test_after_one_lost_lease_everything_may_be_opened_at_once():
+def test_one_lost_lease_does_not_throttle_opening():
     reopening = Reopening()
     assert reopening.room(0.0, short=False) == math.inf
 
@@ -183,7 +183,7 @@ def test_after_one_lost_lease_everything_may_be_opened_at_once():
     assert reopening.room(101.0 + 2 * IN_A_ROW_S, short=False) == math.inf
 
 
-def test_after_the_second_in_a_row_few_are_opened_and_then_more_and_more():
+def test_second_lost_lease_in_a_row_triggers_slow_start():
     reopening = Reopening()
     reopening.lease_lost(100.0)
     reopening.lease_lost(105.0)
@@ -194,7 +194,7 @@ def test_after_the_second_in_a_row_few_are_opened_and_then_more_and_more():
     assert reopened(reopening, 113.0, 20.0) == 1_000_000
 
 
-def test_a_lease_that_runs_short_begins_anew_and_some_are_opened_all_the_same():
+def test_low_lease_restarts_slow_start_without_stalling_it():
     reopening = Reopening()
     reopening.lease_lost(100.0)
     reopening.lease_lost(105.0)
@@ -204,7 +204,7 @@ def test_a_lease_that_runs_short_begins_anew_and_some_are_opened_all_the_same():
     assert reopened(reopening, 117.0, 1.0) <= 2 * FIRST_PER_S
 
 
-def test_a_minute_after_the_last_one_everything_may_be_opened_again():
+def test_slow_start_ends_a_minute_after_the_last_loss():
     reopening = Reopening()
     reopening.lease_lost(100.0)
     reopening.lease_lost(105.0)

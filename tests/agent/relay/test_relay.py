@@ -12,7 +12,7 @@ from pydrm.errors import Reconnect
 from tests.agent.agent_cluster import AgentCluster, run_scenario, until
 
 
-def test_another_connection_is_opened_at_once_under_the_same_token_if_the_last_one_was_open_for_long() -> None:
+def test_long_lived_connection_is_replaced_immediately_under_the_same_token() -> None:
     async def scenario() -> None:
         runs: list[tuple[int, float]] = []
 
@@ -34,8 +34,8 @@ def test_another_connection_is_opened_at_once_under_the_same_token_if_the_last_o
     run_scenario(scenario)
 
 
-def test_a_handler_that_always_asks_gets_no_more_connections_than_one_that_is_always_refused() -> None:
-    """And it is no failure: no other node has to try, and nothing is quarantined."""
+def test_repeated_reconnect_requests_back_off_like_failures() -> None:
+    """It does not count as a failure: the resource is neither moved nor quarantined."""
 
     async def scenario() -> None:
         async def refused(hold: Hold) -> None:

@@ -1,4 +1,4 @@
-"""How long to wait before the next try."""
+"""Backoff between attempts."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ class Dice:
         return self.value
 
 
-def test_the_ceiling_doubles_with_each_try_up_to_the_cap() -> None:
+def test_ceiling_doubles_with_each_attempt_up_to_the_cap() -> None:
     backoff = Backoff(Dice(0.5), base_s=1, cap_s=10)
 
     waits = [backoff.next_s() for _ in range(6)]
@@ -21,13 +21,13 @@ def test_the_ceiling_doubles_with_each_try_up_to_the_cap() -> None:
     assert waits == [0.5, 1, 2, 4, 5, 5]
 
 
-def test_the_jitter_is_full_so_a_wait_may_be_nothing_at_all() -> None:
+def test_full_jitter_allows_a_zero_delay() -> None:
     backoff = Backoff(Dice(0.0), base_s=1, cap_s=10)
 
     assert [backoff.next_s() for _ in range(3)] == [0, 0, 0]
 
 
-def test_after_a_reset_the_ceiling_is_the_first_one_again() -> None:
+def test_reset_restores_the_initial_ceiling() -> None:
     backoff = Backoff(Dice(0.5), base_s=1, cap_s=10)
     for _ in range(5):
         backoff.next_s()

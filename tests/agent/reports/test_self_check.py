@@ -1,4 +1,4 @@
-"""Resources that fail for long, and whether the node is the reason."""
+"""Long-failing resources, and detecting whether the node is at fault."""
 
 from __future__ import annotations
 

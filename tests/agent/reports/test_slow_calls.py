@@ -1,4 +1,4 @@
-"""Callbacks that are at work for long, in virtual time."""
+"""Slow callbacks, in virtual time."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Line:
         raise AssertionError("nothing asks for that")
 
 
-def test_a_callback_that_is_at_work_for_long_is_shown_until_it_returns(caplog: pytest.LogCaptureFixture) -> None:
+def test_slow_callback_is_shown_until_it_returns(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         returns = asyncio.Event()
 
@@ -59,7 +59,7 @@ def test_a_callback_that_is_at_work_for_long_is_shown_until_it_returns(caplog: p
     ]
 
 
-def test_a_resource_whose_connection_is_lost_is_not_shown_as_open_because_a_callback_hangs(
+def test_hanging_callback_does_not_make_a_disconnected_resource_look_open(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def scenario() -> None:

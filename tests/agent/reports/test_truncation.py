@@ -1,6 +1,4 @@
-"""
-Texts of errors and third parties, as they go into the log.
-"""
+"""Truncation of error and third-party text before it is written to the log."""
 
 from __future__ import annotations
 
@@ -29,12 +27,12 @@ class Mute(Exception):
         ("\x1b" * REASON_CHARACTERS_MAX, ("\\x1b" * REASON_CHARACTERS_MAX)[:REASON_CHARACTERS_MAX]),
     ],
 )
-def test_what_is_shown_is_short_and_can_be_encoded(text: str, as_shown: str) -> None:
+def test_reported_text_is_short_and_encodable(text: str, as_shown: str) -> None:
     assert shown(text) == as_shown
     assert shown(text).encode().decode() == as_shown
 
 
-def test_an_error_that_fails_to_say_anything_is_told_of_all_the_same() -> None:
+def test_error_with_a_broken_str_is_still_reported() -> None:
     assert message_of(Mute()) == "(str() failed: ValueError)"
     assert message_of(OSError("no file \udcff")) == "no file ?"
 
@@ -46,12 +44,12 @@ def told(*texts: str) -> str:
     return str(errors)
 
 
-def test_each_error_is_told_once_with_the_number_of_all_failures():
+def test_each_error_is_listed_once_with_the_total_failure_count():
     assert told("connection refused") == "1 failure: connection refused"
     assert told("connection refused", "HTTP 503", "connection refused") == "3 failures: connection refused, HTTP 503"
 
 
-def test_long_and_many_errors_stay_short_and_none_hides_the_newest():
+def test_error_summary_is_bounded_and_includes_the_newest():
     text = told(*(f"error {number} {'x' * 190}" for number in range(1_000)))
 
     assert len(text) <= REASON_CHARACTERS_MAX

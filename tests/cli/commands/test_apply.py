@@ -1,4 +1,4 @@
-"""`pydrm check` and `pydrm apply`: what a configuration has, without starting a node."""
+"""`pydrm check` and `pydrm apply`: using a configuration without starting a node."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def cluster() -> FakeManager:
     return manager
 
 
-def test_a_good_configuration_is_described(config: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_valid_configuration_is_described(config: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["check", config]) == Exit.OK
     assert capsys.readouterr().out == (
         f"{config} is valid for node a of cluster orders: 2 resources, 1 source, 1 budget\n"
@@ -73,7 +73,7 @@ def test_a_good_configuration_is_described(config: str, capsys: pytest.CaptureFi
         ('node = "a"', 'node = "a"\ntls_cert = "a.pem"\ntls_key = "a.key"\ntls_ca = "ca.pem"', "a.pem"),
     ],
 )
-def test_a_configuration_that_no_node_would_start_with_is_refused(
+def test_invalid_configuration_is_rejected(
     config: str, right: str, wrong: str, words: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     Path(config).write_text(CONFIG.replace(right, wrong))
@@ -98,7 +98,7 @@ def test_check_knows_the_kinds_of_the_app(
     assert json.loads(capsys.readouterr().out)["resources"] == 2
 
 
-def test_apply_changes_what_differs_and_removes_nothing(config: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_apply_updates_differences_and_removes_nothing(config: str, capsys: pytest.CaptureFixture[str]) -> None:
     manager = cluster()
     with served(manager) as url:
         assert main(["apply", config, "--dry-run", "--admin", url]) == Exit.OK
@@ -118,9 +118,7 @@ def test_apply_changes_what_differs_and_removes_nothing(config: str, capsys: pyt
     assert capsys.readouterr().out == "the cluster is already up to date\n"
 
 
-def test_prune_removes_what_an_earlier_apply_has_added_and_nothing_else(
-    config: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_prune_removes_only_resources_from_an_earlier_apply(config: str, capsys: pytest.CaptureFixture[str]) -> None:
     """A resource that the app has added since stays, and so does a budget that has other limits now."""
     manager = FakeManager()
     here = Path(config)

@@ -55,7 +55,7 @@ def test_setting_a_budget_prints_the_limits_that_are_gone(capsys: pytest.Capture
     assert json.loads(capsys.readouterr().out) == {"set": "g", "not_limited_any_more": []}
 
 
-def test_json_is_the_answer_of_the_node_and_nothing_else(capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_prints_the_node_response_unchanged(capsys: pytest.CaptureFixture[str]) -> None:
     manager = FakeManager()
     manager.budgets.limits = {"g": {"sessions_per_day": 300}}
     with served(manager) as url:
@@ -82,7 +82,7 @@ def test_an_invalid_limit_is_refused_by_name(
     assert words in capsys.readouterr().err
 
 
-def test_without_a_majority_nothing_is_set() -> None:
+def test_nothing_is_set_without_quorum() -> None:
     with served(minority()) as url:
         assert main(["budgets", "set", "g", "--connections", "1", "--admin", url]) == Exit.NO_MAJORITY
 
@@ -94,7 +94,7 @@ def test_the_group_that_is_limited_is_printed(capsys: pytest.CaptureFixture[str]
     assert capsys.readouterr().out == "set the budget of api.example.com\n"
 
 
-def test_a_third_party_that_is_held_back_may_be_connected_to_again(capsys: pytest.CaptureFixture[str]) -> None:
+def test_third_party_cooldown_can_be_ended(capsys: pytest.CaptureFixture[str]) -> None:
     manager = FakeManager()
     manager.budgets.held_back = {"api.example.com"}
     manager.budgets.limits = {"api.example.com": {"held_back": {"seconds": 29.213, "reason": "refused with 429"}}}

@@ -51,7 +51,7 @@ def days_left(certificate: dict[str, object]) -> float:
     return (datetime.fromisoformat(str(certificate["until"])) - datetime.now(UTC)) / timedelta(days=1)
 
 
-def test_nodes_whose_certificates_it_made_trust_each_other(directory: Path):
+def test_generated_certificates_trust_each_other(directory: Path):
     """For every name that a node may have."""
     made(directory, "a", "B_2.x-y", ".")
 
@@ -157,7 +157,7 @@ def test_the_cluster_may_come_from_the_environment(directory: Path, monkeypatch:
 
 
 @pytest.mark.parametrize("name", ["../a", "a/b", "", "ca", "two words", "x" * 65])
-def test_a_name_that_no_node_can_have_is_refused(directory: Path, name: str):
+def test_invalid_node_name_is_rejected(directory: Path, name: str):
     """A node called `ca` would overwrite the CA's files."""
     made(directory)
     before = sorted(directory.parent.rglob("*"))

@@ -37,7 +37,7 @@ def test_an_unknown_setting_is_refused_with_the_known_ones(capsys: pytest.Captur
     assert "unknown setting 'lease_tll'; valid settings: lease_ttl" in capsys.readouterr().err
 
 
-def test_upgrade_tells_what_is_waited_for_until_it_is_finished(capsys: pytest.CaptureFixture[str]) -> None:
+def test_upgrade_shows_what_it_waits_for_until_finished(capsys: pytest.CaptureFixture[str]) -> None:
     with served(FakeManager()) as url:
         codes = [main(["upgrade", *words, "--admin", url]) for words in ([], ["finish"], [])]
 

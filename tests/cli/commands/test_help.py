@@ -47,7 +47,7 @@ def test_bash_completes_commands_options_values_and_paths(
     assert completed(capsys.readouterr().out, words, tmp_path) == offered
 
 
-def test_the_script_for_another_shell_is_another_one(capsys: pytest.CaptureFixture[str]) -> None:
+def test_completion_script_differs_by_shell(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["completion", "zsh", "--json"]) == Exit.OK
 
     answer = json.loads(capsys.readouterr().out)

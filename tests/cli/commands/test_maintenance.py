@@ -1,4 +1,4 @@
-"""The commands for planned changes, against a node that only notes what it is asked for."""
+"""The maintenance commands, against a fake node that records its requests."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_a_drain_waits_until_the_node_holds_nothing(capsys: pytest.CaptureFixtur
     assert "b is drained and cordoned" in capsys.readouterr().out
 
 
-def test_a_drain_names_what_is_left(capsys: pytest.CaptureFixture[str]):
+def test_drain_lists_the_remaining_resources(capsys: pytest.CaptureFixture[str]):
     manager = FakeManager()
     manager.left = [left("r1", goes_on=False)]
 
@@ -55,7 +55,7 @@ def test_a_drain_names_what_is_left(capsys: pytest.CaptureFixture[str]):
     assert json.loads(capsys.readouterr().out) == {"drained": "b", "left": manager.left}
 
 
-def test_the_client_tells_how_much_is_left():
+def test_client_reports_drain_progress():
     manager = FakeManager()
     manager.left = [left(id, goes_on=True) for id in ("r1", "r2", "r3")]
     counts: list[int] = []

@@ -46,7 +46,7 @@ async def prune(drm: ResourceManager, directory: Path, *ids: str, fields: str = 
 
 @pytest.mark.parametrize("room", [1000, 0], ids=["remembered", "too many ids to remember"])
 @pytest.mark.parametrize("fields", ["", "depth = 5"], ids=["unchanged", "changed"])
-def test_it_removes_what_a_node_added_only_if_it_was_listed_and_the_app_has_not_added_it(
+def test_prune_removes_only_listed_node_added_resources_not_added_by_the_app(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, room: int, fields: str
 ) -> None:
     monkeypatch.setattr(apply_command, "_LISTED_BYTES_MAX", room)
@@ -63,7 +63,7 @@ def test_it_removes_what_a_node_added_only_if_it_was_listed_and_the_app_has_not_
     asyncio.run(scenario())
 
 
-def test_it_removes_a_resource_again_that_an_outdated_configuration_has_brought_back(tmp_path: Path) -> None:
+def test_prune_removes_a_resource_restored_by_an_outdated_configuration(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with started(tmp_path) as drm:
             await prune(drm, tmp_path, "btc", "xrp")

@@ -28,7 +28,7 @@ def holding(*resources: dict[str, str]) -> FakeManager:
 
 
 @pytest.mark.parametrize("command", ["status", "resources", "nodes"])
-def test_json_is_the_answer_of_the_node_and_nothing_else(command: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_prints_the_node_response_unchanged(command: str, capsys: pytest.CaptureFixture[str]) -> None:
     manager = holding(R1)
 
     with served(manager) as url:
@@ -43,7 +43,7 @@ def test_json_is_the_answer_of_the_node_and_nothing_else(command: str, capsys: p
     assert output.err == ""
 
 
-def test_resources_are_a_table_for_people(capsys: pytest.CaptureFixture[str]) -> None:
+def test_resources_are_printed_as_a_table(capsys: pytest.CaptureFixture[str]) -> None:
     with served(holding(R1, R2)) as url:
         assert main(["resources", "--admin", url]) == Exit.OK
 
@@ -118,7 +118,7 @@ def test_a_release_by_force_is_listed_with_its_reason(capsys: pytest.CaptureFixt
     assert "there is no resource 'nothing'" in shown.err
 
 
-def test_history_and_why_are_told_in_words(capsys: pytest.CaptureFixture[str]) -> None:
+def test_history_and_why_are_human_readable(capsys: pytest.CaptureFixture[str]) -> None:
     manager = FakeManager()
     manager.kept["r1"] = R1
     manager.given = [("r1", "a"), ("r2", "b\x1b[2J")]
@@ -136,8 +136,8 @@ def test_history_and_why_are_told_in_words(capsys: pytest.CaptureFixture[str]) -
     assert "traffic:      0 messages/s, last message: 1 min ago, connected for 2 h" in rest
 
 
-def test_status_shows_in_capitals_that_there_is_no_majority(capsys: pytest.CaptureFixture[str]) -> None:
-    """The exit code is still 0: reading works without a majority, though the answer may be old."""
+def test_status_highlights_missing_quorum(capsys: pytest.CaptureFixture[str]) -> None:
+    """The exit code is still 0: reads work without quorum, though the result may be stale."""
     with served(minority()) as url:
         assert main(["status", "--admin", url]) == Exit.OK
 
@@ -268,7 +268,7 @@ def test_lines_are_read_from_stdin(monkeypatch: pytest.MonkeyPatch, capsys: pyte
     ],
 )
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_resources_may_stand_on_any_lines(content: str, encoding: str, tmp_path: Path) -> None:
+def test_resources_can_span_any_lines(content: str, encoding: str, tmp_path: Path) -> None:
     manager, file = FakeManager(), tmp_path / "resources.json"
     file.write_bytes(content.encode(encoding))
 
@@ -278,7 +278,7 @@ def test_resources_may_stand_on_any_lines(content: str, encoding: str, tmp_path:
     assert manager.kept == {"r1": Resource.from_dict(R1), "r2": Resource.from_dict(R2)}
 
 
-def test_ids_that_look_alike_are_pointed_out(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_confusable_ids_get_a_warning(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "resources.json"
     file.write_text(json.dumps([R1, R2, {**R1, "id": "r1 "}]))
 
@@ -341,7 +341,7 @@ def test_removing_an_unknown_resource_is_a_conflict(capsys: pytest.CaptureFixtur
     assert "r9" in capsys.readouterr().err
 
 
-def test_a_node_that_is_not_there_is_unreachable(unanswered: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_absent_node_is_unreachable(unanswered: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["status", "--admin", unanswered]) == Exit.UNREACHABLE
     error = capsys.readouterr().err
     assert unanswered in error

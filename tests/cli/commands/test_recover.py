@@ -24,7 +24,7 @@ def content(directory: Path) -> dict[str, bytes]:
     return {file.name: file.read_bytes() for file in directory.iterdir()}
 
 
-def test_without_the_flag_it_only_prints_what_would_happen(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_dry_run_without_the_flag(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     before = content(directory)
 
     assert main(["recover", str(directory)]) == Exit.USAGE

@@ -50,7 +50,9 @@ def newer(directory: Path) -> Path:
     return directory / "snapshot-00000000000000000009-2"
 
 
-def test_snapshots_are_shown_one_a_line(directory: Path, machine: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+def test_snapshots_are_listed_one_per_line(
+    directory: Path, machine: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
     before = sorted(directory.iterdir())
 
     assert main(["snapshot", str(directory)]) == Exit.OK
@@ -119,7 +121,7 @@ def test_a_damaged_snapshot_is_listed_and_named_with_its_offset(
 
 
 @pytest.mark.parametrize("what", ["records", "whole"])
-def test_a_snapshot_with_a_wrong_digest_is_not_good(
+def test_snapshot_with_a_wrong_digest_is_invalid(
     directory: Path, machine: Cluster, capsys: pytest.CaptureFixture[str], what: str
 ) -> None:
     """The checksums of the file are right: the node wrote a wrong state."""

@@ -32,7 +32,7 @@ def manager() -> FakeManager:
     return manager
 
 
-def test_one_screen_has_everything_and_what_is_not_open_comes_first(
+def test_screen_shows_everything_with_unopened_resources_first(
     manager: FakeManager, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(shutil, "get_terminal_size", lambda: os.terminal_size((120, 50)))
@@ -136,7 +136,7 @@ def test_the_terminal_is_restored_while_it_is_suspended_and_after_q(manager: Fak
             os.close(terminal)
 
 
-def test_as_json_it_is_all_listings(manager: FakeManager, capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_includes_all_listings(manager: FakeManager, capsys: pytest.CaptureFixture[str]) -> None:
     with served(manager) as url:
         assert main(["top", "--once", "--json", "--admin", url]) == Exit.OK
 

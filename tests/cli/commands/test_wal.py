@@ -71,9 +71,7 @@ def test_a_journal_is_shown_segment_by_segment(directory: Path, capsys: pytest.C
     ]
 
 
-def test_a_journal_is_shown_entry_by_entry_with_those_that_were_cut_off(
-    directory: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_journal_listing_includes_truncated_entries(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["wal", "inspect", str(directory), "--entries"]) == Exit.OK
 
     lines = capsys.readouterr().out.splitlines()
@@ -127,7 +125,9 @@ def test_json_has_the_entries_only_with_the_option(directory: Path, capsys: pyte
     assert list(json.loads(capsys.readouterr().out)) == ["segments"]
 
 
-def test_entries_that_a_snapshot_replaced_are_shown_as_cut(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_entries_replaced_by_a_snapshot_are_shown_as_truncated(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Committed entries keep their state: they are in the snapshot."""
     journal = open_journal(tmp_path, LocalDisk(), begun=False, base=None)
     for index in (1, 2, 3):

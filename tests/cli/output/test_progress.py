@@ -1,4 +1,4 @@
-"""The bar is for people: it shows on a terminal only, and leaves nothing behind."""
+"""The progress bar appears only on a terminal and is cleared afterwards."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from pydrm.cli.output.progress import Progress
 
 
-def test_a_terminal_shows_how_much_is_done(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_progress_is_shown_on_a_terminal(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
 
     with Progress(10_000) as progress:
@@ -21,7 +21,7 @@ def test_a_terminal_shows_how_much_is_done(capsys: pytest.CaptureFixture[str], m
     ]
 
 
-def test_nothing_shows_elsewhere(capsys: pytest.CaptureFixture[str]) -> None:
+def test_no_progress_is_shown_without_a_terminal(capsys: pytest.CaptureFixture[str]) -> None:
     with Progress(10_000) as progress:
         progress.show("adding", 5_000)
 

@@ -13,7 +13,7 @@ def test_columns_are_as_wide_as_their_longest_cell(capsys: pytest.CaptureFixture
     assert capsys.readouterr().out == "ID         TOKEN\na-long-id  -\nb          12\n"
 
 
-def test_no_rows_leave_the_head(capsys: pytest.CaptureFixture[str]) -> None:
+def test_empty_table_prints_only_the_header(capsys: pytest.CaptureFixture[str]) -> None:
     print_table(("id", "token"), [])
 
     assert capsys.readouterr().out == "ID  TOKEN\n"
@@ -31,7 +31,7 @@ def test_an_id_that_looks_like_markup_is_shown_as_it_is(
 
 
 @pytest.mark.parametrize("width", [40, 80, 200])
-def test_an_id_is_never_cut(width: int, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_id_is_never_truncated(width: int, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise two resources look the same, and `pydrm remove` needs the whole id."""
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     monkeypatch.setenv("COLUMNS", str(width))

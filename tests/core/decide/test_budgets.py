@@ -1,4 +1,4 @@
-"""Budgets: permits and sessions are granted while some are left, and come back."""
+"""Budgets: granting and returning permits and sessions."""
 
 from __future__ import annotations
 
@@ -39,8 +39,8 @@ def test_no_more_connections_are_granted_than_the_limit() -> None:
     assert c.permits() == 3
 
 
-def test_one_command_cannot_take_more_than_there_is() -> None:
-    """The permits that it was granted first count for the rest of it."""
+def test_one_command_cannot_exceed_the_limit() -> None:
+    """Permits granted earlier in the command count toward the limit."""
     c = of_group("a", resources=4, connections=3)
     takes = tuple(Take(name, 0, c.token(name), "g") for name in numbered(4))
 
@@ -48,7 +48,7 @@ def test_one_command_cannot_take_more_than_there_is() -> None:
     assert c.permits() == 3
 
 
-def test_asking_again_takes_nothing_more() -> None:
+def test_permit_request_is_idempotent() -> None:
     """A claim has one connection, however often it reconnects."""
     c = of_group("a", resources=2, connections=1)
     c.take("r0000")
@@ -59,7 +59,7 @@ def test_asking_again_takes_nothing_more() -> None:
 
 @pytest.mark.parametrize("end", ["released", "expired", "removed", "restarted"])
 def test_a_permit_ends_with_the_claim(end: str) -> None:
-    """In whatever way that ends."""
+    """However the claim ends."""
     c = of_group("a", resources=1, connections=1)
     c.take("r0000")
     match end:
@@ -78,7 +78,7 @@ def test_a_permit_ends_with_the_claim(end: str) -> None:
     assert c.permits() == 0
 
 
-def test_a_handle_that_was_taken_by_force_keeps_its_permit_until_it_is_gone() -> None:
+def test_forcibly_released_handle_keeps_its_permit_until_closed() -> None:
     """Its connection may still be open, and the third party counts it."""
     c = of_group("a", "b", resources=1, connections=1)
     old = c.claim("r0000")
@@ -90,7 +90,7 @@ def test_a_handle_that_was_taken_by_force_keeps_its_permit_until_it_is_gone() ->
     assert c.take("r0000") == ["r0000"]
 
 
-def test_a_node_that_lost_it_by_force_is_granted_nothing() -> None:
+def test_forcibly_released_node_gets_no_permit() -> None:
     """The node must not connect any more."""
     c = of_group("a", "b", resources=1, connections=2)
     old = c.claim("r0000")
@@ -99,8 +99,8 @@ def test_a_node_that_lost_it_by_force_is_granted_nothing() -> None:
     assert c.take("r0000", claim=old) == []
 
 
-def test_a_claim_that_is_over_is_granted_nothing() -> None:
-    """A request that was under way for long changes nothing."""
+def test_ended_claim_gets_no_permit() -> None:
+    """A delayed request changes nothing."""
     c = of_group("a", "b", resources=1, connections=1)
     old = c.claim("r0000")
     c.drain(old.node)
@@ -111,7 +111,7 @@ def test_a_claim_that_is_over_is_granted_nothing() -> None:
 
 
 def test_an_ended_incarnation_is_refused() -> None:
-    """That holds for permits, for returns and for holdbacks."""
+    """This applies to permits, returns and cooldowns."""
     c = of_group("a", "b", resources=1, connections=1)
     c.expire("a")
 
@@ -137,7 +137,7 @@ def test_with_overlap_two_connections_are_two_permits() -> None:
 
 
 def test_a_returned_permit_can_be_granted_again() -> None:
-    """While its holder waits for its next try."""
+    """For example while its holder waits for the next attempt."""
     c = of_group("a", resources=2, connections=1)
     c.take("r0000")
     c.give_back("r0000")
@@ -147,7 +147,7 @@ def test_a_returned_permit_can_be_granted_again() -> None:
 
 
 def test_a_late_return_does_not_take_the_permit_of_a_new_connection() -> None:
-    """A request that was under way for long must not let another in beside it."""
+    """A delayed request must not allow an extra connection."""
     c = of_group("a", resources=2, connections=1)
     c.take("r0000")
     claim = c.claim("r0000")
@@ -159,7 +159,7 @@ def test_a_late_return_does_not_take_the_permit_of_a_new_connection() -> None:
     assert c.take("r0001") == []
 
 
-def test_a_limit_that_is_lowered_closes_nothing_and_grants_nothing_until_there_is_room() -> None:
+def test_lowering_a_limit_keeps_connections_and_blocks_new_permits() -> None:
     """Open connections stay open."""
     c = of_group("a", resources=4, connections=3)
     c.take(*numbered(3))
@@ -171,8 +171,8 @@ def test_a_limit_that_is_lowered_closes_nothing_and_grants_nothing_until_there_i
     assert c.take("r0003") == ["r0003"]
 
 
-def test_connections_from_before_a_limit_are_counted_even_over_it() -> None:
-    """They exist, whatever the limit is. So no other one is granted."""
+def test_existing_connections_count_even_above_a_new_limit() -> None:
+    """They exist regardless of the limit, so no more are granted."""
     c = of_group("a", resources=4, connections=2)
 
     assert c.take(*numbered(3), opened=True) == numbered(3)
@@ -180,7 +180,7 @@ def test_connections_from_before_a_limit_are_counted_even_over_it() -> None:
     assert c.take("r0003") == []
 
 
-def test_a_new_group_takes_effect_where_the_resource_is_opened_anew() -> None:
+def test_group_change_applies_when_the_resource_is_reopened() -> None:
     """The old connection counts for the old group until it is closed."""
     c = of_group("a", resources=1, connections=1)
     c.take("r0000")
@@ -208,7 +208,7 @@ def test_members_are_counted_by_node() -> None:
 # --- sessions ---------------------------------------------------------------------------------------------------------
 
 
-def test_no_more_sessions_are_begun_than_the_limit() -> None:
+def test_session_limit_is_enforced() -> None:
     """Also by one resource that reconnects."""
     c = of_group("a", resources=2, sessions_per_day=3)
 
@@ -217,7 +217,7 @@ def test_no_more_sessions_are_begun_than_the_limit() -> None:
 
 
 def test_a_session_counts_for_24_full_hours() -> None:
-    """And for the rest of the one that it was begun in, so within no 24 hours are there more than the limit."""
+    """It also counts for the rest of its starting hour, so no 24-hour window exceeds the limit."""
     c = of_group("a", resources=1, sessions_per_day=1)
     c.take("r0000")
     for _ in range(24):
@@ -228,7 +228,7 @@ def test_a_session_counts_for_24_full_hours() -> None:
     assert c.take("r0000") == ["r0000"]
 
 
-def test_an_hour_ends_once() -> None:
+def test_hour_rolls_over_only_once() -> None:
     """Two leaders may propose its end; the second proposal names an hour that is over."""
     c = of_group("a", resources=1, sessions_per_day=1)
     hour = c.budget().hour
@@ -239,8 +239,8 @@ def test_an_hour_ends_once() -> None:
     assert answer.reason is Reason.STALE
 
 
-def test_another_limit_does_not_forget_what_was_begun() -> None:
-    """Or setting it again would be a way round it."""
+def test_changing_the_limit_keeps_the_session_count() -> None:
+    """Otherwise setting the limit again would bypass it."""
     c = of_group("a", resources=2, sessions_per_day=1)
     c.take("r0000")
     c.limit("g", sessions_per_day=2, connects_per_s=1.0)
@@ -248,7 +248,7 @@ def test_another_limit_does_not_forget_what_was_begun() -> None:
     assert c.take("r0001", "r0001") == ["r0001"]
 
 
-def test_a_connection_from_before_a_limit_begins_no_session() -> None:
+def test_existing_connection_does_not_count_as_a_new_session() -> None:
     """Its session began earlier."""
     c = of_group("a", resources=1, sessions_per_day=1, connections=1)
     c.take("r0000", opened=True)
@@ -259,8 +259,8 @@ def test_a_connection_from_before_a_limit_begins_no_session() -> None:
 # --- holdbacks --------------------------------------------------------------------------------------------------------
 
 
-def test_a_group_that_is_held_back_is_granted_nothing() -> None:
-    """Until that very holdback is ended."""
+def test_group_in_cooldown_gets_no_permits() -> None:
+    """Until that specific cooldown is ended."""
     c = of_group("a", resources=1, connections=1)
     held = c.hold_back("g", 1000)
     assert isinstance(held, Done)
@@ -270,8 +270,8 @@ def test_a_group_that_is_held_back_is_granted_nothing() -> None:
     assert c.take("r0000") == ["r0000"]
 
 
-def test_of_several_holdbacks_the_last_to_end_counts() -> None:
-    """One that is shorter and came later may end before or after the long one; only a clock could tell."""
+def test_latest_ending_cooldown_wins() -> None:
+    """A later, shorter cooldown may end before or after a long one; only a clock could tell."""
     c = of_group("a", connections=1)
     for duration_ms in (5_000, 60_000, 1_000, 2_000):
         c.hold_back("g", duration_ms)
@@ -279,8 +279,8 @@ def test_of_several_holdbacks_the_last_to_end_counts() -> None:
     assert [holdback.duration_ms for holdback in c.budget().holdbacks] == [60_000, 2_000]
 
 
-def test_however_many_holdbacks_come_few_are_kept() -> None:
-    """If there are too many, the last one is made longer, never shorter."""
+def test_number_of_stored_cooldowns_is_bounded() -> None:
+    """If there are too many, the last one is extended, never shortened."""
     c = of_group("a", connections=1)
     for duration_ms in range(60_000, 40_000, -1_000):
         c.hold_back("g", duration_ms)
@@ -288,8 +288,8 @@ def test_however_many_holdbacks_come_few_are_kept() -> None:
     assert [h.duration_ms for h in c.budget().holdbacks] == [*range(60_000, 53_000, -1_000), 53_000]
 
 
-def test_a_group_without_a_limit_can_be_held_back_too() -> None:
-    """Its budget is there for as long as that."""
+def test_cooldown_applies_to_a_group_without_a_limit() -> None:
+    """Its budget record exists for the duration of the cooldown."""
     c = cluster("a", resources=["r"], group="g")
     held = c.hold_back("g", 1000)
     assert isinstance(held, Done)
@@ -299,8 +299,8 @@ def test_a_group_without_a_limit_can_be_held_back_too() -> None:
     assert dict(c.state.budgets) == {}
 
 
-def test_a_drain_costs_the_same_however_many_third_parties_are_held_back() -> None:
-    """When a large provider is down, thousands of hosts are. Meanwhile the nodes must not miss renewals."""
+def test_drain_cost_is_independent_of_the_number_of_cooldowns() -> None:
+    """A large provider's outage puts thousands of hosts in cooldown. Nodes must not miss renewals meanwhile."""
 
     def cost(held_back: int) -> int:
         built = timed_cluster()
@@ -324,8 +324,8 @@ def test_a_drain_costs_the_same_however_many_third_parties_are_held_back() -> No
         ("api.example.com:8443", "feeds.example.com", False),
     ],
 )
-def test_a_resource_stays_open_while_its_third_party_is_held_back(held_back: str, group: str, waits: bool) -> None:
-    """A third party has the name of its host and port, and a group may have that of the host alone."""
+def test_resource_stays_open_during_a_cooldown(held_back: str, group: str, waits: bool) -> None:
+    """A third party is named by host and port, and a group may be named by the host alone."""
     built = timed_cluster()
     ends = [built.hold_back(held_back, duration_ms) for duration_ms in (60_000, 1_000)]
 
@@ -338,10 +338,8 @@ def test_a_resource_stays_open_while_its_third_party_is_held_back(held_back: str
     assert not may_wait_to_connect(built.state, group)
 
 
-def test_a_holdback_is_bounded() -> None:
-    """
-    If a third party asks for a year, it is asked again after a day. Nodes cut the time before; the core refuses it.
-    """
+def test_cooldown_is_bounded() -> None:
+    """A requested delay of a year is retried after a day. Nodes cap the delay first; the core rejects longer ones."""
     c = cluster("a")
 
     for duration_ms in (0, -1, HOLDBACK_MS_MAX + 1):
@@ -353,8 +351,8 @@ def test_a_holdback_is_bounded() -> None:
 # --- budgets ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_budget_without_limits_is_gone() -> None:
-    """Unless it is held back."""
+def test_budget_without_limits_is_deleted() -> None:
+    """Unless it is in a cooldown."""
     c = of_group("a", connections=1)
     c.hold_back("g", 1000)
     c.limit("g")
@@ -365,7 +363,7 @@ def test_a_budget_without_limits_is_gone() -> None:
 
 
 def test_the_same_budget_again_changes_nothing() -> None:
-    """The command is safe to repeat."""
+    """The command is idempotent."""
     c = of_group("a", connections=1, sessions_per_day=5)
     digest = c.state.digest
 
@@ -374,8 +372,8 @@ def test_the_same_budget_again_changes_nothing() -> None:
     assert c.state.digest == digest
 
 
-def test_a_limit_stays_if_another_is_set_only_if_absent() -> None:
-    """As configurations do; a holdback alone is no limit, and goes on."""
+def test_if_absent_keeps_an_existing_limit() -> None:
+    """Configurations use this. A cooldown alone is not a limit, and it continues."""
     timed_cluster = cluster("a")
     timed_cluster.limit("g", connections=9)
     timed_cluster.hold_back("h", 1000)
@@ -399,16 +397,16 @@ def test_a_limit_stays_if_another_is_set_only_if_absent() -> None:
         SetBudget("g", requests_per_s=float("inf")),
     ],
 )
-def test_a_budget_that_cannot_be_kept_is_refused(command: SetBudget) -> None:
-    """The manager looks first; this is for the others."""
+def test_invalid_budget_is_rejected(command: SetBudget) -> None:
+    """The manager validates first; this check covers other senders."""
     answer = cluster("a").do(command)
 
     assert isinstance(answer, Refused)
     assert answer.reason is Reason.INVALID
 
 
-def test_budgets_are_in_a_picture() -> None:
-    """Permits too, in the claims, and their count follows."""
+def test_budgets_survive_a_snapshot() -> None:
+    """Permits are stored in the claims, and their count is rebuilt."""
     c = of_group("a", "b", connections=3, sessions_per_day=9)
     c.take("r0000", "r0001")
     c.hold_back("g", 1000)
@@ -419,7 +417,7 @@ def test_budgets_are_in_a_picture() -> None:
     assert check(restored) == []
 
 
-def test_records_without_a_group_have_the_digests_that_they_had_before_there_were_groups() -> None:
+def test_digests_of_records_without_a_group_are_unchanged() -> None:
     """Replicas of both versions agree as long as no resource has a group."""
     assignment = cluster("a", resources=["r"]).assignment("r")
     assert assignment.holder is not None
@@ -429,20 +427,20 @@ def test_records_without_a_group_have_the_digests_that_they_had_before_there_wer
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_whatever_happens_no_grant_goes_over_a_limit(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only connections from before the limit, or from before it was lowered, can be more."""
+def test_no_grant_ever_exceeds_a_limit(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only connections that predate the limit, or its reduction, can exceed it."""
     monkeypatch.setattr(placement, "STEP_ASSIGNMENTS_MAX", STEP_MAX)
     assert look_at_grants(seed, steps=1500) >= 0
 
 
-def test_random_lives_see_grants(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Or the test before this one would show nothing."""
+def test_random_runs_include_grants(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the previous test would prove nothing."""
     monkeypatch.setattr(placement, "STEP_ASSIGNMENTS_MAX", STEP_MAX)
     assert sum(look_at_grants(seed, steps=500) for seed in range(16)) > 5
 
 
 def look_at_grants(seed: int, *, steps: int) -> int:
-    """Live a random life; how many permits were granted in it."""
+    """Execute a random run. Return the number of permits granted."""
     log = RandomLog(Random(seed).randrange(10**9))
     granted = 0
     before = permits(log.state)

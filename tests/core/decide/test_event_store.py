@@ -1,6 +1,4 @@
-"""
-The ledger: which subscriptions get an event, which node may deliver it, and what happens if that node dies meanwhile.
-"""
+"""The event store: which subscriptions get an event, which node may deliver it, and what happens if that node dies."""
 
 from __future__ import annotations
 
@@ -59,7 +57,7 @@ def delivery(machine: Cluster, name: str = "r", event: int | None = None) -> Del
 def claim(
     machine: Cluster, name: str = "r", holder: Holder | None = None, event: int | None = None, once: bool = False
 ) -> bool:
-    """The holder, or another one, claims the next attempt; whether it was granted."""
+    """Have the holder, or another node, claim the next attempt. Return whether it was granted."""
     holder = holder or machine.claim(name)
     event = event or newest(machine)
     attempt = delivery(machine, name, event).attempt + 1
@@ -83,7 +81,7 @@ def settle(
 # --- publishing ------------------------------------------------------------------------------------------------------
 
 
-def test_an_event_is_for_the_subscriptions_that_match_when_it_is_published() -> None:
+def test_event_goes_to_subscriptions_matching_at_publish_time() -> None:
     """A later subscription gets only later events."""
     machine = cluster_with("r", "s")
     subscribe(machine, "t", topics=("b",))
@@ -106,7 +104,7 @@ def test_an_event_that_matches_no_subscription_is_not_kept() -> None:
 
 
 def test_an_id_is_published_once() -> None:
-    """The second time is answered like the first, and does nothing."""
+    """The second publish returns the same result and does nothing."""
     machine = cluster_with("r")
     publish(machine)
     digest = machine.digest
@@ -115,7 +113,7 @@ def test_an_id_is_published_once() -> None:
     assert machine.digest == digest
 
 
-def test_the_oldest_ids_go_when_there_are_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oldest_ids_are_evicted_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """The window is bounded by count."""
     monkeypatch.setattr(events, "PUBLISHED_MAX", 3)
     machine = cluster_with("r")
@@ -126,7 +124,7 @@ def test_the_oldest_ids_go_when_there_are_too_many(monkeypatch: pytest.MonkeyPat
     assert publish(machine, "e0") == Done(created=1)
 
 
-def test_ids_that_are_too_old_are_forgotten_up_to_a_number() -> None:
+def test_expired_ids_are_forgotten_up_to_a_number() -> None:
     """The window is bounded by age. The proposer names the newest number that is too old."""
     machine = cluster_with("r")
     for id in ("e1", "e2", "e3"):
@@ -139,7 +137,7 @@ def test_ids_that_are_too_old_are_forgotten_up_to_a_number() -> None:
     assert isinstance(again, Refused) and again.reason is Reason.STALE
 
 
-def test_publishing_under_a_token_that_is_over_is_refused() -> None:
+def test_publish_with_a_stale_token_is_rejected() -> None:
     """A handler that was frozen must not publish again what its successor has published."""
     machine = cluster_with("r", "feed")
     old = machine.claim("feed")
@@ -162,7 +160,7 @@ def test_publishing_under_a_token_that_is_over_is_refused() -> None:
     ],
 )
 def test_an_invalid_event_is_refused(more: dict[str, object], words: str) -> None:
-    """Its sender looks first; this is for the others."""
+    """The proposer validates first; this check covers other senders."""
     machine = cluster_with("r")
     refused = publish(machine, **more)  # type: ignore[arg-type]
 
@@ -184,8 +182,8 @@ def test_an_event_for_too_many_subscriptions_is_refused(monkeypatch: pytest.Monk
 # --- claims and results ----------------------------------------------------------------------------------------------
 
 
-def test_an_event_is_kept_until_the_last_of_its_deliveries_is_over() -> None:
-    """Once, however many want it."""
+def test_event_is_kept_until_its_last_delivery_finishes() -> None:
+    """It is stored once, however many subscriptions match."""
     machine = cluster_with("r", "s")
     publish(machine)
     assert claim(machine, "r") and claim(machine, "s")
@@ -198,7 +196,7 @@ def test_an_event_is_kept_until_the_last_of_its_deliveries_is_over() -> None:
 
 
 def test_only_the_holder_may_claim() -> None:
-    """Under its token, of its incarnation, the attempt that is next."""
+    """The token, incarnation and attempt number must all match."""
     machine = cluster_with("r")
     publish(machine)
     holder = machine.claim("r")
@@ -212,7 +210,7 @@ def test_only_the_holder_may_claim() -> None:
     assert claim(machine)
 
 
-def test_of_two_claims_of_the_same_attempt_one_is_granted() -> None:
+def test_only_one_claim_per_attempt_is_granted() -> None:
     """A claim that is repeated must not look like another one."""
     machine = cluster_with("r")
     publish(machine)
@@ -223,7 +221,7 @@ def test_of_two_claims_of_the_same_attempt_one_is_granted() -> None:
     assert machine.apply(one).changes == ()
 
 
-def test_a_holder_that_is_to_release_claims_nothing_more() -> None:
+def test_releasing_holder_cannot_claim() -> None:
     """It may still settle the deliveries that it has claimed."""
     machine = cluster_with("r")
     publish(machine, "e1")
@@ -239,7 +237,7 @@ def test_a_holder_that_is_to_release_claims_nothing_more() -> None:
     assert machine.state.ledger.delivery("r", first) is None
 
 
-def test_a_claim_that_was_left_open_is_another_attempt_for_the_next_holder() -> None:
+def test_unsettled_claim_is_retried_by_the_next_holder() -> None:
     """At least once: it is not known whether the receiver got the first one, so it is sent again, under the same id."""
     machine = cluster_with("r")
     publish(machine)
@@ -251,7 +249,7 @@ def test_a_claim_that_was_left_open_is_another_attempt_for_the_next_holder() -> 
 
 
 @pytest.mark.parametrize("said_by", ["the first", "the second"])
-def test_a_claim_that_was_left_open_is_the_end_if_it_is_to_be_sent_once(said_by: str) -> None:
+def test_unsettled_claim_is_not_retried_for_at_most_once_delivery(said_by: str) -> None:
     """At most once: it is reported as unknown, and never sent again."""
     machine = cluster_with("r")
     publish(machine)
@@ -262,7 +260,7 @@ def test_a_claim_that_was_left_open_is_the_end_if_it_is_to_be_sent_once(said_by:
     assert (delivery(machine).state, delivery(machine).reason) == (DeliveryState.DEAD, UNKNOWN)
 
 
-def test_an_earlier_run_of_the_same_holder_leaves_its_claims_open_too() -> None:
+def test_claims_from_an_earlier_run_of_the_same_holder_count_as_unsettled() -> None:
     """A handler that failed does not know what it had sent."""
     machine = cluster_with("r", "s")
     publish(machine)
@@ -274,8 +272,8 @@ def test_an_earlier_run_of_the_same_holder_leaves_its_claims_open_too() -> None:
     assert delivery(machine, "s").state is DeliveryState.DEAD
 
 
-def test_with_overlap_nobody_takes_what_the_other_one_has_claimed() -> None:
-    """Both hold it, and both are at work."""
+def test_with_overlap_a_delivery_is_claimed_by_only_one_holder() -> None:
+    """Both nodes hold it and are delivering."""
     machine = cluster("a")
     subscribe(machine, "r", "s", overlap=True)
     publish(machine)
@@ -310,7 +308,7 @@ def test_a_result_counts_after_its_node_has_released_the_subscription() -> None:
     assert delivery(machine).state is DeliveryState.CLAIMED
 
 
-def test_a_dead_incarnation_settles_nothing_any_more() -> None:
+def test_dead_incarnation_cannot_settle_deliveries() -> None:
     """Its claimed deliveries are for its successor."""
     machine = cluster_with("r")
     publish(machine)
@@ -337,8 +335,8 @@ def test_a_delivery_that_failed_is_due_again_after_a_delay() -> None:
 # --- the dead --------------------------------------------------------------------------------------------------------
 
 
-def test_the_dead_are_kept_and_can_be_replayed() -> None:
-    """Their tries are counted anew, and their attempts are not."""
+def test_dead_letters_are_kept_and_can_be_replayed() -> None:
+    """The retry count is reset, but attempt numbers continue."""
     machine = cluster_with("r")
     publish(machine)
     claim(machine)
@@ -352,8 +350,8 @@ def test_the_dead_are_kept_and_can_be_replayed() -> None:
     assert machine.do(ReplayDeliveries((key,))) == Done()
 
 
-def test_of_the_dead_the_newest_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Their events go with them."""
+def test_newest_dead_letters_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Events are dropped together with their dead letters."""
     monkeypatch.setattr(events, "DEAD_MAX", 2)
     machine = cluster_with("r")
     for number in range(4):
@@ -369,8 +367,8 @@ def test_of_the_dead_the_newest_are_kept(monkeypatch: pytest.MonkeyPatch) -> Non
 @pytest.mark.parametrize(
     ("limit", "value"), [("EVENTS_MAX", 2), ("DELIVERIES_MAX", 2), ("PAYLOADS_BYTES_MAX", 2 * len(b"{}"))]
 )
-def test_a_full_ledger_refuses_and_names_the_bound(monkeypatch: pytest.MonkeyPatch, limit: str, value: int) -> None:
-    """Only dead deliveries are dropped to make room."""
+def test_full_event_store_rejects_and_names_the_limit(monkeypatch: pytest.MonkeyPatch, limit: str, value: int) -> None:
+    """Only dead letters are dropped to make room."""
     monkeypatch.setattr(events, limit, value)
     machine = cluster_with("r")
     publish(machine, "e1")
@@ -387,7 +385,7 @@ def test_a_full_ledger_refuses_and_names_the_bound(monkeypatch: pytest.MonkeyPat
 
 
 def test_one_receiver_that_is_down_does_not_stop_events_for_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Deliveries beyond its share are dead at once, and can be replayed."""
+    """Deliveries beyond its quota are dead-lettered immediately and can be replayed."""
     monkeypatch.setattr(events, "BACKLOG_MAX", 1)
     machine = cluster_with("r", "s")
     publish(machine, "e1")
@@ -402,8 +400,8 @@ def test_one_receiver_that_is_down_does_not_stop_events_for_the_others(monkeypat
 # --- subscriptions that end ------------------------------------------------------------------------------------------
 
 
-def test_a_removed_subscription_loses_its_deliveries_at_once_and_their_events_soon() -> None:
-    """Some hundreds at a time, so that no step takes long."""
+def test_removing_a_subscription_drops_deliveries_now_and_events_later() -> None:
+    """Events are removed in batches of a few hundred, so that no step takes long."""
     machine = cluster_with("r", "s", checked=False)
     for number in range(1200):
         publish(machine, f"e{number}")
@@ -468,8 +466,8 @@ def test_a_paused_subscription_keeps_its_deliveries() -> None:
     assert delivery(machine).state is DeliveryState.DUE
 
 
-def test_a_ledger_goes_through_a_snapshot() -> None:
-    """With all its records, and the values that follow from them."""
+def test_event_store_survives_a_snapshot() -> None:
+    """Includes all records and derived values."""
     machine = cluster_with("r", "s", "t")
     for number in range(6):
         publish(machine, f"e{number}", payload=bytes(100_000))
@@ -493,13 +491,13 @@ def test_a_ledger_goes_through_a_snapshot() -> None:
 
 
 def seconds(machine: Cluster, command: object) -> float:
-    """The processor time that *command* takes, so that other work on the machine does not count."""
+    """Return the CPU time of *command*, which is unaffected by other load on the machine."""
     began = time.process_time()
     machine.do(command)  # type: ignore[arg-type]
     return time.process_time() - began
 
 
-def test_one_publication_costs_in_proportion_to_who_wants_it() -> None:
+def test_publish_cost_is_proportional_to_matching_subscriptions() -> None:
     """The number of other subscriptions does not matter."""
     few, many = cluster_with("r", checked=False), cluster_with("r", checked=False)
     for start in range(0, 20_000, 500):
@@ -512,11 +510,12 @@ def test_one_publication_costs_in_proportion_to_who_wants_it() -> None:
     assert best(many) < 5 * best(few) + 0.001
 
 
-def test_no_step_costs_more_at_the_bounds_than_its_size_says() -> None:
+def test_step_cost_at_the_limits_is_proportional_to_step_size() -> None:
     """
-    The largest steps: an event for as many webhooks as may be, and the end of 500 of them while the ledger is full.
+    The largest steps: an event for the maximum number of webhooks, and removing 500 of them while the event store is
+    full.
 
-    What they take, in milliseconds: `python benchmarks/webhooks.py`.
+    For timings, run `python benchmarks/webhooks.py`.
     """
     names = numbered(events.FANOUT_MAX)
     full, small = cluster_with(*names[:500], checked=False), cluster_with(*names[:500], checked=False)
@@ -533,7 +532,7 @@ def test_no_step_costs_more_at_the_bounds_than_its_size_says() -> None:
 
 
 def cpu_seconds(machine: Cluster, command: object) -> float:
-    """Return the processor time of *command*, without that of Python's collector."""
+    """Return the CPU time of *command*, excluding garbage collection."""
     gc.disable()
     began = time.thread_time()
     machine.do(command)  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""When the event store is full, the receiver that is behind loses deliveries, and nobody else does."""
+"""When the event store is full, only the lagging receiver loses deliveries."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def test_a_delivery_in_flight_is_never_dropped(monkeypatch: pytest.MonkeyPatch):
     assert isinstance(answer, Refused) and answer.reason is Reason.FULL
 
 
-def test_a_large_event_is_accepted_although_one_step_cannot_make_room(monkeypatch: pytest.MonkeyPatch):
+def test_large_event_is_accepted_even_if_one_step_cannot_free_enough_space(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(events, "PAYLOADS_BYTES_MAX", 100)
     monkeypatch.setattr(deciding, "STEPS_MAX", 4)
     built = started()
@@ -114,7 +114,7 @@ def test_the_space_of_removed_webhooks_is_used_first(monkeypatch: pytest.MonkeyP
     assert len(backlog(built, "kept")) == 5
 
 
-def test_making_room_costs_the_same_however_many_backlogs_are_tied(monkeypatch: pytest.MonkeyPatch):
+def test_eviction_cost_is_independent_of_the_number_of_tied_backlogs(monkeypatch: pytest.MonkeyPatch):
     def cost(webhooks: int) -> int:
         monkeypatch.setattr(events, "DELIVERIES_MAX", webhooks)
         built = started()

@@ -1,4 +1,4 @@
-"""Pauses and quarantines: a resource has no holder for now, until that ends."""
+"""Pauses and quarantines, which leave a resource temporarily unassigned."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def pause(cluster: Cluster, *ids: str) -> None:
 
 
 def quarantine(cluster: Cluster, resource: str) -> int:
-    """Have every node give it up; the quarantine's number."""
+    """Have every node give up the resource. Return the quarantine's number."""
     while resource not in cluster.state.quarantined:
         cluster.give_up(resource)
         cluster.release(resource)
@@ -42,7 +42,7 @@ def test_a_paused_resource_is_released_and_then_has_no_holder() -> None:
     assert c.settle() == []
 
 
-def test_a_waiting_resource_is_parked_at_once_and_the_queue_goes_on_without_it() -> None:
+def test_waiting_resource_is_parked_without_blocking_the_queue() -> None:
     """It has no holder that would have to close it."""
     c = cluster(resources=["r", "s"])
     pause(c, "r")
@@ -64,7 +64,7 @@ def test_a_resumed_resource_is_held_again() -> None:
     assert c.token("r") > old
 
 
-def test_a_pause_that_ends_before_the_holder_has_let_go_is_one_release() -> None:
+def test_resume_before_the_release_completes_causes_one_release() -> None:
     """A release is never cancelled."""
     c = cluster("a", resources=["r"])
     old = c.token("r")
@@ -91,7 +91,7 @@ def test_a_pause_outlives_the_death_of_the_holder_and_a_new_definition() -> None
 
 
 def test_a_target_is_released_too() -> None:
-    """With overlap, two have it; both let go."""
+    """With overlap, both holder and target release it."""
     c = cluster("a", resources=["r", "s", "t"], overlap=True)
     c.join("b")
     moving = next(name for name in ("r", "s", "t") if c.phase(name) is Phase.OPENING)
@@ -122,8 +122,8 @@ def test_a_paused_resource_can_be_removed() -> None:
     assert "r" not in c.state.records
 
 
-def test_pausing_and_resuming_name_what_is_not_there() -> None:
-    """And do the rest."""
+def test_pause_and_resume_report_missing_resources() -> None:
+    """The existing resources are still processed."""
     c = cluster("a", resources=["r"])
 
     assert c.do(PauseResources(("r", "x", "r"))) == Done(updated=1, missing=("x",))
@@ -131,7 +131,7 @@ def test_pausing_and_resuming_name_what_is_not_there() -> None:
     assert c.do(ResumeResources(("r", "x"))) == Done(updated=1, missing=("x",))
 
 
-def test_the_load_is_even_without_paused_resources() -> None:
+def test_paused_resources_do_not_count_as_load() -> None:
     """A paused resource counts for no node. When it is resumed, it goes to the least loaded one."""
     c = cluster("a", "b", resources=numbered(10))
     mine = [name for name, holder in c.held().items() if holder == "a"]
@@ -148,7 +148,7 @@ def test_the_load_is_even_without_paused_resources() -> None:
 
 
 def test_another_node_tries_a_resource_that_one_gave_up() -> None:
-    """However even the load is."""
+    """Even if that unbalances the load."""
     c = cluster("a", "b", "c", resources=["r"])
     tried = []
     for _ in range(3):
@@ -160,7 +160,7 @@ def test_another_node_tries_a_resource_that_one_gave_up() -> None:
 
 
 def test_a_resource_that_every_node_gave_up_is_quarantined_with_its_reason() -> None:
-    """And not bounced round the cluster."""
+    """It does not keep bouncing between nodes."""
     c = cluster("a", "b", resources=["r"])
     quarantine(c, "r")
 
@@ -171,8 +171,8 @@ def test_a_resource_that_every_node_gave_up_is_quarantined_with_its_reason() -> 
     assert c.settle() == []
 
 
-def test_the_end_of_a_quarantine_names_that_quarantine() -> None:
-    """A late one ends no later quarantine."""
+def test_ending_a_quarantine_must_identify_it() -> None:
+    """A delayed command must not end a later quarantine."""
     c = cluster("a", resources=["r"])
     first = quarantine(c, "r")
     assert c.do(EndQuarantine("r", first)) == Done()
@@ -186,7 +186,7 @@ def test_the_end_of_a_quarantine_names_that_quarantine() -> None:
     assert c.phase("r") is Phase.PARKED
 
 
-def test_after_a_quarantine_one_node_tries_and_if_it_fails_that_was_all() -> None:
+def test_one_failure_after_a_quarantine_restarts_it() -> None:
     """The nodes that gave it up before do not try again."""
     c = cluster("a", "b", "c", resources=["r"])
     c.do(EndQuarantine("r", quarantine(c, "r")))
@@ -195,8 +195,8 @@ def test_after_a_quarantine_one_node_tries_and_if_it_fails_that_was_all() -> Non
     assert "r" in c.state.quarantined
 
 
-def test_failures_are_forgotten_once_a_resource_was_open_for_good() -> None:
-    """Its next failure is its first."""
+def test_failures_are_cleared_once_a_resource_is_stable() -> None:
+    """Its next failure counts as the first."""
     c = cluster("a", "b", resources=["r"])
     c.do(EndQuarantine("r", quarantine(c, "r")))
     prove(c, "r")
@@ -220,7 +220,7 @@ def test_a_new_definition_or_a_resume_ends_a_quarantine_and_forgets_the_failures
 
 
 def test_a_new_process_of_a_node_that_gave_up_counts_as_another() -> None:
-    """Whatever was wrong with the old one may have been mended."""
+    """The restart may have fixed the cause."""
     c = cluster("a", "b", resources=["r"])
     first = c.holder("r")
     c.give_up("r")
@@ -233,8 +233,8 @@ def test_a_new_process_of_a_node_that_gave_up_counts_as_another() -> None:
     assert c.holder("r") == first
 
 
-def test_processes_that_are_gone_are_not_remembered() -> None:
-    """Or a third party that is away, and nodes that are restarted again and again, would make a long list."""
+def test_failures_of_ended_processes_are_forgotten() -> None:
+    """Otherwise repeated restarts during a third-party outage would grow the list without bound."""
     c = cluster("a", "b", resources=["r"])
     for _ in range(10):
         c.give_up("r")
@@ -247,7 +247,7 @@ def test_processes_that_are_gone_are_not_remembered() -> None:
     assert len(c.assignment("r").failed) <= 2
 
 
-def test_only_the_holder_can_give_up_a_resource_and_only_while_it_keeps_it() -> None:
+def test_only_the_current_holder_can_give_up_a_resource() -> None:
     """A resource that is being released is not given up."""
     c = cluster("a", "b", resources=["r"])
     c.drain(c.holder("r"))
@@ -257,7 +257,7 @@ def test_only_the_holder_can_give_up_a_resource_and_only_while_it_keeps_it() -> 
     assert c.digest == before
 
 
-def test_a_resource_that_is_given_up_while_the_others_are_gone_is_tried_by_the_node_that_is_left() -> None:
+def test_last_remaining_node_retries_a_resource_it_gave_up() -> None:
     """A resource is not left without a holder while a node can still try it."""
     c = cluster("a", "b", resources=["r"])
     left = c.holder("r")

@@ -80,7 +80,7 @@ NEW = Version(
 
 
 class Stopped(Exception):
-    """Raised where the engine would stop the node, fence it and log why."""
+    """Raised where the engine would stop and fence the node and log the reason."""
 
 
 class Replica:
@@ -113,7 +113,7 @@ def upgraded(name: str, replaces: int) -> Join:
 
 
 def pair() -> tuple[Replica, Replica]:
-    """An old and a new replica of a cluster in which a and b run the old version and hold things."""
+    """Return an old and a new replica of a cluster in which a and b run the old version and hold resources."""
     old, new = Replica(OLD), Replica(NEW)
     commands = [
         Form("orders", VOTERS[:2], LEASE_TTL_MS),
@@ -133,7 +133,7 @@ def both(old: Replica, new: Replica, entry: Entry) -> Outcome:
     return outcome
 
 
-def test_a_rolling_upgrade_is_one_log_for_both_versions_until_the_protocol_is_raised():
+def test_both_versions_apply_the_same_log_until_the_protocol_is_raised():
     """The nodes restart one after the other. Then the protocol is raised, and then the new command is used."""
     old, new = pair()
 
@@ -152,8 +152,8 @@ def test_a_rolling_upgrade_is_one_log_for_both_versions_until_the_protocol_is_ra
         old.read(raised)
 
 
-def test_a_command_that_is_not_in_force_is_refused_by_those_that_know_it():
-    """And changes nothing there."""
+def test_command_of_an_inactive_protocol_is_rejected():
+    """The state is unchanged."""
     _, new = pair()
     before = new.state.digest
 
@@ -166,8 +166,8 @@ def test_a_command_that_is_not_in_force_is_refused_by_those_that_know_it():
     assert new.state.digest == before
 
 
-def test_a_node_that_does_not_know_a_command_stops_rather_than_skips_it():
-    """It cannot know how the command changed the others. So proposers ask `speaks` first."""
+def test_node_stops_on_an_unknown_command():
+    """It cannot know the command's effect on other nodes, so proposers check `speaks` first."""
     old, new = pair()
     before = old.state.digest
 
@@ -178,7 +178,7 @@ def test_a_node_that_does_not_know_a_command_stops_rather_than_skips_it():
 
 
 @pytest.mark.parametrize("paused", [False, True])
-def test_a_new_field_of_an_old_command_means_nothing_before_its_protocol_is_in_force(paused: bool):
+def test_new_field_is_ignored_until_its_protocol_is_active(paused: bool):
     """The old version does not see it, so the new one must not look at it."""
     old, new = pair()
     added = new.write(AddPaused(add("r9").definitions, paused=paused))
@@ -188,8 +188,8 @@ def test_a_new_field_of_an_old_command_means_nothing_before_its_protocol_is_in_f
     assert "r9" in old.state.records
 
 
-def test_a_new_field_counts_once_its_protocol_is_in_force():
-    """By then no node runs that would not see it."""
+def test_new_field_applies_once_its_protocol_is_active():
+    """By then every running node knows the field."""
     _, new = pair()
     for command in (upgraded("a", replaces=1), upgraded("b", replaces=2), RaiseProtocol(2)):
         new.read(new.write(command))
@@ -200,8 +200,8 @@ def test_a_new_field_counts_once_its_protocol_is_in_force():
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_whatever_old_nodes_say_both_versions_make_the_same_of_it(seed: int):
-    """The tables of the new version are there, and do nothing."""
+def test_both_versions_agree_on_any_command_from_old_nodes(seed: int):
+    """The new version's tables exist but have no effect."""
     log, new = RandomLog(seed), State()
 
     for request, outcome in log.go_on(600):
@@ -210,7 +210,7 @@ def test_whatever_old_nodes_say_both_versions_make_the_same_of_it(seed: int):
         assert new.digest == log.state.digest
 
 
-def test_without_a_cluster_the_first_protocol_is_spoken():
+def test_unformed_cluster_uses_protocol_1():
     """A cluster is formed at protocol 1, and raised from there."""
     assert speaks(None, Form)
     assert not exceeds(None)

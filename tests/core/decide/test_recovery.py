@@ -1,4 +1,4 @@
-"""A new cluster from the state of one replica: EndRecovery accepted, refused, repeated; and no holder before it."""
+"""Recovery from one replica's state: EndRecovery accepted, rejected and repeated, and no assignment before it."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def begin(state: State, *, node: str = "a", replica_id: str = "replica-a") -> Do
 
 
 def recovered(*names: str, resources: int = 4) -> Cluster:
-    """A cluster that goes on with node a alone, whose state shows that *names* held resources."""
+    """Return a cluster recovered on node a alone, whose state shows that *names* held resources."""
     machine = cluster(*names, resources=numbered(resources))
     assert begin(machine.state) == Done()
     assert check(machine.state) == []
@@ -41,7 +41,7 @@ def recovered(*names: str, resources: int = 4) -> Cluster:
 # --- beginning -------------------------------------------------------------------------------------------------------
 
 
-def test_a_recovered_cluster_is_another_one_of_one_voter():
+def test_recovery_creates_a_new_single_voter_cluster():
     """The other settings stay: lease_ttl and the protocol."""
     before = cluster("a", "b").state.settings
     assert before is not None
@@ -51,7 +51,7 @@ def test_a_recovered_cluster_is_another_one_of_one_voter():
     assert settings == Settings(AGAIN, VOTERS[:1], before.lease_ttl_ms, before.protocol, 2, recovering=True)
 
 
-def test_its_numbers_begin_where_the_lost_log_cannot_have_come():
+def test_recovered_counters_start_beyond_those_of_the_lost_log():
     """So no token and no incarnation is given out twice, however much was lost."""
     machine = cluster("a", "b", resources=numbered(4))
     number, incarnation = machine.state.next_number, machine.state.next_incarnation
@@ -62,8 +62,8 @@ def test_its_numbers_begin_where_the_lost_log_cannot_have_come():
     assert machine.state.next_incarnation == incarnation + SKIPPED_NUMBERS
 
 
-def test_it_can_be_begun_again_and_again():
-    """A crash in the middle of a recovery leaves a state from which it begins once more."""
+def test_recovery_can_be_started_repeatedly():
+    """A crash during recovery leaves a state from which recovery can restart."""
     machine = recovered("a")
     number = machine.state.next_number
 
@@ -75,7 +75,7 @@ def test_it_can_be_begun_again_and_again():
 
 
 @pytest.mark.parametrize(("node", "replica_id"), [("w1", "replica-w1"), ("a", "another")])
-def test_a_node_without_a_vote_cannot_begin_it(node: str, replica_id: str):
+def test_non_voting_node_cannot_start_recovery(node: str, replica_id: str):
     """A worker does not count for a majority, and a node that lost its directory may have lost acknowledged entries."""
     machine = cluster("a")
     digest = machine.digest
@@ -87,7 +87,7 @@ def test_a_node_without_a_vote_cannot_begin_it(node: str, replica_id: str):
     assert machine.digest == digest
 
 
-def test_no_cluster_is_made_of_an_empty_log():
+def test_recovery_from_an_empty_log_is_rejected():
     """It has no lease_ttl."""
     answer = begin(State())
 
@@ -114,7 +114,7 @@ def test_no_resource_gets_a_holder_while_the_cluster_recovers():
     assert [stage(machine.state, STEP_ASSIGNMENTS_MAX) for stage in STAGES] == [[]] * len(STAGES)
 
 
-def test_nothing_is_moved_while_it_recovers():
+def test_nothing_is_moved_during_recovery():
     """Not even from a node that drains, or to one that has nothing yet."""
     machine = recovered("a")
 
@@ -125,7 +125,7 @@ def test_nothing_is_moved_while_it_recovers():
     assert {machine.phase(id) for id in numbered(4)} == {Phase.HELD}
 
 
-def test_other_nodes_keep_their_resources_until_their_leases_are_over():
+def test_other_nodes_keep_their_resources_until_their_leases_expire():
     """The end of the recovery ends no lease."""
     machine = recovered("a", "b")
     theirs = [id for id, node in machine.held().items() if node == "b"]
@@ -140,7 +140,7 @@ def test_other_nodes_keep_their_resources_until_their_leases_are_over():
     assert min(machine.token(id) for id in theirs) > SKIPPED_NUMBERS
 
 
-def test_a_removal_goes_as_far_as_it_can_without_a_new_holder():
+def test_removal_proceeds_during_recovery_without_a_new_holder():
     """A resource without a holder is gone at once; others are when their holder has closed them."""
     machine = recovered("a", "b")
     machine.apply(add("new"))
@@ -153,7 +153,7 @@ def test_a_removal_goes_as_far_as_it_can_without_a_new_holder():
     assert sorted(machine.state.records) == ["r0000", "r0002", "r0003"]
 
 
-def test_a_picture_shows_that_the_cluster_recovers():
+def test_recovery_state_survives_a_snapshot():
     """A restart in the middle of it does not shorten the wait."""
     machine = recovered("a", "b")
 
@@ -182,7 +182,7 @@ def test_all_resources_are_placed_in_the_step_in_which_recovery_ends():
     assert not machine.state.settings.recovering
 
 
-def test_the_next_steps_place_the_resources_that_one_step_did_not():
+def test_later_steps_place_the_remaining_resources():
     """The end of a large recovery takes no longer than any other step."""
     machine = recovered("a", resources=STEP_ASSIGNMENTS_MAX + 10)
     machine.restart("a")
@@ -194,7 +194,7 @@ def test_the_next_steps_place_the_resources_that_one_step_did_not():
     assert len(machine.held()) == STEP_ASSIGNMENTS_MAX + 10
 
 
-def test_it_ends_once():
+def test_recovery_ends_only_once():
     """A repeated proposal finds nothing to end."""
     machine = recovered("a")
     machine.apply(EndRecovery(AGAIN))
@@ -203,7 +203,7 @@ def test_it_ends_once():
 
 
 def test_an_end_of_recovery_that_names_another_cluster_is_refused():
-    """Compare and set, by the id."""
+    """Compare-and-set on the cluster id."""
     machine = recovered("a")
 
     assert refused(machine.apply(EndRecovery("orders"))) is Reason.STALE
@@ -211,13 +211,13 @@ def test_an_end_of_recovery_that_names_another_cluster_is_refused():
     assert machine.state.settings.recovering
 
 
-def test_without_a_cluster_there_is_nothing_to_end():
+def test_ending_recovery_is_rejected_without_a_cluster():
     assert refused(Cluster().apply(EndRecovery(AGAIN))) is Reason.NOT_FORMED
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_whatever_happens_meanwhile_nothing_is_assigned(seed: int):
-    """A long random life before it and in it; afterwards everything finds a holder."""
+def test_no_command_assigns_resources_during_recovery(seed: int):
+    """Uses long random runs before and during recovery. Afterwards every resource gets a holder."""
     log = RandomLog(seed)
     list(log.go_on(400))
     state = log.state

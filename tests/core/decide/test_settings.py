@@ -1,4 +1,4 @@
-"""AddVoter, RemoveVoter, ConfirmLog and RaiseProtocol: accepted, refused, repeated."""
+"""AddVoter, RemoveVoter, ConfirmLog and RaiseProtocol: accepted, rejected and repeated."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def settings(machine: Cluster) -> Settings:
 
 
 def test_a_voter_is_added_and_the_revision_grows():
-    """With the address at which the others find it."""
+    """The voter is stored with its advertised address."""
     machine = cluster("a")
     expected = replace(
         settings(machine), voters=(*VOTERS, Voter("g", "replica-g", "g.example:7000")), voters_revision=2
@@ -43,7 +43,7 @@ def test_a_voter_is_added_and_the_revision_grows():
 
 
 @pytest.mark.parametrize("event", ["drain", "resign", "expire", "restart"])
-def test_a_spare_that_has_begun_to_stop_gets_no_vote(event: str):
+def test_stopping_spare_is_not_promoted(event: str):
     machine = cluster("a", "g")
     promotion = replace(ADD, incarnation=machine.incarnation("g"))
 
@@ -66,7 +66,7 @@ def test_a_voter_is_removed_and_the_revision_grows():
 
 
 def test_a_voter_that_lost_its_directory_is_removed_and_added_again():
-    """Under the same name and another replica id: the one that may have forgotten a vote is not in the group."""
+    """It has the same name and a new replica id, so the replica that may have forgotten a vote is excluded."""
     machine = cluster("a")
 
     machine.apply(REMOVE)
@@ -77,7 +77,7 @@ def test_a_voter_that_lost_its_directory_is_removed_and_added_again():
 
 
 def test_voters_are_kept_by_name():
-    """Two states with the same voters are equal, however they came to them."""
+    """States with the same voters are equal regardless of the order of changes."""
     one, other = cluster("a"), cluster("a")
 
     one.apply(replace(ADD, name="b2"))
@@ -91,7 +91,7 @@ def test_voters_are_kept_by_name():
 
 @pytest.mark.parametrize("command", [ADD, REMOVE])
 def test_a_change_of_voters_that_arrives_twice_takes_effect_once(command: Command):
-    """By the revision, if it comes without a request id."""
+    """Without a request id, the revision detects the duplicate."""
     machine = cluster("a")
     machine.apply(command)
     before = machine.digest
@@ -104,7 +104,7 @@ def test_a_change_of_voters_that_arrives_twice_takes_effect_once(command: Comman
     assert machine.digest == before
 
 
-def test_a_change_of_voters_with_a_request_id_is_answered_alike_twice():
+def test_repeated_voter_change_with_a_request_id_gets_the_same_result():
     """So the caller learns that it took effect."""
     machine = cluster("a")
     id = RequestId("a", 1, sequence=1, floor=1)
@@ -113,7 +113,7 @@ def test_a_change_of_voters_with_a_request_id_is_answered_alike_twice():
 
 
 @pytest.mark.parametrize("revision", [0, 2])
-def test_of_two_that_change_the_voters_at_once_one_is_stale(revision: int):
+def test_one_of_two_concurrent_voter_changes_is_stale(revision: int):
     """Each names the revision that it has seen."""
     machine = cluster("a")
 
@@ -139,8 +139,8 @@ def test_of_two_that_change_the_voters_at_once_one_is_stale(revision: int):
         (replace(REMOVE, replica_id="x"), Reason.NOT_FOUND, "f is replica replica-f, not x"),
     ],
 )
-def test_a_change_of_voters_that_makes_no_sense_is_refused(command: Command, reason: Reason, words: str):
-    """The answer names the present voters."""
+def test_invalid_voter_change_is_rejected(command: Command, reason: Reason, words: str):
+    """The rejection lists the current voters."""
     machine = cluster("a")
     before = machine.digest
 
@@ -152,7 +152,7 @@ def test_a_change_of_voters_that_makes_no_sense_is_refused(command: Command, rea
 
 
 def test_the_last_voter_cannot_be_removed():
-    """Without a voter the cluster could decide nothing any more."""
+    """Without a voter the cluster could never commit again."""
     machine = cluster("a")
     for revision, voter in enumerate(VOTERS[1:], start=1):
         machine.apply(RemoveVoter(voter.name, voter.replica_id, revision))
@@ -172,7 +172,7 @@ def test_an_unformed_cluster_has_no_settings_to_change(command: Command):
 # --- ConfirmLog ------------------------------------------------------------------------------------------------------
 
 
-def test_a_voter_confirms_how_far_its_log_goes():
+def test_voter_confirms_its_log_position():
     """The list of voters is the same, so its revision stays."""
     machine = all_joined(PROTOCOL)
     machine.do(RaiseProtocol(PROTOCOL))
@@ -187,7 +187,7 @@ def test_a_voter_confirms_how_far_its_log_goes():
     assert refused(again) is Reason.STALE
 
 
-def test_what_a_voter_has_confirmed_is_forgotten_with_its_vote():
+def test_removing_a_voter_clears_its_confirmed_position():
     """The next replica of that name begins with an empty log."""
     machine = all_joined(PROTOCOL)
     machine.do(RaiseProtocol(PROTOCOL))
@@ -211,12 +211,12 @@ def joined(**protocols: int) -> Cluster:
 
 
 def all_joined(protocol: int, **others: int) -> Cluster:
-    """Every voter has, at *protocol*, but for *others*."""
+    """Join every voter at *protocol*, except *others*."""
     return joined(**{voter.name: protocol for voter in VOTERS} | others)
 
 
 def test_the_protocol_is_raised_once_all_can_apply_it():
-    """From then on it may be used, and for ever."""
+    """The raise is permanent."""
     machine = all_joined(2, b=3)
     expected = replace(settings(machine), protocol=2)
 
@@ -243,8 +243,8 @@ def test_the_protocol_is_never_lowered_and_a_repeated_raise_is_stale(to: int):
     assert outcome.answer.detail == "protocol 2 is in force already"
 
 
-def test_the_protocol_is_not_raised_while_a_node_could_not_apply_it_and_those_nodes_are_named():
-    """A living node of either role, and a voter that is down: it votes when it comes back."""
+def test_protocol_raise_is_rejected_and_lists_outdated_nodes():
+    """This covers live nodes of either role, and voters that are down, because they vote when they return."""
     machine = all_joined(2, b=1, c=1)
     machine.expire("c")
     machine.apply(replace(join("w1"), role=Role.WORKER))
@@ -259,7 +259,7 @@ def test_the_protocol_is_not_raised_while_a_node_could_not_apply_it_and_those_no
     )
 
 
-def test_the_protocol_is_not_raised_while_a_voter_never_joined_and_the_ways_out_are_named():
+def test_protocol_raise_is_rejected_with_a_remedy_if_a_voter_never_joined():
     """That voter follows the log already, and its version is unknown."""
     machine = joined(**dict.fromkeys("abcd", 2))
 
@@ -275,7 +275,7 @@ def test_the_protocol_is_not_raised_while_a_voter_never_joined_and_the_ways_out_
     assert machine.do(RaiseProtocol(2)) == Done()
 
 
-def test_voters_that_are_behind_and_voters_that_never_joined_are_named_apart():
+def test_outdated_and_never_joined_voters_are_listed_separately():
     """One is to be upgraded, the other to be started or removed."""
     machine = joined(**dict.fromkeys("abcd", 2), e=1)
 
@@ -288,7 +288,7 @@ def test_voters_that_are_behind_and_voters_that_never_joined_are_named_apart():
 
 @pytest.mark.parametrize("f", [{}, {"f": 1}])
 def test_a_voter_that_was_removed_need_not_be_waited_for(f: dict[str, int]):
-    """Removing it is the way out for a voter that never comes back, or never came."""
+    """Removal is the remedy for a voter that never returns or never joined."""
     machine = joined(**dict.fromkeys("abcde", 2), **f)
     if f:
         machine.expire("f")
@@ -305,7 +305,7 @@ def test_a_voter_that_is_down_counts_with_the_version_that_it_joined_with():
     assert isinstance(machine.do(RaiseProtocol(2)), Done)
 
 
-def test_a_node_that_is_behind_cannot_join_any_more_and_the_refusal_names_the_way_out():
+def test_outdated_node_cannot_join_and_is_given_a_remedy():
     """It would meet an entry that it cannot read."""
     machine = all_joined(2)
     machine.expire("b")
@@ -327,7 +327,7 @@ def _two(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("_two")
-def test_the_protocol_can_be_raised_when_every_voter_and_every_living_node_can_apply_more():
+def test_protocol_can_be_raised_when_all_voters_and_live_nodes_support_it():
     """Up to the one that this version knows, even if other nodes are newer."""
     machine = all_joined(2, c=3)
 
@@ -348,8 +348,8 @@ def test_the_protocol_cannot_be_raised_while_a_voter_is_behind_or_never_joined()
 
 
 @pytest.mark.usefixtures("_two")
-def test_a_worker_that_is_behind_counts_for_as_long_as_it_lives():
-    """A worker that is down has no vote and no resources. It must join anew, and is refused then."""
+def test_outdated_worker_blocks_the_raise_while_alive():
+    """A worker that is down has no vote and no resources. It is rejected when it tries to rejoin."""
     machine = all_joined(2)
     machine.apply(replace(join("w1"), role=Role.WORKER))
 
@@ -358,13 +358,13 @@ def test_a_worker_that_is_behind_counts_for_as_long_as_it_lives():
     assert raisable(machine.state) == 2
 
 
-def test_this_version_raises_nothing_that_it_cannot_apply_itself():
-    """However new the others are."""
+def test_protocol_is_never_raised_beyond_own_support():
+    """Even if all other nodes are newer."""
     assert raisable(all_joined(PROTOCOL + 1).state) == PROTOCOL
 
 
-def test_settings_are_in_a_picture():
-    """With voters, addresses and all."""
+def test_settings_survive_a_snapshot():
+    """Includes voters and their addresses."""
     machine = all_joined(2)
     machine.apply(RaiseProtocol(2))
     machine.apply(ADD)
@@ -378,7 +378,7 @@ def test_settings_are_in_a_picture():
 # --- workers ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_worker_joins_without_being_a_voter_and_holds_like_one():
+def test_non_voting_node_joins_and_holds_resources():
     """It has a lease, and no vote."""
     machine = cluster("a")
 
@@ -397,7 +397,7 @@ def test_a_voter_cannot_join_as_a_worker():
     assert outcome.answer.detail == "b is a voter of orders and cannot be a worker"
 
 
-def test_a_worker_has_a_name_that_a_node_can_have():
+def test_worker_name_must_be_a_valid_node_name():
     """A voter's name was checked when it became one."""
     assert refused(cluster("a").apply(replace(join("no name"), role=Role.WORKER))) is Reason.INVALID
 
@@ -407,7 +407,7 @@ def test_a_worker_has_a_name_that_a_node_can_have():
 
 @pytest.mark.usefixtures("_two")
 def test_lease_ttl_is_changed_within_the_limits_of_the_configuration():
-    """And running leases keep their own until they are renewed."""
+    """Running leases keep their TTL until they are renewed."""
     machine = all_joined(2)
     machine.apply(RaiseProtocol(2))
 

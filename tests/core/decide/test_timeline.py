@@ -1,4 +1,4 @@
-"""The age of a number is close to the truth, and never above it, whatever single clocks do."""
+"""The estimated age of a number is close to its true age and never above it, even if individual clocks are wrong."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def started(protocol: int = 3) -> TimedCluster:
 
 
 def number(built: TimedCluster) -> int:
-    """Have a number given out."""
+    """Allocate a number."""
     return built.hold_back("g", 1000).number
 
 
@@ -88,7 +88,7 @@ def test_one_wrong_clock_changes_no_age(name: str, off_ms: int):
 
 
 @pytest.mark.parametrize("jumps_ms", [[YEAR_MS], [-YEAR_MS], [-YEAR_MS, YEAR_MS]])
-def test_clocks_that_all_jump_make_nothing_older_and_go_on_counting(jumps_ms: list[int]):
+def test_cluster_wide_clock_jump_does_not_change_ages(jumps_ms: list[int]):
     built = started()
     one = number(built)
     pass_time(built, 5)
@@ -100,7 +100,7 @@ def test_clocks_that_all_jump_make_nothing_older_and_go_on_counting(jumps_ms: li
     assert 8 <= age_steps(built, one) <= 5 + 10 * len(jumps_ms)
 
 
-def test_an_outage_counts_for_old_numbers_and_not_for_those_right_after_it():
+def test_outage_adds_to_the_age_of_earlier_numbers_only():
     built = started()
     before = number(built)
     pass_time(built, 1)

@@ -1,4 +1,4 @@
-"""Where resources go when nodes have said that they cannot hold everything, or not as much as others."""
+"""Placement when nodes report differing capabilities and capacities."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ KINDS = ("mqtt", "websocket")
 
 
 def describe(built: TimedCluster, *names: str, **traits: object) -> None:
-    """Have nodes say what they have; by default both kinds, the callback "trades" and no labels."""
+    """Have nodes report their traits; by default both kinds, the callback "trades" and no labels."""
     for name in names:
         given = {"kinds": KINDS, "callbacks": ("trades",)} | traits
         assert isinstance(built.do(Describe(name, built.incarnation(name), **given)), Done)
@@ -42,7 +42,7 @@ def add(built: TimedCluster, *ids: str, kind: str = "websocket", weight: int = 1
 # --- kinds and callbacks ---------------------------------------------------------------------------------------------
 
 
-def test_a_node_without_the_callback_gets_nothing_that_needs_it():
+def test_node_without_a_callback_gets_no_resources_that_need_it():
     built = timed_cluster(3)
     describe(built, "a", "b")
     describe(built, "c", callbacks=())
@@ -53,7 +53,7 @@ def test_a_node_without_the_callback_gets_nothing_that_needs_it():
     assert built.loads() == {"a": 5, "b": 5, "c": 0}
 
 
-def test_it_gets_its_share_of_everything_else():
+def test_node_without_a_callback_gets_its_share_of_other_resources():
     """The load is even among the nodes that can hold a resource."""
     built = timed_cluster(3)
     describe(built, "a", "b")
@@ -66,7 +66,7 @@ def test_it_gets_its_share_of_everything_else():
     assert built.loads() == {"a": 5, "b": 5, "c": 5}
 
 
-def test_a_node_that_says_it_lacks_the_kind_hands_over_what_it_has():
+def test_node_that_reports_a_missing_kind_hands_over_its_resources():
     built = timed_cluster(3)
     describe(built, "a", "b", "c")
     add(built, *numbered(9), kind="mqtt")
@@ -90,8 +90,8 @@ def test_a_node_that_registers_the_callback_gets_its_share():
     assert built.loads() == {"a": 5, "b": 5}
 
 
-def test_who_has_said_nothing_counts_as_able():
-    """So nothing is taken from anybody when the protocol comes into force."""
+def test_node_that_has_not_reported_traits_is_eligible():
+    """This way no resource moves when the protocol becomes active."""
     built = timed_cluster(3, resources=9)
     held = built.held()
 
@@ -103,8 +103,8 @@ def test_who_has_said_nothing_counts_as_able():
     assert built.phase("new") is Phase.HELD
 
 
-def test_the_word_of_the_last_process_counts_until_the_next_one_has_spoken():
-    """Otherwise each restart of such a node would have resources opened where they cannot be."""
+def test_previous_traits_apply_until_the_new_process_reports():
+    """Otherwise each restart would assign the node resources that it cannot open."""
     built = timed_cluster(2)
     describe(built, "a")
     describe(built, "b", callbacks=())
@@ -120,7 +120,7 @@ def test_the_word_of_the_last_process_counts_until_the_next_one_has_spoken():
 
 
 @pytest.mark.parametrize(("protocol", "phase"), [(2, Phase.HELD), (3, Phase.WAITING)])
-def test_a_restarted_node_gets_nothing_by_its_former_labels(protocol: int, phase: Phase):
+def test_former_labels_do_not_apply_after_a_restart(protocol: int, phase: Phase):
     built = timed_cluster(2, protocol=protocol)
     describe(built, "a")
     describe(built, "b", labels={"region": "eu"})
@@ -132,7 +132,7 @@ def test_a_restarted_node_gets_nothing_by_its_former_labels(protocol: int, phase
 
 
 @pytest.mark.parametrize(("region", "phase"), [("eu", Phase.HELD), ("us", Phase.WAITING)])
-def test_a_process_that_replaces_a_living_one_is_judged_by_its_own_labels(region: str, phase: Phase):
+def test_replacing_process_is_matched_by_its_own_labels(region: str, phase: Phase):
     built = timed_cluster(2)
     describe(built, "a")
     describe(built, "b", labels={"region": "eu"})
@@ -149,7 +149,7 @@ def test_a_process_that_replaces_a_living_one_is_judged_by_its_own_labels(region
 # --- what fits nowhere -----------------------------------------------------------------------------------------------
 
 
-def test_what_no_node_can_hold_waits_until_one_can():
+def test_resource_waits_until_a_node_is_eligible():
     built = timed_cluster(2)
     describe(built, "a", "b", labels={"region": "us"})
     add(built, "r", requires={"region": "eu"})
@@ -162,7 +162,7 @@ def test_what_no_node_can_hold_waits_until_one_can():
     assert built.holder("r") == "c"
 
 
-def test_the_reasons_name_what_each_node_has():
+def test_reasons_list_the_traits_of_each_node():
     built = timed_cluster(3)
     describe(built, "a", labels={"region": "us"})
     describe(built, "b")
@@ -175,7 +175,7 @@ def test_the_reasons_name_what_each_node_has():
     assert candidates.why_not(built.assignment("r"), "c") == "it has yet to say which labels it has"
 
 
-def test_what_waits_for_a_node_keeps_nobody_else_waiting():
+def test_unplaceable_resource_does_not_block_others():
     built = timed_cluster(2)
     describe(built, "a", "b")
     add(built, *numbered(700), requires={"region": "eu"})
@@ -185,7 +185,7 @@ def test_what_waits_for_a_node_keeps_nobody_else_waiting():
     assert built.phase("r") is Phase.HELD
 
 
-def test_a_new_definition_moves_what_now_requires_another_label():
+def test_changing_required_labels_moves_the_resource():
     built = timed_cluster(2)
     describe(built, "a", labels={"region": "us"})
     describe(built, "b", labels={"region": "eu"})
@@ -200,8 +200,8 @@ def test_a_new_definition_moves_what_now_requires_another_label():
 # --- cost, and what is kept ------------------------------------------------------------------------------------------
 
 
-def test_a_node_that_can_hold_nothing_is_not_looked_at_again_and_again(monkeypatch: pytest.MonkeyPatch):
-    """The load can never be even with it. Each command would look for what could be moved."""
+def test_ineligible_node_is_not_rescanned(monkeypatch: pytest.MonkeyPatch):
+    """The load can never be balanced with such a node, so each command would otherwise search for moves."""
     built = timed_cluster(3)
     describe(built, "a", "b")
     describe(built, "c", callbacks=())
@@ -224,7 +224,7 @@ def test_a_node_of_twice_the_capacity_has_twice_the_load():
     assert built.loads() == {"a": 10, "b": 10, "c": 20}
 
 
-def test_the_least_loaded_node_may_be_too_small_for_what_another_one_can_take():
+def test_larger_node_is_used_if_the_least_loaded_one_is_too_small():
     built = timed_cluster(3)
     add(built, *numbered(3))
 
@@ -235,7 +235,7 @@ def test_the_least_loaded_node_may_be_too_small_for_what_another_one_can_take():
     assert built.loads() == {"a": 0, "b": 0, "c": 3}
 
 
-def test_a_changed_capacity_moves_no_more_than_it_needs():
+def test_capacity_change_causes_minimal_moves():
     built = timed_cluster(3)
     describe(built, "a", "b", "c")
     add(built, *numbered(60))
@@ -251,19 +251,19 @@ def test_a_changed_capacity_moves_no_more_than_it_needs():
     "wrong",
     [{"labels": {"region": ""}}, {"labels": {"x" * 65: "eu"}}, {"capacity": 0}, {"capacity": 1_000_001}],
 )
-def test_what_makes_no_sense_is_refused(wrong: dict[str, object]):
+def test_invalid_traits_are_rejected(wrong: dict[str, object]):
     built = timed_cluster(1)
 
     assert refused(built.apply(Describe("a", built.incarnation("a"), KINDS, **wrong))) is Reason.INVALID
 
 
-def test_a_dead_process_says_nothing():
+def test_dead_incarnation_cannot_report_traits():
     built = timed_cluster(1)
 
     assert refused(built.apply(Describe("a", 999, KINDS))) is Reason.SUPERSEDED
 
 
-def test_to_say_the_same_again_changes_nothing():
+def test_reporting_traits_is_idempotent():
     built = timed_cluster(2)
     describe(built, "a", labels={"region": "eu"})
     digest = built.digest
@@ -273,7 +273,7 @@ def test_to_say_the_same_again_changes_nothing():
     assert built.digest == digest
 
 
-def test_it_is_in_a_snapshot():
+def test_traits_survive_a_snapshot():
     built = timed_cluster(2)
     describe(built, "a", labels={"region": "eu"}, capacity=500)
 
@@ -283,7 +283,7 @@ def test_it_is_in_a_snapshot():
     assert restored.digest == built.digest
 
 
-def test_an_older_node_reads_none_of_it():
+def test_older_nodes_ignore_traits():
     built = timed_cluster(2, protocol=1)
 
     assert refused(built.apply(Describe("a", built.incarnation("a"), KINDS))) is Reason.UNSUPPORTED
@@ -294,7 +294,7 @@ def test_an_older_node_reads_none_of_it():
 
 
 def upgraded(*names: str) -> TimedCluster:
-    """Nodes of the first version have run, and an app had a field `requires` for a purpose of its own."""
+    """Nodes of the first release have run, and an app used a field `requires` for its own purposes."""
     built = timed_cluster(len(names), protocol=1)
     add(built, "r", requires={"plan": "gold"})
     built.restart("a")
@@ -302,7 +302,7 @@ def upgraded(*names: str) -> TimedCluster:
     return built
 
 
-def test_the_upgrade_takes_nothing_from_its_holder_whatever_an_app_meant_by_requires():
+def test_upgrade_moves_no_resource_with_a_preexisting_requires_field():
     built = upgraded("a", "b")
     holder = built.holder("r")
 
@@ -316,7 +316,7 @@ def test_the_upgrade_takes_nothing_from_its_holder_whatever_an_app_meant_by_requ
     assert restored.apply(Place()).changes == ()
 
 
-def test_once_a_node_has_a_label_it_means_what_it_says():
+def test_requires_is_enforced_once_any_node_has_a_label():
     built = upgraded("a", "b")
     describe(built, "a", "b")
 
@@ -329,7 +329,7 @@ def test_once_a_node_has_a_label_it_means_what_it_says():
 # --- resources that are to be apart ----------------------------------------------------------------------------------
 
 
-def test_resources_that_are_to_be_apart_are_on_different_nodes():
+def test_anti_affinity_places_resources_on_different_nodes():
     built = timed_cluster(3)
     add(built, "x", "y", weight=5)
 
@@ -338,7 +338,7 @@ def test_resources_that_are_to_be_apart_are_on_different_nodes():
     assert {built.holder(id) for id in ("r1", "r2", "r3")} == {"a", "b", "c"}
 
 
-def test_they_are_together_rather_than_held_by_nobody_and_part_again():
+def test_anti_affinity_is_relaxed_when_necessary_and_restored_later():
     built = timed_cluster(2)
     add(built, "r1", "r2", apart="r")
 
@@ -349,7 +349,7 @@ def test_they_are_together_rather_than_held_by_nobody_and_part_again():
     assert {built.holder("r1"), built.holder("r2")} == {"a", "b"}
 
 
-def test_evening_out_brings_none_together():
+def test_rebalancing_respects_anti_affinity():
     built = timed_cluster(2)
     describe(built, "a", "b")
     add(built, *numbered(4), kind="mqtt")
@@ -361,7 +361,7 @@ def test_evening_out_brings_none_together():
     assert {built.holder("r1"), built.holder("r2")} == {"a", "b"}
 
 
-def test_with_zones_they_are_in_different_zones():
+def test_anti_affinity_spreads_across_zones():
     built = timed_cluster(3)
     describe(built, "a", "b", labels={"zone": "1"})
     describe(built, "c", labels={"zone": "2"})
@@ -375,7 +375,7 @@ def test_with_zones_they_are_in_different_zones():
         assert "c" in (built.holder(f"r{number}"), built.holder(f"s{number}"))
 
 
-def test_more_than_there_are_nodes_are_spread_evenly_and_then_rest():
+def test_group_larger_than_the_cluster_is_spread_evenly_and_stays_stable():
     built = timed_cluster(3)
     add(built, *numbered(7), apart="r")
 
@@ -384,8 +384,8 @@ def test_more_than_there_are_nodes_are_spread_evenly_and_then_rest():
     assert not unfinished(built.state)
 
 
-def test_pairs_that_only_one_node_can_hold_are_looked_through_once_for_each_command(monkeypatch: pytest.MonkeyPatch):
-    """And not once for each pair. Nor is each pair counted again."""
+def test_pairs_with_one_eligible_node_are_scanned_once_per_command(monkeypatch: pytest.MonkeyPatch):
+    """Pairs are neither scanned nor counted once per pair."""
     built = timed_cluster(3)
     describe(built, "a", labels={"region": "eu"})
     describe(built, "b", "c", labels={"region": "us"})
@@ -403,11 +403,11 @@ def test_pairs_that_only_one_node_can_hold_are_looked_through_once_for_each_comm
     assert counted == []
 
 
-def test_moving_pairs_costs_in_proportion_to_what_moves():
+def test_cost_of_moving_pairs_is_proportional_to_the_moves():
     """All nodes apply a command at the same time, and none renews its lease meanwhile."""
 
     def costs(pairs: int) -> tuple[float, int]:
-        """Of a step that moves a third of the resources, for each pair; and of a command after it."""
+        """Return the per-pair cost of a step that moves a third of the resources, and the cost of the next command."""
         built = timed_cluster(3)
         built.checked = False
         made = [Resource(f"r{number}", kind="websocket", apart=f"pair-{number // 2}") for number in range(2 * pairs)]
@@ -427,8 +427,8 @@ def test_moving_pairs_costs_in_proportion_to_what_moves():
     assert many[1] < 2 * few[1]
 
 
-def test_what_cannot_leave_a_drained_node_is_looked_through_once_for_each_command():
-    """And not once for each weight, or for each of the others that cannot."""
+def test_resources_stuck_on_a_drained_node_are_scanned_once_per_command():
+    """They are not scanned once per weight or once per unmovable resource."""
     built = timed_cluster(3)
     describe(built, "a", labels={"region": "eu"})
     describe(built, "b", "c", labels={"region": "us"})
@@ -445,7 +445,7 @@ def test_what_cannot_leave_a_drained_node_is_looked_through_once_for_each_comman
 
 
 class Watched(dict[Lot, Any]):
-    """Counts how often it is read from end to end."""
+    """Counts full iterations."""
 
     times_read = 0
 
@@ -459,7 +459,7 @@ class Watched(dict[Lot, Any]):
 
 
 def count_companions(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Return a list that gets each name whose companions are counted from now on."""
+    """Return a list that records each anti-affinity group counted from now on."""
     counted: list[str] = []
     by_place = AntiAffinity.by_place
 
@@ -471,7 +471,7 @@ def count_companions(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return counted
 
 
-def test_companions_are_counted_once_however_many_nodes_there_are(monkeypatch: pytest.MonkeyPatch):
+def test_anti_affinity_groups_are_counted_once_regardless_of_node_count(monkeypatch: pytest.MonkeyPatch):
     counted = count_companions(monkeypatch)
     times = []
     for nodes in (2, 6):

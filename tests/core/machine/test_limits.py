@@ -1,4 +1,4 @@
-"""One step has a limit; `Place` goes on where it stopped, and in the end it is as if there were none."""
+"""Each step is bounded. `Place` continues the work, with the same final result as an unbounded step."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ MANY = 3 * STEP_ASSIGNMENTS_MAX
 
 
 def go_on(machine: Cluster) -> int:
-    """Propose `Place` for as long as there is something left to do, as a leader does; how often that was."""
+    """Propose `Place` until no work is left, as a leader does. Return the number of proposals."""
     times = 0
     while unfinished(machine.state):
         outcome = machine.apply(Place())
@@ -27,7 +27,7 @@ def phases(machine: Cluster, phase: Phase) -> int:
     return sum(assignment.phase is phase for assignment in machine.state.assignments.values())
 
 
-def test_one_expiry_reassigns_so_many_and_place_goes_on_with_the_rest():
+def test_expiry_reassigns_one_batch_and_place_does_the_rest():
     """A node with a million resources must not stop the log of the cluster when it dies."""
     machine = cluster("a", "b", resources=numbered(2 * MANY), checked=False)
     go_on(machine)
@@ -42,7 +42,7 @@ def test_one_expiry_reassigns_so_many_and_place_goes_on_with_the_rest():
     assert phases(machine, Phase.HELD) == 2 * MANY
 
 
-def test_the_rest_keeps_its_dead_holder_until_its_turn_comes():
+def test_remaining_resources_keep_their_dead_holder_until_reassigned():
     """It is not forgotten: `Index.dead` names the incarnation until all its resources are taken from it."""
     machine = cluster("a", "b", resources=numbered(2 * MANY), checked=False)
     go_on(machine)
@@ -56,8 +56,8 @@ def test_the_rest_keeps_its_dead_holder_until_its_turn_comes():
     assert list(machine.state.index.dead) == []
 
 
-def test_any_other_command_goes_on_as_well():
-    """The stages run after each command, so a busy cluster gets on without `Place`, too."""
+def test_any_command_continues_pending_placement():
+    """The stages run after each command, so a busy cluster makes progress without `Place`."""
     machine = cluster("a", "b", resources=numbered(2 * MANY), checked=False)
     go_on(machine)
     machine.expire("a")
@@ -70,7 +70,7 @@ def test_any_other_command_goes_on_as_well():
 
 
 def test_adding_more_than_the_limit_at_once_places_all_in_several_steps():
-    """An entry of the log may hold more than one step decides about."""
+    """A log entry can add more resources than one step places."""
     machine = cluster("a", "b", "c", checked=False)
 
     machine.apply(add(*numbered(MANY + 1)))
@@ -81,8 +81,8 @@ def test_adding_more_than_the_limit_at_once_places_all_in_several_steps():
     assert machine.counts() == [501, 500, 500]
 
 
-def test_a_join_begins_as_many_moves_as_the_limit_and_place_begins_the_others():
-    """And together they are the least number that evens the load."""
+def test_join_starts_one_batch_of_moves_and_place_starts_the_rest():
+    """The total is the minimum that balances the load."""
     machine = cluster("a", resources=numbered(MANY), checked=False)
     go_on(machine)
 
@@ -93,7 +93,7 @@ def test_a_join_begins_as_many_moves_as_the_limit_and_place_begins_the_others():
     assert phases(machine, Phase.RELEASING) == MANY // 2
 
 
-def test_a_drain_is_begun_in_several_steps_too():
+def test_drain_starts_moves_in_batches():
     """Nothing else is moved meanwhile."""
     machine = cluster("a", "b", resources=numbered(2 * MANY), checked=False)
     go_on(machine)
@@ -116,7 +116,7 @@ def test_resources_are_taken_from_a_dead_node_in_the_order_of_their_tokens():
 
 
 def test_a_node_that_restarts_gets_its_own_resources_back_step_by_step():
-    """A node that took over from itself gets its own back, step by step, and nothing else moves."""
+    """A node that replaces its own former process gets its resources back in batches, and nothing else moves."""
     machine = cluster("a", "b", resources=numbered(2 * MANY), checked=False)
     go_on(machine)
     before = machine.held()
@@ -154,7 +154,7 @@ def test_a_resource_without_a_candidate_does_not_keep_others_from_being_placed(o
     assert waiting == ["barred"]
 
 
-def test_more_such_resources_than_one_step_places_do_not_either():
+def test_more_unplaceable_resources_than_one_batch_do_not_block_others():
     """All resources of a node were taken from it by force, and there is no other node."""
     machine = cluster("a", checked=False)
     names = numbered(STEP_ASSIGNMENTS_MAX + 1)
@@ -170,7 +170,7 @@ def test_more_such_resources_than_one_step_places_do_not_either():
 
 
 def test_releases_in_one_command_are_placed_in_several_steps():
-    """A release is batched with as many others as fit an entry; all of them get a holder."""
+    """An entry holds as many releases as fit, and all of them get a holder."""
     machine = cluster("a", "b", resources=numbered(2 * MANY), checked=False)
     go_on(machine)
     machine.drain("a")
@@ -184,7 +184,7 @@ def test_releases_in_one_command_are_placed_in_several_steps():
     assert machine.loads() == {"a": 0, "b": 2 * MANY}
 
 
-def test_requests_about_few_resources_do_little_of_what_is_left_to_do():
+def test_small_requests_do_little_pending_work():
     """Hundreds of them may be in one entry of the log, while a dead node's resources are taken over."""
     machine = cluster("a", resources=numbered(MANY))
     machine.join("b")

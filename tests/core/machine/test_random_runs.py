@@ -1,8 +1,8 @@
 """
-Random lives of a cluster: whatever is said, late, twice or by the dead, the two promises hold.
+Random cluster runs: both guarantees hold for delayed and duplicated commands, and for commands from dead nodes.
 
-After each step the invariants are checked, and nobody holds what another holds (unless overlap or force
-was asked for). At the end the world calms down: then everything is held once, and evenly.
+After each step the invariants are checked, and no resource is held twice (unless overlap or force was requested). At
+the end the faults stop, and every resource must be held once with the load balanced.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class RandomRuns(RuleBasedStateMachine):
     # --- who runs
 
     def send(self, command: Command, by: Process | None = None, *, now: bool) -> None:
-        """Propose: it is applied now, or is in the mail and will be applied later, several times or never."""
+        """Propose a command. It is applied now, or queued and applied later, repeatedly or never."""
         request = Request(command, by.request_id() if by is not None else None)
         if now:
             self.world.apply(request)
@@ -99,7 +99,7 @@ class RandomRuns(RuleBasedStateMachine):
 
     @rule(node=nodes)
     def a_process_starts_on_another_host(self, node: str) -> None:
-        """While the lease of the former one runs, it may not have its place."""
+        """It must not replace the former process while that one's lease is valid."""
         number = self.world.state.next_incarnation
         directory = f"disk-{node}-{number}"
         former = self.world.state.nodes.get(node)
@@ -142,7 +142,7 @@ class RandomRuns(RuleBasedStateMachine):
     @someone_runs
     @rule(data=st.data())
     def a_process_opens(self, data: st.DataObject) -> None:
-        """Any token it was ever given and has not given up: its view may be old."""
+        """It may use any token it was given and has not released, because its view may be stale."""
         process = self.some_process(data)
         if tokens := self.world.can_open(process):
             token = data.draw(st.sampled_from(tokens), label="token")
@@ -213,7 +213,7 @@ class RandomRuns(RuleBasedStateMachine):
 
     @rule(name=st.sampled_from("efg"), replica=st.integers(0, 2), stale=st.booleans(), now=st.booleans())
     def somebody_changes_the_voters(self, name: str, replica: int, stale: bool, now: bool) -> None:
-        """Of those that have no node here: who may join is another rule's business."""
+        """Only voters without a node in this run are changed; other rules cover joining."""
         settings = self.world.settings
         revision = settings.voters_revision - stale
         voter = settings.voter(name)
@@ -228,14 +228,14 @@ class RandomRuns(RuleBasedStateMachine):
 
     @rule(more=st.integers(0, 2), now=st.booleans())
     def somebody_raises_the_protocol(self, more: int, now: bool) -> None:
-        """To what new processes have, so that they can join; it is refused while older ones live."""
+        """Raise to the protocol of new processes so that they can join. This is rejected while older ones are alive."""
         to = min(self.world.settings.protocol + more, self.world.protocol)
         self.send(RaiseProtocol(to), now=now)
 
     @precondition(lambda self: self.mail)
     @rule(data=st.data(), again=st.booleans())
     def a_command_is_delivered(self, data: st.DataObject, again: bool) -> None:
-        """In any order; it may stay in the network and come again, whoever has died meanwhile."""
+        """Commands arrive in any order and can be redelivered, even after their sender has died."""
         place = data.draw(st.integers(0, len(self.mail) - 1), label="which")
         request = self.mail[place] if again else self.mail.pop(place)
         self.world.apply(request)
@@ -257,7 +257,7 @@ class RandomRuns(RuleBasedStateMachine):
 
     @rule(data=st.data(), node=nodes, incarnation=st.integers(0, 12), number=st.integers(0, 99), id=ids)
     def a_stranger_says_something(self, data: st.DataObject, node: str, incarnation: int, number: int, id: str) -> None:
-        """Whatever it is, no living node has said it: then it ends nothing and takes nothing."""
+        """A command that no live node sent must not end a lease or take a resource."""
         state = self.world.state
         living = state.is_current((node, incarnation))
         assignment = state.assignments.get((id, 0))
@@ -303,7 +303,7 @@ class RandomRuns(RuleBasedStateMachine):
         assert self.world.faults() == []
 
     def calm_down(self) -> None:
-        """Everybody does what the state asks: then all is held, once, and evenly."""
+        """Let every process reconcile. Then each resource must be held once, with the load balanced."""
         # First with handles that cannot be closed: not everything has a holder then, but nothing may go on for ever.
         self.world.settle()
         for process in self.world.running():

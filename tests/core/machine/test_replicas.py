@@ -70,7 +70,7 @@ def test_replicas_with_different_hash_seeds_have_equal_digests_after_each_reques
 
 @pytest.mark.parametrize("newest", [False, True])
 @pytest.mark.parametrize("seed", range(3))
-def test_a_replica_that_began_from_a_snapshot_decides_like_one_that_has_seen_it_all(seed: int, *, newest: bool):
+def test_replica_restored_from_a_snapshot_matches_one_with_the_full_log(seed: int, *, newest: bool):
     """Only the records count, not the log that made them."""
     log = RandomLog(seed, newest=newest)
     for _ in range(5):
@@ -88,7 +88,7 @@ def test_a_replica_that_began_from_a_snapshot_decides_like_one_that_has_seen_it_
 
 
 @pytest.mark.parametrize(("limit", "value"), [("EVENTS_MAX", 8), ("DELIVERIES_MAX", 60), ("PAYLOADS_BYTES_MAX", 30)])
-def test_so_does_a_replica_whose_event_store_is_full(monkeypatch: pytest.MonkeyPatch, limit: str, value: int):
+def test_restored_replica_matches_when_the_event_store_is_full(monkeypatch: pytest.MonkeyPatch, limit: str, value: int):
     monkeypatch.setattr(events, limit, value)
     log = RandomLog(seed=value, newest=True)
     for _ in range(10):
@@ -115,8 +115,8 @@ def test_random_logs_make_changes_with_each_command_of_protocol_3():
     assert not wanted
 
 
-def test_a_random_log_reaches_every_corner():
-    """It would prove little without all kinds of handoffs under way, and steps that stopped at their limit."""
+def test_random_log_covers_all_cases():
+    """The logs must include every kind of handoff, and steps that hit their limit."""
     wanted = {
         (Phase.WAITING, False, False),
         (Phase.WAITING, False, True),

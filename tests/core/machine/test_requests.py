@@ -18,8 +18,8 @@ def id_of(sequence: int, *, floor: int = 1, node: str = "a", incarnation: int = 
     return RequestId(node, incarnation, sequence, floor)
 
 
-def test_an_answer_is_remembered_with_the_request_in_the_same_step():
-    """It is replicated with the changes of the command, so the next leader knows it."""
+def test_result_is_cached_in_the_same_step_as_the_request():
+    """It is replicated with the command's changes, so the next leader has it."""
     machine = cluster("a")
 
     outcome = machine.apply(add("r1"), id_of(1))
@@ -42,7 +42,7 @@ def commands(machine: Cluster) -> dict[str, Command]:
 
 
 @pytest.mark.parametrize("name", ["add", "update", "remove", "drain", "release", "force", "refused"])
-def test_a_repeated_request_gets_the_same_answer_and_changes_nothing(name: str):
+def test_repeated_request_gets_the_same_result_and_changes_nothing(name: str):
     """Both Done and Refused stay as they were."""
     machine = cluster("a", "b", resources=["r1", "r2"])
     command = commands(machine)[name]
@@ -54,8 +54,8 @@ def test_a_repeated_request_gets_the_same_answer_and_changes_nothing(name: str):
     assert machine.digest == before
 
 
-def test_a_repeated_request_is_answered_as_it_was_and_not_as_it_would_be_now():
-    """The add created it then; that it was removed since does not bring it back."""
+def test_repeated_request_gets_the_original_result_after_state_changes():
+    """The add created the resource. Repeating it after a removal does not bring it back."""
     machine = cluster("a")
     machine.apply(add("r1"), id_of(1))
     machine.apply(remove("r1"), id_of(2))
@@ -66,7 +66,7 @@ def test_a_repeated_request_is_answered_as_it_was_and_not_as_it_would_be_now():
 
 
 def test_requests_take_effect_in_any_order():
-    """A client has many at once, and the network may turn them around."""
+    """A client has many requests in flight, and the network can reorder them."""
     machine = cluster("a")
 
     for sequence in (3, 1, 2):
@@ -85,8 +85,8 @@ def test_a_request_below_its_clients_floor_is_refused():
     assert machine.digest == before
 
 
-def test_answers_below_the_floor_are_forgotten():
-    """The table has only answers that clients still wait for."""
+def test_results_below_the_floor_are_forgotten():
+    """The table keeps only results that clients still wait for."""
     machine = cluster("a")
     for sequence in range(1, 101):
         machine.apply(add(f"r{sequence}"), id_of(sequence))
@@ -99,7 +99,7 @@ def test_answers_below_the_floor_are_forgotten():
     assert machine.state.sessions.answer(("a", 1), 100) == Done(created=1)
 
 
-def test_a_floor_that_makes_a_huge_step_forgets_all_below():
+def test_large_floor_jump_forgets_all_earlier_results():
     """However far apart the numbers are."""
     machine = cluster("a")
     machine.apply(add("r1"), id_of(1))
@@ -110,7 +110,7 @@ def test_a_floor_that_makes_a_huge_step_forgets_all_below():
     assert len(machine.state.sessions.answers) == 1
 
 
-def test_a_floor_never_goes_back():
+def test_floor_never_decreases():
     """A request that was sent earlier names a lower floor. The highest one counts."""
     machine = cluster("a")
     machine.apply(add("r5"), id_of(5, floor=4))
@@ -121,8 +121,8 @@ def test_a_floor_never_goes_back():
     assert refused(machine.apply(add("r3"), id_of(3, floor=2))) is Reason.FORGOTTEN
 
 
-def test_a_forgotten_request_that_comes_again_is_refused_and_not_done_twice():
-    """Its answer is gone, but below the floor nothing takes effect."""
+def test_replay_of_a_forgotten_request_is_rejected():
+    """Its result is gone, but requests below the floor have no effect."""
     machine = cluster("a")
     machine.apply(add("r1"), id_of(1))
     machine.apply(remove("r1"), id_of(2, floor=2))
@@ -133,8 +133,8 @@ def test_a_forgotten_request_that_comes_again_is_refused_and_not_done_twice():
     assert machine.digest == before
 
 
-def test_clients_do_not_share_their_numbers():
-    """Each incarnation of each node counts for itself."""
+def test_request_numbers_are_per_client():
+    """Each incarnation has its own sequence."""
     machine = cluster("a", "b")
 
     machine.apply(add("r1"), id_of(1, node="a", incarnation=1))
@@ -144,7 +144,7 @@ def test_clients_do_not_share_their_numbers():
 
 
 @pytest.mark.parametrize("incarnation", [0, 1, 4])
-def test_only_the_living_incarnation_of_a_node_has_requests(incarnation: int):
+def test_only_the_live_incarnation_can_make_requests(incarnation: int):
     """A request of a process that is gone, or of one that never was, does nothing."""
     machine = cluster("a", "b")
     machine.restart("a")
@@ -156,7 +156,7 @@ def test_only_the_living_incarnation_of_a_node_has_requests(incarnation: int):
 
 @pytest.mark.parametrize("end", ["expire", "resign", "restart"])
 def test_a_session_ends_with_its_incarnation_and_late_duplicates_do_nothing(end: str):
-    """However the incarnation ended, its answers are gone and its requests refused for ever."""
+    """However the incarnation ended, its results are dropped and its requests are permanently rejected."""
     machine = cluster("a", "b")
     machine.apply(add("r1"), id_of(1))
     machine.apply(remove("r1"), id_of(2))
@@ -170,7 +170,7 @@ def test_a_session_ends_with_its_incarnation_and_late_duplicates_do_nothing(end:
 
 
 def test_commands_without_a_request_id_leave_nothing_behind():
-    """Renewals are most of an idle cluster's log; they may not fill a table."""
+    """Renewals are most of an idle cluster's log and must not fill a table."""
     machine = cluster("a", "b", resources=["r1"])
 
     machine.renew("a")
@@ -179,8 +179,8 @@ def test_commands_without_a_request_id_leave_nothing_behind():
     assert len(machine.state.sessions.answers) == 0
 
 
-def test_the_answers_of_a_session_are_part_of_the_digest():
-    """A replica that had forgotten an answer would answer differently one day."""
+def test_session_results_are_part_of_the_digest():
+    """A replica that lost a cached result would eventually respond differently."""
     one, other = cluster("a"), cluster("a")
     assert one.digest == other.digest
 
@@ -191,7 +191,7 @@ def test_the_answers_of_a_session_are_part_of_the_digest():
     assert one.digest == other.digest
 
 
-def test_a_refusal_is_remembered_too():
+def test_rejections_are_cached_too():
     """A repeated request must not succeed after the first one was refused."""
     machine = cluster("a")
     forced = ForceRelease("r1", 0, 4, "why")

@@ -1,7 +1,7 @@
 """
-Orders of events that broke other systems, or would break the promises of this one.
+Event orderings that broke other systems or would break pydrm's guarantees.
 
-Each test has the order in which the log applies the commands. The order in which they were proposed does not matter.
+Each test gives the order in which the log applies the commands. The order in which they were proposed does not matter.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ def release_of(machine: Cluster, resource: str) -> Release:
     return Release(claim.node, claim.incarnation, (HandleRef(resource, 0, claim.token),))
 
 
-def test_a_release_overtaken_by_the_death_of_the_node_it_was_meant_for():
+def test_target_dies_before_the_release_arrives():
     """The next holder is chosen when the release applies, among the nodes that live then."""
     machine = cluster("a", "b", resources=numbered(6))
     machine.join("c")
@@ -37,7 +37,7 @@ def test_a_release_overtaken_by_the_death_of_the_node_it_was_meant_for():
     assert machine.counts() == [3, 3]
 
 
-def test_with_overlap_a_release_overtaken_by_the_death_of_the_target():
+def test_with_overlap_the_target_dies_before_the_release_arrives():
     """The target had it open and died before the holder let go: it waits for the holder, then for placement."""
     machine = cluster("a", resources=["r1", "r2"], overlap=True)
     machine.join("b")
@@ -92,7 +92,7 @@ def test_with_overlap_holder_and_target_die_in_either_order():
 
 
 def test_remove_then_add_while_the_old_holder_lags():
-    """The old holder has heard of neither; the new definition is opened only after its release."""
+    """The old holder has seen neither command. The new definition is opened only after its release."""
     machine = cluster("a", "b", resources=["r1", "r2"], url="ws://old")
     old = machine.claim("r1")
 
@@ -107,7 +107,7 @@ def test_remove_then_add_while_the_old_holder_lags():
     assert machine.claim("r1").revision == machine.record("r1").revision
 
 
-def test_remove_then_add_while_the_old_holder_lags_until_its_lease_is_over():
+def test_remove_then_add_while_the_old_holder_lags_until_lease_expiry():
     """The old holder is behind a partition and never reports. The end of its lease ends the removal."""
     machine = cluster("a", "b", resources=["r1", "r2"], url="ws://old")
     machine.apply(remove("r1"))
@@ -120,7 +120,7 @@ def test_remove_then_add_while_the_old_holder_lags_until_its_lease_is_over():
 
 
 def test_a_release_from_before_the_removal_arrives_after_the_new_definition_is_held():
-    """It names a token that is over, and changes nothing."""
+    """Its token is stale, so it changes nothing."""
     machine = cluster("a", "b", resources=["r1"], url="ws://old")
     late = release_of(machine, "r1")
     machine.apply(remove("r1"))
@@ -136,8 +136,8 @@ def test_a_release_from_before_the_removal_arrives_after_the_new_definition_is_h
     assert machine.phase("r1") is Phase.REMOVING
 
 
-def test_a_removed_that_was_added_again_under_the_same_name_has_nothing_of_the_old_one():
-    """The record went and came: tokens go on, nothing else does."""
+def test_readded_resource_inherits_nothing_from_the_removed_one():
+    """Only the token sequence continues."""
     machine = cluster("a", resources=["r1"])
     late = release_of(machine, "r1")
     token = machine.token("r1")
@@ -152,7 +152,7 @@ def test_a_removed_that_was_added_again_under_the_same_name_has_nothing_of_the_o
     assert machine.phase("r1") is Phase.REMOVING
 
 
-def test_a_released_that_was_lost_is_repeated_until_the_state_shows_it():
+def test_lost_release_is_retried_until_applied():
     """The proposal died with a leader. The state still shows RELEASING, so the node proposes it again."""
     machine = cluster("a", resources=["r1", "r2"])
     machine.join("b")
@@ -166,8 +166,8 @@ def test_a_released_that_was_lost_is_repeated_until_the_state_shows_it():
     assert (machine.phase("r2"), machine.holder("r2")) == (Phase.HELD, "b")
 
 
-def test_a_released_that_was_thought_lost_arrives_after_its_repetition_under_another_request_id():
-    """Both are in the log; the second finds another token and passes over it."""
+def test_delayed_release_arrives_after_its_retry_with_another_request_id():
+    """Both are in the log. The second has a stale token and is ignored."""
     machine = cluster("a", resources=["r1", "r2"])
     machine.join("b")
     released = release_of(machine, "r2")
@@ -181,7 +181,7 @@ def test_a_released_that_was_thought_lost_arrives_after_its_repetition_under_ano
 
 
 def test_a_renew_that_was_delayed_in_a_queue_does_not_extend_the_lease():
-    """Its count is older than the one that the voters time, so the lease ends by the newest."""
+    """Its count is older than the one the voters are timing, so the newest renewal determines the expiry."""
     machine = cluster("a", "b", resources=["r1"])
     machine.apply(renew("a", count=7))
 
@@ -243,7 +243,7 @@ def test_a_join_that_was_delayed_does_not_replace_the_process_that_came_later():
 
 
 def test_a_node_dies_in_the_middle_of_its_releases():
-    """Other nodes have the resources that it released. They get the others by its death, each once."""
+    """The resources it released have moved already. Its death reassigns the rest, each once."""
     machine = cluster("a", "b", "c", resources=numbered(9))
     machine.drain("a")
     mine = [name for name, node in machine.held().items() if node == "a"]
@@ -256,8 +256,8 @@ def test_a_node_dies_in_the_middle_of_its_releases():
     assert machine.counts() == [5, 4]
 
 
-def test_the_receiver_of_a_drain_dies_and_the_draining_node_is_all_that_is_left():
-    """Nothing is given back to a node that is leaving; it waits for one that is not."""
+def test_drain_target_dies_leaving_only_the_draining_node():
+    """A draining node gets nothing back. The resources wait for another node."""
     machine = cluster("a", "b", resources=["r1", "r2"])
     machine.drain("a")
     machine.release("r1")
@@ -270,7 +270,7 @@ def test_the_receiver_of_a_drain_dies_and_the_draining_node_is_all_that_is_left(
     assert machine.held() == {"r1": "c", "r2": "c"}
 
 
-def test_a_node_restarts_while_its_resources_are_on_their_way_to_it():
+def test_node_restarts_while_resources_are_moving_to_it():
     """The old holders were asked to close for a process that is gone; its successor gets them all the same."""
     machine = cluster("a", "b", resources=numbered(6))
     machine.join("c")

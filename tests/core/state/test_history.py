@@ -21,7 +21,7 @@ def kept_from_the_beginning(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def told(machine: Cluster, resource: str, since: int = 0) -> list[tuple[Happened, Cause, str, str]]:
-    """Return the rows of *resource* from number *since* on, in short."""
+    """Return a summary of the rows of *resource* from number *since* on."""
     rows = [row for row in machine.state.history.of(resource) if row.number >= since]
     return [(row.happened, row.cause, row.by, row.node) for row in rows]
 
@@ -32,7 +32,7 @@ def report(machine: Cluster, condition: Condition, detail: str = "") -> None:
     machine.apply(Report(claim.node, claim.incarnation, (HandleReport("r", 0, claim.token, condition, detail),)))
 
 
-def test_a_row_for_each_step_of_a_life():
+def test_each_lifecycle_step_adds_a_row():
     machine = cluster("a")
     asked_at_a = RequestId("a", machine.incarnation("a"), 1, 1)
 
@@ -54,7 +54,7 @@ def test_a_row_for_each_step_of_a_life():
     assert [row.detail for row in machine.state.history.of("r")] == ["", "", "refused", "maintenance", ""]
 
 
-def test_a_row_names_the_node_for_which_a_resource_moves():
+def test_row_names_the_target_of_a_move():
     machine = cluster("a", resources=numbered(2))
 
     since = machine.state.history.next_number
@@ -68,7 +68,7 @@ def test_a_row_names_the_node_for_which_a_resource_moves():
     ]
 
 
-def test_what_a_dead_node_had_is_taken_over_in_one_row():
+def test_takeover_from_a_dead_node_is_one_row():
     machine = cluster("a", "b", resources=numbered(2))
     [lost] = [name for name in numbered(2) if machine.claim(name).node == "b"]
 
@@ -78,7 +78,7 @@ def test_what_a_dead_node_had_is_taken_over_in_one_row():
     assert told(machine, lost, since) == [(Happened.ASSIGNED, Cause.EXPIRED, "b", "a")]
 
 
-def test_the_errors_for_which_a_node_gives_a_resource_up_are_in_the_row_that_says_so():
+def test_give_up_row_includes_the_errors():
     machine = cluster("a", "b", resources=["r"])
     since = machine.state.history.next_number
 
@@ -95,7 +95,7 @@ def test_the_errors_for_which_a_node_gives_a_resource_up_are_in_the_row_that_say
     assert machine.state.parked_for("r") == "no route"
 
 
-def test_a_quarantine_is_told_also_if_a_node_that_gave_the_resource_up_is_gone():
+def test_quarantine_is_recorded_even_if_a_failing_node_is_gone():
     machine = cluster("a", "b", resources=["r"])
     machine.give_up("r")
     former = machine.holder("r")
@@ -128,7 +128,7 @@ def test_the_history_survives_in_snapshots():
     assert again.digest == machine.state.digest
 
 
-def test_nothing_is_kept_or_written_before_every_node_knows_it(monkeypatch: pytest.MonkeyPatch):
+def test_history_is_disabled_until_all_nodes_support_it(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(state, "HISTORY_SINCE", 2)
     machine = cluster("a", "b", resources=["r"])
     machine.expire("a")
@@ -140,7 +140,7 @@ def test_nothing_is_kept_or_written_before_every_node_knows_it(monkeypatch: pyte
 
 
 def test_only_the_newest_rows_are_kept(monkeypatch):
-    """Of each resource too, so that one that flaps does not drive out the others."""
+    """There is a per-resource limit too, so that a flapping resource does not evict the others."""
     monkeypatch.setattr(history, "ROWS_MAX", 10)
     monkeypatch.setattr(history, "RESOURCE_ROWS_MAX", 3)
     kept = history.History()

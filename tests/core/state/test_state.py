@@ -1,4 +1,4 @@
-"""The digest, reads while another thread writes, and the other promises of `State`."""
+"""`State`: the digest, concurrent reads and other guarantees."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def record(id: str, revision: int = 1) -> Record:
 
 
 @pytest.mark.parametrize("kind", [Table, ShortTable])
-def test_a_tables_digest_does_not_depend_on_the_order_in_which_records_came(kind: type[Table[str, Record]]):
+def test_table_digest_is_independent_of_insertion_order(kind: type[Table[str, Record]]):
     """A replica that read a snapshot has them in another order than one that replayed the log."""
     digests = set()
     for order in permutations(["r1", "r2", "r3"]):
@@ -37,7 +37,7 @@ def test_a_tables_digest_does_not_depend_on_the_order_in_which_records_came(kind
 
 
 @pytest.mark.parametrize("kind", [Table, ShortTable])
-def test_a_tables_digest_depends_on_what_is_in_it_and_not_on_what_was(kind: type[Table[str, Record]]):
+def test_table_digest_depends_only_on_current_contents(kind: type[Table[str, Record]]):
     """Replaced and dropped records leave no trace."""
     table = kind()
     table.put("r1", record("r1"))
@@ -111,7 +111,7 @@ def _another(value: object) -> object:
             return next(member for member in type(value) if member is not value)  # type: ignore[attr-defined]
 
 
-def test_states_that_came_by_the_same_log_have_equal_digests_and_others_have_not():
+def test_digests_are_equal_only_for_equal_logs():
     """Each command that changes something changes the digest."""
     digests = []
     machine = cluster("a", "b")
@@ -129,8 +129,8 @@ def test_an_empty_state_has_a_digest_too():
     assert 0 <= State().digest < 2**128
 
 
-def test_held_by_names_all_that_an_incarnation_may_have_a_handle_for_oldest_token_first():
-    """Holder, target or taken from by force: wherever a handle may be."""
+def test_held_by_lists_all_possible_handles_in_token_order():
+    """Covers holders, targets and forcibly released holders."""
     machine = cluster("a", resources=["r1", "r2", "r3"], overlap=True)
     machine.join("b")
     assert machine.target("r3").node == "b"

@@ -1,4 +1,4 @@
-"""What has been looked at once is not looked at after each command; and that changes no decision."""
+"""`CachedFilter` avoids rescanning after each command without changing any decision."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.core.random_log import RandomLog
 from tests.core.timed_cluster import timed_cluster
 
 
-def test_a_key_is_tested_when_it_is_noted_and_when_the_basis_changes():
+def test_key_is_tested_when_noted_and_when_the_basis_changes():
     tested: list[int] = []
 
     def is_even(key: int) -> bool:
@@ -39,7 +39,7 @@ def test_a_key_is_tested_when_it_is_noted_and_when_the_basis_changes():
     assert tested == [1, 2, 4, 6, 1, 4, 6]
 
 
-def test_a_key_whose_record_has_changed_may_pass_no_longer():
+def test_changed_record_can_stop_matching():
     passes = {1, 2}
     sieve: CachedFilter[int] = CachedFilter()
     assert sorted(sieve.passing([1, 2], passes.__contains__, "a")) == [1, 2]
@@ -51,7 +51,7 @@ def test_a_key_whose_record_has_changed_may_pass_no_longer():
 
 
 def questions(monkeypatch: pytest.MonkeyPatch, built: Cluster) -> int:
-    """How often one more resource has the cluster ask which nodes lack some needs."""
+    """Count the requirement checks caused by adding one more resource."""
     count = 0
     lacking = TraitsTable.lacking
 
@@ -68,10 +68,8 @@ def questions(monkeypatch: pytest.MonkeyPatch, built: Cluster) -> int:
 
 
 @pytest.mark.parametrize("fields", [{"apart": "pair-{}"}, {"on_message": "missing-{}"}])
-def test_a_command_costs_the_same_however_many_different_needs_there_are(
-    fields: dict[str, str], monkeypatch: pytest.MonkeyPatch
-):
-    """Be it names of `apart`, or callbacks that no node has."""
+def test_command_cost_is_independent_of_distinct_requirements(fields: dict[str, str], monkeypatch: pytest.MonkeyPatch):
+    """Covers `apart` groups and callbacks that no node has."""
     asked = []
     for count in (10, 100):
         built = timed_cluster(3)
@@ -90,7 +88,7 @@ class LooksAtAll(CachedFilter[Any]):
         return [key for key in keys if test(key)]
 
 
-def test_replicas_that_look_at_everything_each_time_decide_alike():
+def test_cached_and_uncached_replicas_agree():
     """Also while nodes come, go and change what they can hold."""
     causes = set()
     waited = 0

@@ -1,4 +1,4 @@
-"""A queue gives assignments in the order of their numbers, whatever came and went."""
+"""A queue yields assignments in order of their numbers after any insertions and removals."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ def waiting(number: int) -> Assignment:
 
 
 @pytest.mark.parametrize("highest", [50, 10_000, 10_000_000])
-def test_it_is_a_sorted_dict(highest: int):
-    """Close together or far apart, growing or not."""
+def test_queue_behaves_like_a_sorted_dict(highest: int):
+    """Covers dense and sparse keys, in any order."""
     random = Random(highest)
     queue = Queue()
     model: dict[int, Assignment] = {}
@@ -42,7 +42,7 @@ def test_it_is_a_sorted_dict(highest: int):
 
 
 def test_an_item_that_is_put_again_keeps_its_place():
-    """A report about a handle changes the assignment and not since when it is held."""
+    """A report changes the assignment but not the time since which it is held."""
     queue = Queue()
     for number in (1, 2, 3):
         queue.put(number, waiting(number))
@@ -54,7 +54,7 @@ def test_an_item_that_is_put_again_keeps_its_place():
 
 
 def test_a_missing_number_cannot_be_dropped():
-    """The index would be wrong already."""
+    """That would mean the index is already corrupt."""
     queue = Queue()
     queue.put(1, waiting(1))
 
@@ -62,7 +62,7 @@ def test_a_missing_number_cannot_be_dropped():
         queue.drop(2)
 
 
-def test_it_can_be_copied_while_another_thread_writes():
+def test_copy_is_safe_during_concurrent_writes():
     """A node that drains reads its remaining resources while the log is applied. The copy sorts only itself."""
     queue = Queue()
     done = threading.Event()
@@ -85,7 +85,7 @@ def test_it_can_be_copied_while_another_thread_writes():
     assert len(queue.copy()) == len(queue) == 300
 
 
-def test_queues_with_equal_items_are_equal_in_whatever_order_they_were_put():
+def test_equality_is_independent_of_insertion_order():
     """The index of a replica that read a snapshot is compared with that of one that replayed the log."""
     one, other = Queue(), Queue()
     for number in (1, 40_000, 2):

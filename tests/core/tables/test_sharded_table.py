@@ -1,4 +1,4 @@
-"""The tables of which there may be a million rows: like any `Table`, and out of the collector's sight."""
+"""Tables with up to a million rows: equivalent to `Table`, and not tracked by the GC."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ def waiting(id: str, slot: int, ticket: int) -> Assignment:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_it_does_what_a_table_does_with_the_same_writes(seed: int):
-    """Where the records lie makes no difference to anything but the order in which all are given."""
+def test_sharded_table_matches_a_plain_table(seed: int):
+    """Sharding affects only the iteration order."""
     random = Random(seed)
     table: Table[tuple[str, int], Assignment] = Table()
     sharded = AssignmentTable()
@@ -57,7 +57,7 @@ def test_a_write_returns_the_record_that_it_replaced():
 
 
 def test_a_missing_key_is_reported_as_in_a_dict():
-    """Whatever the id is, also one that no encoding has."""
+    """Also for an id that cannot be encoded."""
     table = RecordTable()
 
     assert table.get("\udc80") is None
@@ -65,8 +65,8 @@ def test_a_missing_key_is_reported_as_in_a_dict():
         table["r1"]
 
 
-def test_numbered_resources_lie_evenly():
-    """No dict is so large that its growth would be felt."""
+def test_numbered_ids_are_evenly_distributed():
+    """No shard is large enough for a resize to cause a noticeable pause."""
     table = RecordTable()
     for id in numbered(20480, prefix="resource-"):
         table.put(id, record(id))
@@ -74,8 +74,8 @@ def test_numbered_resources_lie_evenly():
     assert max(map(len, table.share())) < 3 * 10
 
 
-def test_shared_records_are_those_of_that_moment():
-    """However the table goes on, also where it is shared a second time."""
+def test_shared_records_are_a_point_in_time_view():
+    """Later writes do not affect the view, even if the table is shared again."""
     table = RecordTable()
     for id in numbered(100):
         table.put(id, record(id))
@@ -95,7 +95,7 @@ def test_shared_records_are_those_of_that_moment():
 
 
 def test_loading_a_record_leaves_the_digest_to_the_caller():
-    """Restoring knows it already."""
+    """The snapshot already has the digest."""
     table = RecordTable()
 
     assert table.load("r1", record("r1"))
@@ -104,8 +104,8 @@ def test_loading_a_record_leaves_the_digest_to_the_caller():
     assert table.digest == 0
 
 
-def test_it_is_emptied_in_steps():
-    """A million records that go at once would stop the node."""
+def test_table_is_cleared_in_steps():
+    """Freeing a million records at once would stall the node."""
     table = RecordTable()
     for id in numbered(100):
         table.put(id, record(id))
@@ -115,8 +115,8 @@ def test_it_is_emptied_in_steps():
     assert (len(table), table.digest) == (0, 0)
 
 
-def test_all_can_be_read_while_another_thread_writes():
-    """Each list is of one moment; the moments of two lists differ."""
+def test_full_read_is_safe_during_concurrent_writes():
+    """Each list is consistent on its own; two lists may be from different moments."""
     table = RecordTable()
     done = threading.Event()
 
@@ -134,8 +134,8 @@ def test_all_can_be_read_while_another_thread_writes():
     writer.join()
 
 
-def test_more_resources_are_no_more_work_for_the_collector():
-    """The collector would look at each object that it tracks, and the node would stand still meanwhile."""
+def test_gc_work_does_not_grow_with_the_number_of_resources():
+    """The GC visits every tracked object, and the node stalls meanwhile."""
     machine = cluster("a", "b", "c", resources=numbered(100), checked=False)
 
     def seen() -> int:

@@ -45,7 +45,7 @@ def test_without_a_spare_stopping_voters_are_removed_down_to_one():
     assert steps(*(voter(name, stopping=True) for name in "abc")) == ["-b", "-c"]
 
 
-def test_a_stopping_leader_goes_last():
+def test_stopping_leader_is_removed_last():
     stopping = [voter(name, stopping=True) for name in "abc"]
 
     assert steps(*stopping, Peer("s")) == ["+s", "-b", "-c", "s leads", "-a"]
@@ -92,7 +92,7 @@ def test_a_vote_moves_to_a_less_crowded_place(kind: str):
     assert steps(a, b, replace(c, **SILENT), far) == []
 
 
-def test_only_a_responsive_replica_that_is_fit_and_stays_is_a_spare():
+def test_spare_must_be_responsive_healthy_and_not_stopping():
     others = Peer("s", fit=False), Peer("t", stopping=True), Peer("u", silent_s=1.0), Peer("v", linked=False)
 
     assert steps(A, B, *others) == []

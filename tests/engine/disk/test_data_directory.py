@@ -1,6 +1,4 @@
-"""
-`DataDirectory`: a voter that comes back is the one that it was, or is not let in.
-"""
+"""`DataDirectory`: a returning voter keeps its identity or is rejected."""
 
 from __future__ import annotations
 
@@ -64,7 +62,7 @@ def rewritten(disk: MemoryDisk, **fields: object) -> None:
 # --- who it is -------------------------------------------------------------------------------------------------------
 
 
-def test_a_new_directory_gets_ids_of_its_own():
+def test_new_directory_gets_unique_ids():
     """It belongs to no formed cluster yet."""
     directory = opened(MemoryDisk())
 
@@ -72,8 +70,8 @@ def test_a_new_directory_gets_ids_of_its_own():
     assert directory.empty
 
 
-def test_the_replica_id_stays_and_boots_are_counted():
-    """Others know by the id that it has not forgotten its votes, and by the boot which process is the newest."""
+def test_replica_id_persists_and_boots_are_counted():
+    """The id tells peers that it has not lost its votes. The boot count identifies the newest process."""
     disk = MemoryDisk()
     identities = []
     for _ in range(3):
@@ -85,7 +83,7 @@ def test_the_replica_id_stays_and_boots_are_counted():
     assert {(identity.replica_id, identity.directory_id) for identity in identities} == {("id-1", "id-2")}
 
 
-def test_the_cluster_that_a_directory_was_formed_with_stays():
+def test_cluster_identity_persists():
     """Its id and the replica ids of all voters are on disk when `form` returns."""
     again = opened(formed_disk())
 
@@ -93,7 +91,7 @@ def test_the_cluster_that_a_directory_was_formed_with_stays():
     assert not again.empty
 
 
-def test_the_journal_comes_back_with_it():
+def test_journal_is_restored_on_reopen():
     """It has the entries that were written before."""
     disk = formed_disk()
     directory = opened(disk)
@@ -104,7 +102,7 @@ def test_the_journal_comes_back_with_it():
     assert opened(disk).journal[:] == [(b"one", 1, 1)]
 
 
-def test_the_journal_goes_on_from_the_newest_snapshot():
+def test_journal_continues_from_the_newest_snapshot():
     """Entries that the snapshot covers are gone, and later ones are there."""
     disk = formed_disk()
     directory = opened(disk)
@@ -119,8 +117,8 @@ def test_the_journal_goes_on_from_the_newest_snapshot():
     assert [index for _, index, _ in again.journal[:]] == [2, 3]
 
 
-def test_without_a_path_it_is_made_up_in_memory():
-    """Nothing is written, and nothing on this host can be told from it."""
+def test_no_path_means_in_memory_storage():
+    """Nothing is written, and it has no directory identity on this host."""
     disk = MemoryDisk()
     directory = opened(disk, None)
     directory.form("orders-1", {"a": "id-1"})
@@ -133,7 +131,7 @@ def test_without_a_path_it_is_made_up_in_memory():
     assert disk.files == {}
 
 
-def test_the_same_directory_is_known_again_on_this_host():
+def test_directory_is_recognized_on_the_same_host():
     """So a process that was restarted takes its resources back at once."""
     disk = MemoryDisk()
     first = opened(disk)
@@ -169,7 +167,7 @@ def test_a_directory_in_use_is_refused():
         opened(disk)
 
 
-def test_the_lock_names_its_holder_and_is_given_back(tmp_path: Path):
+def test_lock_names_its_holder_and_is_released(tmp_path: Path):
     """On a real disk. A process that is refused releases only its own lock."""
     first = opened(LocalDisk(), tmp_path)
     with pytest.raises(ConfigurationError, match=f"in use by process {os.getpid()}"):
@@ -182,7 +180,7 @@ def test_the_lock_names_its_holder_and_is_given_back(tmp_path: Path):
 
 @pytest.mark.parametrize("other", [{"node": "b"}, {"cluster": "invoices"}])
 def test_another_nodes_directory_is_refused(other: dict[str, str]):
-    """A journal is the memory of one voter."""
+    """A journal belongs to one voter."""
     disk = formed_disk()
 
     with pytest.raises(ConfigurationError, match="/data belongs to node a, cluster orders; not to") as refusal:
@@ -191,7 +189,7 @@ def test_another_nodes_directory_is_refused(other: dict[str, str]):
 
 
 def test_a_journal_that_is_missing_after_forming_is_refused():
-    """Votes were in it."""
+    """It contained votes."""
     disk = formed_disk()
     del disk.files[JOURNAL]
 
@@ -200,8 +198,8 @@ def test_a_journal_that_is_missing_after_forming_is_refused():
     assert refusal.value.field == "data_dir"
 
 
-def test_half_a_segment_is_no_journal():
-    """A crash left it; it was never part of one."""
+def test_partial_segment_is_not_accepted_as_a_journal():
+    """It is a crash leftover and was never part of a journal."""
     disk = formed_disk()
     disk.files[JOURNAL.with_name(f"{JOURNAL.name}.new")] = disk.files.pop(JOURNAL)
 
@@ -210,7 +208,7 @@ def test_half_a_segment_is_no_journal():
 
 
 def test_a_snapshot_does_not_stand_in_for_a_journal_that_is_missing():
-    """Votes are in no snapshot."""
+    """Snapshots contain no votes."""
     disk = formed_disk()
     del disk.files[JOURNAL]
 
@@ -218,8 +216,8 @@ def test_a_snapshot_does_not_stand_in_for_a_journal_that_is_missing():
         opened(disk, snapshot=(7, 1))
 
 
-def test_a_later_segment_is_a_journal_too():
-    """The first ones are removed once a snapshot has what is in them."""
+def test_later_segment_alone_counts_as_a_journal():
+    """Earlier segments are removed once a snapshot covers them."""
     disk = formed_disk()
     disk.segment_bytes = 1
     journal = opened(disk).journal
@@ -247,7 +245,7 @@ def test_an_empty_journal_after_forming_is_refused():
 
 
 def test_an_identity_that_is_missing_beside_a_journal_is_refused():
-    """A new identity would make a voter of one that may have forgotten who it was."""
+    """A new identity would admit a voter that may have lost its state."""
     disk = formed_disk()
     del disk.files[IDENTITY]
 
@@ -269,7 +267,7 @@ def test_an_identity_that_cannot_be_read_is_refused(content: bytes):
 
 
 def test_a_format_of_a_newer_version_is_refused():
-    """The version that wrote it reads it."""
+    """Only the version that wrote it can read it."""
     disk = formed_disk()
     rewritten(disk, format=2)
 
@@ -287,8 +285,8 @@ def test_a_refused_node_releases_the_lock():
     assert opened(disk).identity.node == "a"
 
 
-def test_a_disk_that_fails_is_named():
-    """It is not the configuration that is wrong."""
+def test_disk_failure_is_reported():
+    """It is not reported as a configuration error."""
     disk = MemoryDisk()
     disk.fails_after = 5
 
@@ -300,7 +298,7 @@ def test_a_disk_that_fails_is_named():
 # --- what a crash leaves ---------------------------------------------------------------------------------------------
 
 
-def test_an_identity_without_a_journal_is_a_first_start_that_crashed():
+def test_identity_without_a_journal_is_treated_as_a_crashed_first_start():
     """The identity is written first; nothing was voted yet."""
     disk = MemoryDisk()
     opened(disk).close()
@@ -313,7 +311,7 @@ def test_an_identity_without_a_journal_is_a_first_start_that_crashed():
     assert disk.files[JOURNAL] != b""
 
 
-def test_leftovers_of_a_crash_do_not_matter(tmp_path: Path):
+def test_crash_leftovers_are_ignored(tmp_path: Path):
     """A first start that crashed before the identity took its place leaves a lock and half a file."""
     (tmp_path / "lock").write_text("12345678\n")
     (tmp_path / "identity.json.new").write_text('{"clus')

@@ -1,7 +1,7 @@
 """
-`Journal` in one segment: what was synced comes back, what was being written may, and nothing else does.
+`Journal` with one segment: synced data is restored, a write in progress may be, and nothing else is.
 
-What is special about many segments, and about snapshots, is in `test_compaction` and `test_journal_lives`.
+Multiple segments and snapshots are covered by `test_compaction` and `test_journal_lives`.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ def test_changes_that_were_not_synced_are_gone():
     assert contents(opened(disk)) == ([(b"one", 1, 1)], 0, None)
 
 
-def test_entries_that_were_cut_off_stay_away():
+def test_truncated_entries_stay_deleted():
     """A leader's other entries take their place under the same indexes."""
     disk = MemoryDisk()
     journal = opened(disk)
@@ -110,7 +110,7 @@ def test_a_vote_can_be_taken_back_only_by_a_new_term():
     assert contents(opened(disk)) == ([], 6, None)
 
 
-def test_a_term_that_is_the_same_is_not_written_again():
+def test_unchanged_term_is_not_rewritten():
     """PySyncObj sets it at every message; that must not cost a sync."""
     journal = opened(MemoryDisk())
     journal.setCurrentTerm(5, "b")
@@ -131,8 +131,8 @@ def test_without_a_file_it_is_kept_in_memory_only():
     assert not journal.dirty
 
 
-def test_numbering_goes_on_after_reopening():
-    """Batches are numbered through all processes, so an old one is never taken for the next."""
+def test_numbering_continues_after_reopening():
+    """Batch numbers continue across restarts, so an old batch is never mistaken for the next one."""
     disk = MemoryDisk()
     for command in (b"one", b"two", b"three"):
         journal = opened(disk)
@@ -161,7 +161,7 @@ def test_the_commit_index_is_written_with_the_next_batch():
     assert opened(disk).getRaftCommitIndex() == 3
 
 
-def test_the_commit_index_never_goes_back():
+def test_commit_index_never_decreases():
     """Committed entries stay committed, whatever PySyncObj passes."""
     journal = Journal()
     add(journal, b"one", b"two", b"three")
@@ -172,7 +172,7 @@ def test_the_commit_index_never_goes_back():
     assert journal.getRaftCommitIndex() == 3
 
 
-def test_a_commit_index_beyond_the_log_is_damage():
+def test_commit_index_beyond_the_log_is_corruption():
     """It can only be written together with the entries that it covers."""
     disk = MemoryDisk()
     journal = opened(disk)
@@ -184,7 +184,7 @@ def test_a_commit_index_beyond_the_log_is_damage():
         opened(disk)
 
 
-def test_entries_with_a_gap_between_them_are_damage():
+def test_gap_between_entries_is_corruption():
     """Each entry follows the one before."""
     disk, ends = three_batches()
     third = disk.files[JOURNAL][ends[1] :]
@@ -202,10 +202,8 @@ def test_entries_with_a_gap_between_them_are_damage():
 # --- what a crash leaves ---------------------------------------------------------------------------------------------
 
 
-def test_a_torn_tail_is_cut_off_wherever_it_is_torn():
-    """
-    No message depended on the batch that was being written. Everything before it survives, and the journal can go on.
-    """
+def test_torn_tail_is_truncated_at_any_offset():
+    """No message depended on the batch being written. Everything before it survives, and the journal stays writable."""
     disk, ends = three_batches()
     whole = disk.files[JOURNAL]
 
@@ -219,8 +217,8 @@ def test_a_torn_tail_is_cut_off_wherever_it_is_torn():
         assert opened(disk)[2:] == [(b"other three", 3, 1)]
 
 
-def test_the_log_names_the_damage_that_is_cut_off(caplog: pytest.LogCaptureFixture):
-    """It may have been acknowledged, if no crash left it but a disk that forgets."""
+def test_truncated_corruption_is_logged(caplog: pytest.LogCaptureFixture):
+    """The batch may have been acknowledged, if the cause was a faulty disk rather than a crash."""
     disk, ends = three_batches()
     opened(disk)
     assert caplog.messages == []
@@ -233,7 +231,7 @@ def test_the_log_names_the_damage_that_is_cut_off(caplog: pytest.LogCaptureFixtu
     assert caplog.records[0].levelname == "WARNING"
 
 
-def test_a_last_batch_that_is_damaged_anywhere_is_cut_off():
+def test_corrupt_last_batch_is_truncated():
     """Pages of one write may reach the disk in any order, so its end may be there and its middle not."""
     disk, ends = three_batches()
     whole = disk.files[JOURNAL]
@@ -257,8 +255,8 @@ def test_the_last_batch_that_was_read_is_written_again():
     assert again == [[(JOURNAL, ends[1])], [(JOURNAL, ends[1])]]
 
 
-def test_a_first_start_that_crashed_leaves_nothing_that_matters():
-    """A segment is there with its whole header, or not at all; half of one is left under another name, and removed."""
+def test_crashed_first_start_is_harmless():
+    """A segment appears with its complete header or not at all. A partial one has a temporary name and is removed."""
     for torn in range(HEADER_SIZE + 1):
         disk = MemoryDisk()
         disk.fails_after = torn
@@ -273,7 +271,7 @@ def test_a_first_start_that_crashed_leaves_nothing_that_matters():
 @pytest.mark.parametrize("begun", [False, True])
 @pytest.mark.parametrize("left", [0, 5, 11, 12, HEADER_SIZE - 1])
 def test_a_segment_without_its_whole_header_is_refused(begun: bool, left: int):
-    """No crash leaves one. Were it taken for a new one, the node would vote twice in a term."""
+    """No crash can produce one. Treating it as new would let the node vote twice in a term."""
     disk = MemoryDisk()
     disk.files[JOURNAL] = HEADER[:left]
 
@@ -282,7 +280,7 @@ def test_a_segment_without_its_whole_header_is_refused(begun: bool, left: int):
     assert disk.files[JOURNAL] == HEADER[:left]
 
 
-def test_a_journal_that_is_missing_is_refused_once_it_was_begun():
+def test_missing_journal_is_rejected_once_initialized():
     """The node would vote twice."""
     disk = MemoryDisk()
 
@@ -291,7 +289,7 @@ def test_a_journal_that_is_missing_is_refused_once_it_was_begun():
     assert disk.files == {}
 
 
-def test_entries_that_look_like_an_old_batch_are_not_taken_for_one():
+def test_entry_data_resembling_an_old_batch_is_not_parsed_as_one():
     """A torn batch may hold a copy of an earlier one; numbers tell them apart."""
     disk, ends = three_batches()
     journal = opened(disk)
@@ -305,8 +303,8 @@ def test_entries_that_look_like_an_old_batch_are_not_taken_for_one():
 # --- what is refused -------------------------------------------------------------------------------------------------
 
 
-def test_a_bad_batch_that_valid_ones_follow_is_refused():
-    """Something that was on disk is damaged: going on without it could forget a vote. File and offset are named."""
+def test_corrupt_batch_followed_by_valid_ones_is_rejected():
+    """Synced data is corrupt, and continuing without it could lose a vote. The error names the file and offset."""
     disk, ends = three_batches()
     whole = disk.files[JOURNAL]
 
@@ -329,7 +327,7 @@ def test_a_missing_batch_is_refused():
         opened(disk)
 
 
-def test_a_file_that_does_not_begin_like_a_journal_is_refused():
+def test_file_without_a_journal_header_is_rejected():
     """It may be anything, and must not be overwritten."""
     disk = MemoryDisk()
     disk.files[JOURNAL] = b"something else altogether"
@@ -340,7 +338,7 @@ def test_a_file_that_does_not_begin_like_a_journal_is_refused():
 
 
 def test_a_journal_of_a_newer_version_is_refused():
-    """It is not damaged: the version that wrote it reads it."""
+    """It is not corrupt: the version that wrote it can read it."""
     disk = MemoryDisk()
     disk.files[JOURNAL] = b"pydrmjnl\x07\x00\x00\x00" + HEADER[12:]
 
@@ -351,7 +349,7 @@ def test_a_journal_of_a_newer_version_is_refused():
 
 
 def test_a_segment_under_another_name_is_refused():
-    """A number says which batches are in it, and in which order segments are read."""
+    """The name determines which batches a segment holds and the order in which segments are read."""
     disk = MemoryDisk()
     disk.files[DATA / "journal-00000000000000000002"] = HEADER
 
@@ -359,7 +357,7 @@ def test_a_segment_under_another_name_is_refused():
         opened(disk)
 
 
-def test_records_that_cannot_follow_each_other_are_damage():
+def test_inconsistent_record_order_is_corruption():
     """Each was written by a version that is not this one, or into another journal; file and offset are named."""
     bodies = {
         b"\x05\x00\x00\x00\x09hello": "unknown record type 9",
@@ -384,8 +382,8 @@ def test_records_that_cannot_follow_each_other_are_damage():
 # --- a real disk -----------------------------------------------------------------------------------------------------
 
 
-def test_on_a_real_disk_it_comes_back_torn_or_not(tmp_path: Path):
-    """As in memory; and what a crash has left of the next segment is gone."""
+def test_journal_reopens_on_a_real_disk_with_or_without_a_torn_tail(tmp_path: Path):
+    """It behaves as in memory, and a partial next segment left by a crash is removed."""
     disk = LocalDisk()
     journal = open_journal(tmp_path, disk, begun=False, base=None)
     add(journal, b"one", b"two")

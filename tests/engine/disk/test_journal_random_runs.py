@@ -1,7 +1,7 @@
 """
-`Journal` in random lives: what was synced is there after a crash, in line with the snapshot, and damage is found.
+`Journal` in random runs: synced data survives a crash and matches the snapshot, and corruption is detected.
 
-A simple picture of what should be there is kept beside it.
+The journal is compared with a simple model.
 """
 
 from __future__ import annotations
@@ -75,11 +75,13 @@ class StateSnapshot:
 
 class Run:
     """
+    One random run.
+
     Attributes:
-        now: What is noted.
-        synced: What was noted up to each batch that is on disk, by its number.
+        now: The current contents, including unsynced changes.
+        synced: The contents as of each synced batch, by batch number.
         newest: (index, term) of the newest snapshot.
-        removed: Segments that a power cut may bring back, because nothing was synced since in their directory.
+        removed: Segments that may reappear after a power loss, because their directory has not been synced since.
     """
 
     def __init__(self, segment_bytes: int) -> None:
@@ -132,7 +134,7 @@ class Run:
                 self.removed.clear()
 
     def snapshot(self, share: float) -> None:
-        """A snapshot is made of an entry that is committed, though perhaps not on this disk, and the log cut short."""
+        """Snapshot a committed entry, which may not be synced on this disk, and compact the log."""
         if not self.now.log:
             return
         first = self.now.log[0][1]
@@ -143,7 +145,7 @@ class Run:
         self.journal.compact(entry[1])
 
     def install(self, step: int) -> None:
-        """A snapshot comes from a leader; what the log had there and after it, nobody else has."""
+        """Install a leader's snapshot. No other node has this log's entries from that index on."""
         self.newest = (self.now.committed + step, self.now.term + 1)
         self.now = StateSnapshot(((NO_OP, *self.newest),), self.newest[1], None, self.newest[0])
         self.journal.reset(*self.newest)
@@ -162,8 +164,8 @@ class Run:
 
     def crash(self, room: int) -> None:
         """
-        The power goes. Of the batch that is being written, and of the segment that is begun for it, so many bytes are
-        on disk; and the latest of the segments that were removed may be there again.
+        Simulate a power loss. The given number of bytes of the current batch, and of its new segment, reach the disk,
+        and the most recently removed segments may reappear.
         """
         if self.journal.dirty:
             self.disk.fails_after = room
@@ -178,10 +180,8 @@ class Run:
 
 @settings(derandomize=True, deadline=None, max_examples=300)
 @given(steps=steps, segment_bytes=st.sampled_from([1, 150, 400, 10**6]))
-def test_after_any_life_all_that_was_synced_is_there_in_line_with_the_newest_snapshot(
-    steps: list[tuple[str, Any]], segment_bytes: int
-):
-    """And nothing else, whatever was torn, cut off, compacted, replaced and deleted meanwhile."""
+def test_synced_data_survives_any_run_and_matches_the_newest_snapshot(steps: list[tuple[str, Any]], segment_bytes: int):
+    """Nothing else survives, whatever was torn, truncated, compacted, replaced or deleted."""
     run = Run(segment_bytes)
 
     run.live(steps)
@@ -200,10 +200,10 @@ def flipped(data: bytes, share: float) -> tuple[bytes, int]:
 
 @settings(derandomize=True, deadline=None, max_examples=300)
 @given(steps=steps, which=share, where=share)
-def test_a_changed_byte_is_found_or_is_in_the_last_batch_which_is_cut_off(
+def test_changed_byte_is_detected_or_truncated_with_the_last_batch(
     steps: list[tuple[str, Any]], which: float, where: float
 ):
-    """Whatever segment it is in, its header included. What is in the last batch may have been torn by a crash."""
+    """Covers every segment, including headers. A change in the last batch is indistinguishable from a torn write."""
     run = Run(100)
     run.live(steps)
     run.sync(None)
@@ -223,10 +223,8 @@ def test_a_changed_byte_is_found_or_is_in_the_last_batch_which_is_cut_off(
 
 @settings(derandomize=True, deadline=None, max_examples=300)
 @given(steps=steps, which=share)
-def test_a_missing_segment_is_found_or_the_newest_snapshot_has_all_that_was_in_it(
-    steps: list[tuple[str, Any]], which: float
-):
-    """It could have been removed as well."""
+def test_missing_segment_is_detected_unless_the_snapshot_covers_it(steps: list[tuple[str, Any]], which: float):
+    """A covered segment might have been removed by compaction anyway."""
     run = Run(1)
     run.live([(ADD, b"one"), (SYNC, None), (ADD, b"two"), (SYNC, None), *steps, (ADD, b"last"), (SYNC, None)])
     numbers = segments(run.disk)

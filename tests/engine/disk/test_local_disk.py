@@ -1,6 +1,4 @@
-"""
-`LocalDisk`: what it says is on disk is there, and a directory is one process's.
-"""
+"""`LocalDisk`: durable writes and exclusive directory locks."""
 
 from __future__ import annotations
 
@@ -24,7 +22,7 @@ def mode(path: Path) -> int:
 # --- the lock --------------------------------------------------------------------------------------------------------
 
 
-def test_a_directory_is_made_for_its_owner_only(tmp_path: Path):
+def test_directory_is_created_with_owner_only_permissions(tmp_path: Path):
     """The directory has the cluster's state."""
     directory = tmp_path / "some" / "node"
 
@@ -35,7 +33,7 @@ def test_a_directory_is_made_for_its_owner_only(tmp_path: Path):
 
 
 @pytest.mark.parametrize("kind", ["nfs4", "smb3", "virtiofs", "beegfs", "fuse.glusterfs", "fuse.juicefs"])
-def test_a_directory_on_a_network_does_not_prove_that_its_last_process_has_ended(
+def test_network_directory_lock_does_not_prove_that_the_last_process_exited(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     """A restart waits for the old lease then."""
@@ -44,7 +42,7 @@ def test_a_directory_on_a_network_does_not_prove_that_its_last_process_has_ended
     assert LocalDisk().lock(tmp_path).name == ""
 
 
-def test_a_second_opener_is_refused_with_the_process_that_has_it(tmp_path: Path):
+def test_second_opener_is_rejected_with_the_holders_pid(tmp_path: Path):
     """Two processes on one journal would have two votes."""
     first = LocalDisk().lock(tmp_path)
 
@@ -65,7 +63,7 @@ def test_a_refused_opener_leaves_the_lock_with_its_holder(tmp_path: Path):
             LocalDisk().lock(tmp_path)
 
 
-def test_a_lock_is_given_back_once(tmp_path: Path):
+def test_lock_is_released_only_once(tmp_path: Path):
     """A descriptor that is closed twice could be another file's the second time."""
     lock = LocalDisk().lock(tmp_path)
     lock.release()
@@ -75,7 +73,7 @@ def test_a_lock_is_given_back_once(tmp_path: Path):
         assert os.fstat(other.fileno())
 
 
-def test_a_lock_is_given_back_when_the_disk_is_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_lock_is_released_when_the_disk_is_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     """The app may try again when there is room, without a restart."""
 
     def full(descriptor: int, data: bytes, offset: int) -> int:
@@ -89,7 +87,7 @@ def test_a_lock_is_given_back_when_the_disk_is_full(tmp_path: Path, monkeypatch:
     LocalDisk().lock(tmp_path).release()
 
 
-def test_a_directory_has_the_same_name_each_time(tmp_path: Path):
+def test_directory_identity_is_stable(tmp_path: Path):
     """A process that has the lock of a directory with this name knows that the former holder is gone."""
     names = set()
     for _ in range(2):
@@ -103,7 +101,7 @@ def test_a_directory_has_the_same_name_each_time(tmp_path: Path):
     assert other.name not in names
 
 
-def test_a_directory_on_a_network_file_system_has_no_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_network_directory_has_no_identity(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     """There its lock proves nothing about a process on another host."""
     monkeypatch.setattr(local_disk, "_file_system", lambda path: "nfs4")
 
@@ -137,7 +135,7 @@ assert Path("data/lock").read_bytes() == content
 
 
 def test_a_full_disk_is_noticed_while_the_journal_can_still_grow(tmp_path: Path):
-    """Its last block has room for minutes if the node is idle."""
+    """The journal's last block can last an idle node for minutes."""
     assert run_on_small_disk(FILLED, tmp_path, "4m").stdout == "No space left on device\n"
 
 
@@ -154,8 +152,8 @@ print(os.statvfs("data").f_bavail)
     assert run_on_small_disk(program, tmp_path, "0").stdout == "0\n"
 
 
-def test_nothing_is_written_to_see_that_there_is_much_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
-    """It is looked at each second."""
+def test_space_check_writes_nothing_when_there_is_plenty_of_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    """The check runs every second."""
     lock = LocalDisk().lock(tmp_path)
     monkeypatch.setattr(os, "fstatvfs", lambda descriptor: free(2**30))
     monkeypatch.setattr(os, "pwrite", over_quota)
@@ -163,7 +161,7 @@ def test_nothing_is_written_to_see_that_there_is_much_room(tmp_path: Path, monke
     lock.check_room()
 
 
-def test_a_quota_that_is_used_up_is_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_exhausted_quota_counts_as_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     lock = LocalDisk().lock(tmp_path)
     monkeypatch.setattr(os, "fstatvfs", lambda descriptor: free(4096))
     monkeypatch.setattr(os, "pwrite", over_quota)
@@ -185,15 +183,15 @@ def over_quota(descriptor: int, data: bytes, offset: int) -> int:
 # --- small files -----------------------------------------------------------------------------------------------------
 
 
-def test_a_file_that_is_not_there_reads_as_none(tmp_path: Path):
-    """An empty file is another thing."""
+def test_missing_file_reads_as_none(tmp_path: Path):
+    """This differs from an empty file."""
     (tmp_path / "empty").touch()
 
     assert LocalDisk().read(tmp_path / "nothing") is None
     assert LocalDisk().read(tmp_path / "empty") == b""
 
 
-def test_a_file_is_replaced_as_a_whole(tmp_path: Path):
+def test_file_is_replaced_atomically(tmp_path: Path):
     """A longer one that was there before leaves nothing behind, and neither does a crash in between."""
     file = tmp_path / "identity.json"
     file.write_bytes(b"a long content of before")
@@ -220,24 +218,22 @@ def synced(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, list[str]]]:
     return seen
 
 
-def test_a_file_is_synced_before_it_takes_its_place_and_the_directory_afterwards(
-    tmp_path: Path, synced: list[tuple[str, list[str]]]
-):
-    """Without the first a power cut could leave an empty file, without the second the former one, or none."""
+def test_file_is_synced_before_the_rename_and_the_directory_after(tmp_path: Path, synced: list[tuple[str, list[str]]]):
+    """Without the first sync a power loss could leave an empty file; without the second, the old file or none."""
     LocalDisk().replace(tmp_path / "identity.json", b"new")
 
     assert synced == [("identity.json.new", ["identity.json.new"]), (tmp_path.name, ["identity.json"])]
 
 
-def test_the_directory_is_synced_once_a_file_that_grows_is_made(tmp_path: Path, synced: list[tuple[str, list[str]]]):
+def test_directory_is_synced_after_creating_an_append_only_file(tmp_path: Path, synced: list[tuple[str, list[str]]]):
     """Otherwise the file, with everything appended to it, could be missing after a power cut."""
     LocalDisk().open(tmp_path / "journal").close()
 
     assert synced == [(tmp_path.name, ["journal"])]
 
 
-def test_a_file_that_cannot_be_synced_stays_as_it_was(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
-    """It takes its place only when it is on disk."""
+def test_failed_sync_leaves_the_file_unchanged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    """The file is renamed only after it is synced."""
     file = tmp_path / "identity.json"
     file.write_bytes(b"old")
 
@@ -281,7 +277,7 @@ def test_the_first_data_is_appended_at_the_end_too(tmp_path: Path):
     assert file.read() == b"one two"
 
 
-def test_after_a_cut_new_data_follows_what_was_kept(tmp_path: Path):
+def test_append_continues_after_truncation(tmp_path: Path):
     """Without a hole."""
     file = LocalDisk().open(tmp_path / "journal")
     file.append(b"0123456789")
@@ -292,8 +288,8 @@ def test_after_a_cut_new_data_follows_what_was_kept(tmp_path: Path):
     assert file.read() == b"0123abc"
 
 
-def test_writing_again_writes_the_same_bytes_to_the_same_place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
-    """The content stays; the pages are dirty again, so that the next sync cannot pass them over."""
+def test_rewrite_writes_the_same_bytes_at_the_same_offset(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    """The content is unchanged, but the pages are dirty again, so the next sync cannot skip them."""
     written = []
     pwrite = os.pwrite
 
@@ -326,7 +322,7 @@ def test_without_fdatasync_the_whole_file_is_synced(tmp_path: Path, monkeypatch:
     assert file.read() == b"one"
 
 
-def test_a_short_write_is_gone_on_with(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     """write(2) may take less than it was given."""
     write = os.write
     monkeypatch.setattr(os, "write", lambda descriptor, data: write(descriptor, data[:3]))

@@ -1,4 +1,4 @@
-"""What `recover` makes of a data directory, and that at no moment of it a node starts on a half of it."""
+"""`recover` on a data directory. A node never starts on a partly recovered one."""
 
 from __future__ import annotations
 
@@ -34,10 +34,10 @@ JOURNAL = DATA / "journal-00000000000000000001"
 
 class CrashingDisk(MemoryDisk):
     """
-    The process dies when it asks for the change number `crashes_at`, which is made, or not.
+    Crashes the process at change number `crashes_at`, which may or may not be applied.
 
     Attributes:
-        changes: How many were asked for.
+        changes: The number of changes requested.
     """
 
     def __init__(self) -> None:
@@ -71,7 +71,7 @@ class CrashingDisk(MemoryDisk):
 
 
 class Bystander:
-    """A participant that takes no part."""
+    """A participant that does nothing."""
 
     def formed(self, port: Port, membership: Membership) -> None:
         pass
@@ -97,7 +97,7 @@ def directory(disk: MemoryDisk) -> DataDirectory:
 
 
 def voter(*commands: Command, committed: int = 5, disk: MemoryDisk | None = None) -> MemoryDisk:
-    """A disk with what a voter has."""
+    """Return a disk with a voter's data."""
     disk = disk if disk is not None else CrashingDisk()
     lay_out(DATA, disk, *commands, committed=committed)
     return disk
@@ -121,7 +121,7 @@ def newest(disk: MemoryDisk) -> tuple[Heading, State]:
 
 
 async def start(disk: MemoryDisk) -> State:
-    """A node that runs on it for a moment; its state."""
+    """Run a node on the disk briefly and return its state."""
     host = SystemHost()
     host.disk = disk
     config = EngineConfig("orders", "a", "127.0.0.1:1", "127.0.0.1:1", {}, DATA, nonce="nonce")
@@ -165,8 +165,8 @@ def test_this_replica_is_its_only_voter_under_a_new_id():
     assert (done.node, done.former_id, done.lost_voters, done.other_nodes) == ("a", LOST_ID, ("b", "c"), ("b", "c"))
 
 
-def test_the_log_goes_on_after_the_new_snapshot_in_a_term_of_its_own():
-    """A vote that was given in the old one is none."""
+def test_log_continues_after_the_new_snapshot_in_a_new_term():
+    """A vote cast in the old term does not count."""
     disk = voter()
 
     done = recovered(disk)
@@ -178,7 +178,7 @@ def test_the_log_goes_on_after_the_new_snapshot_in_a_term_of_its_own():
 
 
 @on_a_loop
-async def test_a_node_starts_on_it_with_all_that_it_had():
+async def test_node_starts_from_the_recovered_directory_with_all_its_data():
     disk = voter()
     recovered(disk)
 
@@ -187,8 +187,8 @@ async def test_a_node_starts_on_it_with_all_that_it_had():
     assert sorted(state.records) == ["r1", "r2", "r3"]
 
 
-def test_it_begins_with_the_newest_good_snapshot_and_passes_over_a_damaged_one():
-    """As a node does that starts; a recovery's own is such a one."""
+def test_recovery_skips_a_corrupt_snapshot_and_uses_the_newest_valid_one():
+    """A starting node does the same. This includes a snapshot written by a recovery."""
     disk = voter()
     first = recovered(disk)
 
@@ -207,8 +207,8 @@ def test_it_begins_with_the_newest_good_snapshot_and_passes_over_a_damaged_one()
 
 @on_a_loop
 @pytest.mark.parametrize("made", [False, True])
-async def test_a_crash_at_any_moment_leaves_the_old_cluster_or_what_no_node_starts_on(made: bool):
-    """And it can be run again, to the same end."""
+async def test_crash_leaves_the_old_cluster_or_an_unstartable_directory(made: bool):
+    """Running it again gives the same result."""
     refused = 0
     for crashes_at in count(1):
         disk = CrashingDisk()
@@ -247,7 +247,7 @@ async def test_a_crash_at_any_moment_leaves_the_old_cluster_or_what_no_node_star
 
 
 def refusal(disk: MemoryDisk) -> str:
-    """Nothing was changed then but the count of boots."""
+    """A rejection changes nothing except the boot count."""
     before = {file: data for file, data in disk.files.items() if file.name != "identity.json"}
     with pytest.raises(ConfigurationError) as caught:
         recovered(disk)
@@ -286,7 +286,7 @@ def test_a_node_that_was_never_part_of_a_cluster_is_refused():
     ],
     ids=["worker", "emptied"],
 )
-def test_a_node_without_a_vote_is_refused(log: tuple[Command, ...]):
+def test_non_voting_node_is_rejected(log: tuple[Command, ...]):
     """A worker, or a voter that lost its directory and has followed the others since."""
     assert "a has no vote as replica id-1" in refusal(voter(*log, committed=3))
 
@@ -309,8 +309,8 @@ def test_a_damaged_journal_is_refused_with_file_and_offset():
     assert f"{JOURNAL} is damaged at offset " in refusal(disk)
 
 
-def test_a_damaged_snapshot_that_nothing_replaces_is_refused_with_file_and_offset():
-    """The journal that goes on from it tells only the rest."""
+def test_corrupt_snapshot_without_a_fallback_is_rejected_with_file_and_offset():
+    """The journal has only the entries after the snapshot."""
     disk = voter()
     recovered(disk)
     file = snapshots_in(DATA, disk)[-1].path
@@ -349,8 +349,8 @@ def test_an_entry_of_a_newer_version_is_not_skipped():
     assert "entry 7" in refusal(disk)
 
 
-def test_unfinished_snapshots_are_no_damage():
-    """A crash in the middle of writing one has left it."""
+def test_unfinished_snapshots_are_not_corruption():
+    """They are left by a crash during the write."""
     disk = voter()
     disk.files[DATA / "snapshot-00000000000000000006-2.new"] = b"pyd"
 

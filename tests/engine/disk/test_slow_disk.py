@@ -1,4 +1,4 @@
-"""How a leader learns which voters have quick disks."""
+"""How a leader learns which voters have fast disks."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ def answer(echoes: FollowerLatency, peer: str, took_s: float, times: int = 5) ->
         echoes.acknowledged(peer, index, now=10.0 * index + took_s)
 
 
-def test_a_voter_whose_last_answers_were_all_quick_has_a_quick_disk():
+def test_voter_with_only_fast_recent_acks_has_a_fast_disk():
     echoes = FollowerLatency()
     answer(echoes, "b", took_s=0.01)
     answer(echoes, "c", took_s=0.2)
@@ -23,7 +23,7 @@ def test_a_voter_whose_last_answers_were_all_quick_has_a_quick_disk():
     assert echoes.quicker_than(0.05) == []
 
 
-def test_an_answer_counts_from_the_first_entry_that_is_under_way():
+def test_ack_latency_is_measured_from_the_first_entry_in_flight():
     echoes = FollowerLatency()
     answer(echoes, "b", took_s=0.01, times=4)
     echoes.sent("b", 7, now=100.0)
@@ -36,7 +36,7 @@ def test_an_answer_counts_from_the_first_entry_that_is_under_way():
     assert echoes.quicker_than(1.1) == ["b"]
 
 
-def test_a_voter_whose_link_is_lost_has_to_show_anew_that_it_is_quick():
+def test_link_loss_resets_the_fast_disk_status():
     """A leader with a slow disk would wait for it again and again, and append nothing meanwhile."""
     echoes = FollowerLatency()
     answer(echoes, "b", took_s=0.01)

@@ -1,6 +1,4 @@
-"""
-Files of snapshots: what is written comes back, and nothing else does.
-"""
+"""Snapshot files: round trips and corruption detection."""
 
 from __future__ import annotations
 
@@ -55,7 +53,7 @@ CONTENT = content()
 
 
 @pytest.mark.parametrize("count", [0, 10, 2500])
-def test_a_state_comes_back_as_it_was(count: int):
+def test_snapshot_round_trip(count: int):
     """Also one that needs many blocks, and one with nothing in it."""
     state = some_state(count)
     snapshots = Snapshots(DATA, MemoryDisk())
@@ -69,7 +67,7 @@ def test_a_state_comes_back_as_it_was(count: int):
 
 
 def test_changes_while_a_snapshot_is_written_are_not_in_it():
-    """It shows the moment at which the picture was taken."""
+    """The file shows the state when the snapshot was taken."""
     machine = cluster("a", "b", "c", resources=numbered(2500))
     digest = machine.state.digest
     picture = take(machine.state)
@@ -91,8 +89,8 @@ def test_changes_while_a_snapshot_is_written_are_not_in_it():
 
 
 @given(at=st.integers(0, len(CONTENT) - 1), bit=st.integers(0, 7))
-def test_any_bit_that_changed_is_found(at: int, bit: int):
-    """Wherever it is; or a version that nobody knows is named."""
+def test_any_bit_flip_is_detected(at: int, bit: int):
+    """At any offset. A flip in the version is reported as an unknown version."""
     damaged = bytearray(CONTENT)
     damaged[at] ^= 1 << bit
 
@@ -100,12 +98,12 @@ def test_any_bit_that_changed_is_found(at: int, bit: int):
 
 
 @given(st.integers(0, len(CONTENT) - 1))
-def test_any_part_that_is_missing_is_found(size: int):
+def test_any_missing_part_is_detected(size: int):
     assert_refused(CONTENT[:size])
 
 
 @given(st.binary(min_size=1, max_size=40))
-def test_anything_that_follows_is_found(more: bytes):
+def test_trailing_data_is_detected(more: bytes):
     assert_refused(CONTENT + more)
 
 
@@ -118,7 +116,7 @@ def assert_refused(data: bytes) -> None:
         read(Snapshots(DATA, disk))
 
 
-def test_one_that_is_named_after_another_entry_is_refused():
+def test_snapshot_with_a_mismatched_file_name_is_rejected():
     """The file was copied."""
     disk = MemoryDisk()
     disk.files[DATA / "snapshot-00000000000000000009-2"] = CONTENT
@@ -139,7 +137,7 @@ def test_the_newest_two_are_kept():
     assert [snapshot.index for snapshot in Snapshots(DATA, disk).kept] == [20, 30]
 
 
-def test_one_that_is_being_sent_is_kept():
+def test_snapshot_being_sent_is_kept():
     snapshots = Snapshots(DATA, MemoryDisk())
     for index in (7, 20, 30):
         written(snapshots, CONTENT_STATE, index)
@@ -148,8 +146,8 @@ def test_one_that_is_being_sent_is_kept():
     assert [snapshot.index for snapshot in snapshots.surplus(in_use=set())] == [7]
 
 
-def test_half_of_one_is_removed_at_the_next_start():
-    """Its name says that it was never whole."""
+def test_partial_snapshot_is_removed_at_the_next_start():
+    """Its name marks it as incomplete."""
     disk = MemoryDisk()
     Snapshots(DATA, disk).create(7, 2).write(b"half")
 
@@ -157,8 +155,8 @@ def test_half_of_one_is_removed_at_the_next_start():
     assert disk.files == {}
 
 
-def test_without_a_directory_they_are_in_memory():
-    """For a worker that keeps nothing."""
+def test_snapshots_are_in_memory_without_a_directory():
+    """This is for workers without persistent storage."""
     snapshots = Snapshots(None, MemoryDisk())
 
     written(snapshots, CONTENT_STATE)
@@ -166,7 +164,7 @@ def test_without_a_directory_they_are_in_memory():
     assert read(snapshots)[1].digest == CONTENT_STATE.digest
 
 
-def test_files_of_another_kind_are_left_alone():
+def test_unrelated_files_are_left_alone():
     disk = MemoryDisk()
     disk.files[DATA / "journal-00000000000000000001"] = b"x"
 
@@ -174,8 +172,8 @@ def test_files_of_another_kind_are_left_alone():
     assert disk.files
 
 
-def test_its_blocks_can_be_read_without_a_state():
-    """For people who look into it."""
+def test_blocks_can_be_read_without_a_state():
+    """This is for inspection tools."""
     files = MemoryFiles()
     file = files.create(DATA / "s")
     file.write(CONTENT)

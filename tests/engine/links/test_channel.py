@@ -1,6 +1,4 @@
-"""
-`Channel`: two ends of TLS in memory; what they make of each other's certificates, and of what is no TLS at all.
-"""
+"""`Channel`: two in-memory TLS endpoints, certificate validation and non-TLS input."""
 
 from __future__ import annotations
 
@@ -41,7 +39,7 @@ def loaded(certificates: Certificates, name: str) -> Tls:
 
 
 def end(certificates: Certificates, name: str, *, dials: bool) -> Channel:
-    """One end that shows the certificate in *name*'s files, whatever that is."""
+    """Return an endpoint that presents the certificate in *name*'s files, valid or not."""
     return loaded(certificates, name).channel(dials=dials)
 
 
@@ -50,7 +48,7 @@ def ends(certificates: Certificates, dialling: str = "a", answering: str = "b") 
 
 
 def client(certificates: Certificates) -> ssl.SSLContext:
-    """One that knows the CA, and shows nothing."""
+    """Return a client that trusts the CA and presents no certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.load_verify_locations(certificates.ca)
@@ -80,8 +78,8 @@ def refusal(channel: Channel, data: bytes) -> TlsFailed | None:
 # --- who is there ----------------------------------------------------------------------------------------------------
 
 
-def test_both_ends_know_whose_certificate_the_other_has(certificates: Certificates):
-    """And what they say arrives, whatever its length."""
+def test_both_ends_learn_the_peer_identity(certificates: Certificates):
+    """Data of any length arrives too."""
     a, b = ends(certificates)
 
     proven(a, b)
@@ -97,7 +95,7 @@ def test_both_ends_know_whose_certificate_the_other_has(certificates: Certificat
         assert a.receive(b.take()) == b"answer"
 
 
-def test_it_is_tls_1_3_and_nothing_is_resumed(certificates: Certificates):
+def test_uses_tls_1_3_without_resumption(certificates: Certificates):
     """A ticket would let a peer in again whose certificate has expired meanwhile."""
     a, b = ends(certificates)
 
@@ -120,10 +118,10 @@ def test_it_is_tls_1_3_and_nothing_is_resumed(certificates: Certificates):
     ],
 )
 @pytest.mark.parametrize("dials", [True, False])
-def test_a_certificate_that_is_not_good_is_told_to_both_ends(
+def test_bad_certificate_is_reported_to_both_ends(
     certificates: Certificates, name: str, found: str, told: str, dials: bool
 ):
-    """Each learns whose it is, and what to do."""
+    """Each end learns whose certificate is bad and how to fix it."""
     said, heard = failure(*(ends(certificates, name, "a") if dials else ends(certificates, "a", name)))
 
     assert said.startswith(found)
@@ -138,8 +136,8 @@ def test_an_end_without_a_certificate_is_refused_with_the_reason(certificates: C
     assert "certificate required" in heard
 
 
-def test_a_self_made_certificate_is_not_signed_by_the_ca(certificates: Certificates, tmp_path: Path):
-    """Whatever it says of itself."""
+def test_self_signed_certificate_is_rejected(certificates: Certificates, tmp_path: Path):
+    """Regardless of the name it claims."""
     other = Certificates(tmp_path)
     other.put("a", other.authority.pair)
     context = client(certificates)
@@ -166,8 +164,8 @@ def test_a_self_made_certificate_is_not_signed_by_the_ca(certificates: Certifica
         ((("URI", "PYDRM://orders/a"),), ("", "")),
     ],
 )
-def test_a_certificate_names_one_node_by_one_uri_to_the_letter(names: object, found: tuple[str, str]):
-    """Two would be a certificate for either; and nothing is rounded to a name."""
+def test_certificate_must_name_one_node_by_one_exact_uri(names: object, found: tuple[str, str]):
+    """Two URIs would make it valid for either node, and names are not normalized."""
     certificate = Certificate.of(
         {
             "subjectAltName": names,
@@ -181,8 +179,8 @@ def test_a_certificate_names_one_node_by_one_uri_to_the_letter(names: object, fo
     assert certificate.expires - certificate.begins == timedelta(days=1).total_seconds()
 
 
-def test_the_serial_is_that_which_people_are_shown(certificates: Certificates):
-    """So that a line of the log can be held beside a file."""
+def test_serial_matches_the_usual_display_format(certificates: Certificates):
+    """This lets operators match a log line to a certificate file."""
     a, b = ends(certificates)
     read = x509.load_pem_x509_certificate(certificates.files("a").cert.read_bytes())
 
@@ -213,7 +211,9 @@ def test_a_peer_that_does_not_speak_tls_gets_an_alert_and_nothing_else(
     derandomize=True, deadline=None, max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture]
 )
 @given(st.binary(max_size=300), st.booleans(), st.booleans())
-def test_any_bytes_are_incomplete_or_refused(certificates: Certificates, data: bytes, dials: bool, like_tls: bool):
+def test_arbitrary_bytes_are_incomplete_or_rejected(
+    certificates: Certificates, data: bytes, dials: bool, like_tls: bool
+):
     """Only TlsFailed is raised, and no peer is accepted."""
     channel = end(certificates, "a", dials=dials)
     if like_tls:
@@ -246,8 +246,7 @@ def test_a_damaged_handshake_is_incomplete_or_refused(
 
 @settings(derandomize=True, deadline=None, max_examples=15, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.lists(st.integers(1, 400), min_size=1, max_size=8))
-def test_how_the_bytes_are_split_on_the_way_makes_no_difference(certificates: Certificates, sizes: list[int]):
-    """As a network may."""
+def test_result_is_independent_of_chunking(certificates: Certificates, sizes: list[int]):
     a, b = ends(certificates)
     heard = {id(a): b"", id(b): b""}
     a_said = b_said = False

@@ -1,6 +1,4 @@
-"""
-The handshake: who is wanted and what a cluster consists of, as functions of what nodes say of themselves.
-"""
+"""The handshake: peer admission and cluster forming, as functions of the nodes' Hellos."""
 
 from __future__ import annotations
 
@@ -63,7 +61,7 @@ A, B, C = (hello(name) for name in VOTERS)
         (formed("a"), formed("w", role="worker")),
     ],
 )
-def test_a_node_that_fits_is_accepted(mine: Hello, theirs: Hello):
+def test_compatible_node_is_accepted(mine: Hello, theirs: Hello):
     """Formed or not, voter or not. A formed cluster accepts any node that follows it."""
     assert rejection_reason(mine, theirs, None) == ""
 
@@ -84,7 +82,7 @@ def test_a_node_that_fits_is_accepted(mine: Hello, theirs: Hello):
         (A, hello("b", voters=("a", "b")), "it lists the peers a, b, this node a, b, c"),
     ],
 )
-def test_a_node_that_does_not_fit_is_refused_with_the_reason(mine: Hello, theirs: Hello, reason: str):
+def test_incompatible_node_is_rejected_with_the_reason(mine: Hello, theirs: Hello, reason: str):
     """The text tells what to change, and on which node."""
     assert rejection_reason(mine, theirs, None) == reason
 
@@ -101,11 +99,11 @@ def test_a_voter_of_another_replica_is_refused(of_b: Hello):
     assert rejection_reason(formed("a"), of_b, None) == reason
 
 
-def test_a_worker_that_takes_the_name_of_a_voter_is_not_wanted():
+def test_worker_with_a_voters_name_is_rejected():
     assert "pydrm nodes replace b" in rejection_reason(formed("a"), worker("b", replica_id="new"), None)
 
 
-def test_of_two_hellos_the_newer_list_of_voters_counts():
+def test_newer_voter_list_of_two_hellos_wins():
     """A node that has not learned of a replacement yet neither refuses the new voter nor accepts the old one."""
     replaced = (("a", "replica-a"), ("b", "new"), ("c", "replica-c"))
     new_b = formed("b", replica_id="new", members=replaced, members_revision=3)
@@ -134,8 +132,8 @@ def test_a_voter_that_lost_its_data_refuses_the_others_too():
         (2, "another", False),  # what a slow network brings of a process that is gone
     ],
 )
-def test_of_two_processes_of_one_node_the_newer_is_wanted(boot: int, nonce: str, wanted: bool):
-    """A connection of an old one must not push out that of its successor."""
+def test_newer_of_two_processes_of_a_node_wins(boot: int, nonce: str, wanted: bool):
+    """A connection from an old process must not displace its successor's."""
     reason = rejection_reason(A, hello("b", boot=boot, nonce=nonce), (3, "nonce-b"))
 
     assert reason == ("" if wanted else f"it is an old incarnation of b (boot {boot}; already saw boot 3)")
@@ -186,7 +184,7 @@ def test_two_nodes_use_the_highest_wire_format_that_both_speak(one: Hello, other
 def test_nodes_without_a_wire_format_in_common_are_told_which_of_them_to_upgrade(
     older: Hello, newer: Hello, reason: str
 ):
-    """In the same words on both sides, before anything else that does not fit."""
+    """Both sides give the same message, before any other mismatch."""
     assert rejection_reason(older, newer, None) == rejection_reason(newer, older, None) == reason
     assert rejection_reason(newer, msgspec.structs.replace(older, cluster="invoices"), None) == reason
 
@@ -195,7 +193,7 @@ def test_nodes_without_a_wire_format_in_common_are_told_which_of_them_to_upgrade
 
 
 def test_all_derive_the_same_cluster_from_the_same_replicas():
-    """So no node decides for the others. The cluster's name is in its id, for people."""
+    """No node decides for the others. The id includes the cluster's name for readability."""
     by_a = formation(A, {"b": B, "c": C})
     by_b = formation(B, {"c": C, "a": A})
     by_c = formation(C, {"a": A, "b": B})
@@ -226,12 +224,12 @@ def test_other_replicas_are_another_cluster():
         {"b": B, "c": formed("c", members=(("a", "another"), ("b", "replica-b"), ("c", "replica-c")))},
     ],
 )
-def test_nothing_is_formed_before_all_are_there_with_equal_lists(heard: dict[str, Hello]):
+def test_forming_needs_all_voters_with_equal_lists(heard: dict[str, Hello]):
     """A majority is not enough: the rest could be a cluster already."""
     assert formation(A, heard) is None
 
 
-def test_a_node_alone_is_a_cluster():
+def test_single_node_forms_a_cluster():
     """It has no other voters to wait for."""
     alone = formation(hello("a", voters=("a",)), {})
 
@@ -256,6 +254,6 @@ def test_a_new_node_follows_a_cluster_that_was_formed_without_it():
         assert formation(newcomer, {"b": formed("b")}) == Formation("orders-1", dict(MEMBERS))
 
 
-def test_workers_form_nothing():
+def test_workers_do_not_form_a_cluster():
     assert formation(worker("w"), {"a": A, "b": B, "c": C}) is None
     assert formation(worker("w", voters=("w",)), {}) is None

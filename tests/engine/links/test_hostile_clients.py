@@ -1,9 +1,9 @@
 """
-Whoever can reach a node's port and has no certificate: a cluster of three that goes on as if nobody were there.
+A cluster of three is unaffected by clients that can reach its ports but have no certificate.
 
-Each attack is made on all three nodes while requests are committed one after the other. Afterwards the leader must be
-the same in the same term, no link may have been lost, and something must have been committed meanwhile. A machine that
-is busy with other things can cost a leader its place as well, so an attack counts as repelled if it is once in a while.
+Each attack targets all three nodes while requests are committed in sequence. Afterwards the leader and term must be
+unchanged, no link may have been lost, and something must have been committed. A busy machine can also cause an
+election, so an attack counts as repelled if any of several attempts passes.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ class Cluster:
         )
 
     def strangers(self) -> int:
-        """How many are there at most, at one of them."""
+        """Return the highest number of untrusted connections on any node."""
         return max(len(engine._replica._transport._pending) for engine in self.engines.values())
 
     async def commit_on_and_on(self) -> None:
@@ -145,7 +145,7 @@ async def connected(address: str) -> AsyncIterator[tuple[asyncio.StreamReader, a
 
 
 async def closed(reader: asyncio.StreamReader) -> bytes:
-    """Return what comes until the node has closed the connection."""
+    """Read until the node closes the connection."""
     heard = b""
     async with asyncio.timeout(CLOSED_WITHIN_S):
         with contextlib.suppress(ConnectionError):
@@ -161,7 +161,7 @@ def frame(of: Frame) -> bytes:
 
 
 def says(data: bytes) -> Attack:
-    """Say this, and see the connection closed."""
+    """Send the data and wait for the connection to close."""
 
     async def attack(address: str, certificates: Certificates) -> None:
         async with connected(address) as (reader, writer):
@@ -177,7 +177,7 @@ async def stays_silent(address: str, certificates: Certificates) -> None:
 
 
 async def says_a_hello_byte_by_byte(address: str, certificates: Certificates) -> None:
-    """As slowly as may be; each byte is progress."""
+    """Send as slowly as possible while still making progress."""
     await byte_by_byte(address, frame(hello("b")))
 
 
@@ -205,7 +205,7 @@ def client_hello() -> bytes:
 
 
 def open_context() -> ssl.SSLContext:
-    """One that trusts anybody."""
+    """Return a TLS context that verifies nothing."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     return context
@@ -219,7 +219,7 @@ async def never_ends_its_tls_handshake(address: str, certificates: Certificates)
 
 
 async def ends_its_half(address: str, certificates: Certificates) -> None:
-    """Nothing more will come, but the connection is there."""
+    """Half-close the connection and keep it open."""
     async with connected(address) as (reader, writer):
         writer.write(frame(hello("b"))[:20])
         writer.write_eof()
@@ -246,7 +246,7 @@ async def shows_a_foreign_certificate(address: str, certificates: Certificates) 
 
 
 async def over_tls(address: str, context: ssl.SSLContext) -> None:
-    """Say a Hello, and ask for votes in a high term."""
+    """Send a Hello, and request votes in a high term."""
     host, _, port = address.partition(":")
     with contextlib.suppress(OSError):  # the node may hang up in the midst of the handshake
         reader, writer = await asyncio.open_connection(host, int(port), ssl=context)
@@ -256,14 +256,14 @@ async def over_tls(address: str, context: ssl.SSLContext) -> None:
 
 
 async def is_of_the_ca_and_not_of_the_cluster(address: str, certificates: Certificates) -> None:
-    """A node that was taken out, say. It hears why, and nothing else."""
+    """For example a removed node. It receives only the reason for the rejection."""
     context = open_context()
     context.load_cert_chain(certificates.files("z").cert, certificates.files("z").key)
     await over_tls(address, context)
 
 
 async def comes_and_goes(address: str, certificates: Certificates) -> None:
-    """And resets each connection, so that the node finds it gone when it wants to greet."""
+    """Reset each connection before the node can send its Hello."""
     host, _, port = address.partition(":")
     for _ in range(200):
         with socket.create_connection((host, int(port))) as one:
@@ -273,7 +273,7 @@ async def comes_and_goes(address: str, certificates: Certificates) -> None:
 
 
 async def comes_in_a_crowd(address: str, certificates: Certificates) -> None:
-    """More than may be there at once; each says half of something."""
+    """Exceed the connection limit, each connection sending a partial message."""
     async with contextlib.AsyncExitStack() as stack:
         for _ in range(150):
             _, writer = await stack.enter_async_context(connected(address))
@@ -282,7 +282,7 @@ async def comes_in_a_crowd(address: str, certificates: Certificates) -> None:
 
 
 async def claims_to_be_a_voter(address: str, certificates: Certificates) -> None:
-    """In plain: it has the name, and not the data directory."""
+    """Without TLS, using a voter's name but not its data directory."""
     async with connected(address) as (reader, writer):
         for name in "abc":
             writer.write(frame(hello(name, cluster_id="orders-1")) + frame(RequestVote(1000, 10**6, 999)))
@@ -349,10 +349,10 @@ async def all_at_once(address: str, certificates: Certificates) -> None:
 
 
 @on_a_loop
-async def test_while_strangers_use_all_connections_a_node_that_returns_is_accepted(
+async def test_returning_node_is_accepted_while_untrusted_peers_use_all_connections(
     addresses: Addresses, tmp_path: Path, certificates: Certificates
 ):
-    """Strangers take only each other's places."""
+    """Untrusted peers only evict each other."""
     async with cluster(addresses, tmp_path, certificates) as it:
         crowd = [asyncio.create_task(hang_about(address)) for address in it.addresses.values()]
         leader = it.engines["a"].status().leader
@@ -367,7 +367,7 @@ async def test_while_strangers_use_all_connections_a_node_that_returns_is_accept
 
 
 async def hang_about(address: str) -> None:
-    """One connection after the other, of which each does nothing."""
+    """Open idle connections one after another."""
     async with contextlib.AsyncExitStack() as stack:
         while True:
             with contextlib.suppress(OSError):
@@ -375,8 +375,8 @@ async def hang_about(address: str) -> None:
             await asyncio.sleep(0.02)
 
 
-def test_a_node_without_file_descriptors_keeps_its_links_and_listens_again_when_there_are_some(addresses: Addresses):
-    """Connections wait outside meanwhile, and the log is not filled with it."""
+def test_node_out_of_descriptors_keeps_its_links_and_resumes_listening(addresses: Addresses):
+    """Meanwhile connections wait in the backlog, without flooding the logs."""
     process = subprocess.Popen(
         [sys.executable, "-m", "tests.engine.starved_node", addresses["a"], addresses["b"]],
         stdin=subprocess.PIPE,

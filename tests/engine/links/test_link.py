@@ -1,6 +1,4 @@
-"""
-`Link`: frames from a stream, however it arrives and whoever has written it.
-"""
+"""`Link`: framing of arbitrarily chunked, untrusted streams."""
 
 from __future__ import annotations
 
@@ -43,7 +41,7 @@ FRAMES: list[Frame] = [
 
 
 class Stream(asyncio.Transport):
-    """asyncio's side of a connection: what was written, and whether it was closed."""
+    """A fake asyncio transport that records writes and whether it was closed."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -74,7 +72,7 @@ class Stream(asyncio.Transport):
 
 
 class Reader:
-    """An owner that takes whatever comes, of an accepted peer or of a stranger."""
+    """A link owner that accepts every frame, from accepted and untrusted peers."""
 
     def __init__(self, channel: Channel | None = None, *, accepts: bool = False) -> None:
         self.frames: list[Frame] = []
@@ -130,7 +128,7 @@ def written(*frames: Frame) -> bytes:
 
 
 def split(data: bytes, sizes: Sequence[int]) -> list[bytes]:
-    """*data* in parts of *sizes*, over and over."""
+    """Split *data* into parts, cycling through *sizes*."""
     parts = []
     turn = 0
     while data:
@@ -155,8 +153,8 @@ def test_frames_come_out_whole_and_in_order_however_they_arrive(sent: list[Frame
     assert (reader.frames, reader.failures, stream.closed) == (sent, [], False)
 
 
-def test_a_link_reads_every_piece_into_the_same_memory():
-    """And what came before stays as it was, also half a frame."""
+def test_link_reuses_its_read_buffer():
+    """Earlier data, including a partial frame, is preserved."""
     stream = written(*FRAMES)
 
     async def run() -> Reader:
@@ -202,10 +200,10 @@ def test_the_frames_of_a_stream_do_not_depend_on_how_it_is_split(data: bytes, si
 
 @slow
 @given(frames.filter(bool), st.floats(0, 1, exclude_max=True), st.integers(1, 255), sizes)
-def test_frames_before_the_damage_arrive_and_nothing_raises(
+def test_frames_before_corruption_are_delivered_without_an_exception(
     sent: list[Frame], where: float, change: int, sizes: list[int]
 ):
-    """The streams are almost right, so they are read to a late point."""
+    """The streams are nearly valid, so parsing gets far."""
     data = bytearray(written(*sent))
     place = int(where * len(data))
     data[place] ^= change
@@ -224,7 +222,7 @@ def test_frames_before_the_damage_arrive_and_nothing_raises(
 
 @with_handshake
 @given(frames, st.lists(st.integers(1, 700), min_size=1, max_size=10))
-def test_under_tls_it_is_the_same(pair: tuple[Tls, Tls], sent: list[Frame], sizes: list[int]):
+def test_framing_works_the_same_under_tls(pair: tuple[Tls, Tls], sent: list[Frame], sizes: list[int]):
     """The handshake, and then frames of any length over records of any length."""
     dialling, answering = pair[0].channel(dials=True), pair[1].channel(dials=False)
     reader, stream = Reader(answering), Stream()
@@ -245,10 +243,8 @@ def test_under_tls_it_is_the_same(pair: tuple[Tls, Tls], sent: list[Frame], size
 
 @with_handshake
 @given(st.floats(0, 1, exclude_max=True), st.integers(1, 255), sizes)
-def test_under_tls_nothing_that_was_changed_on_the_way_is_read(
-    pair: tuple[Tls, Tls], where: float, change: int, sizes: list[int]
-):
-    """A bit of it is enough: the connection is closed."""
+def test_tampered_tls_data_is_never_delivered(pair: tuple[Tls, Tls], where: float, change: int, sizes: list[int]):
+    """One flipped bit closes the connection."""
     dialling, answering = pair[0].channel(dials=True), pair[1].channel(dials=False)
     proven(dialling, answering)
     dialling.send(written(*FRAMES))
@@ -274,8 +270,8 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> tuple[Tls, Tls]:
     return both[0], both[1]
 
 
-def test_a_stranger_may_send_a_small_frame_and_an_accepted_peer_a_large_one():
-    """By the first four bytes; nothing is kept of what is too long."""
+def test_frame_limit_is_small_for_untrusted_peers_and_large_for_accepted_ones():
+    """The length prefix decides, so an oversized frame is never buffered."""
     assert read([(16 * 1024 + 1).to_bytes(4, "little")])[0].failures == [
         "CodecError: a frame of 16385 bytes is too large"
     ]
@@ -313,8 +309,8 @@ def test_nothing_is_sent_before_tls_is_ready_or_after_it_failed(pair: tuple[Tls,
     asyncio.run(run())
 
 
-def test_an_end_that_tls_announces_closes_the_link(pair: tuple[Tls, Tls]):
-    """No node does that, but others may; what came before it is read."""
+def test_tls_close_notify_closes_the_link(pair: tuple[Tls, Tls]):
+    """Nodes never send one, but other clients may. Earlier data is still read."""
     dialling, answering = pair[0].channel(dials=True), pair[1].channel(dials=False)
     proven(dialling, answering)
     dialling.send(written(Vote(1)))
@@ -328,7 +324,7 @@ def test_an_end_that_tls_announces_closes_the_link(pair: tuple[Tls, Tls]):
 
 @pytest.mark.parametrize("secured", [False, True])
 def test_a_queue_that_is_too_long_closes_the_link(pair: tuple[Tls, Tls], secured: bool):
-    """As the stream counts it: under TLS too, since a channel keeps nothing back."""
+    """The limit uses the transport's buffer size, also under TLS, because a channel buffers nothing."""
 
     async def run() -> None:
         stream = Stream()

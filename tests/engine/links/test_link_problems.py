@@ -1,6 +1,4 @@
-"""
-`LinkProblems`: once in the log, always in the status, and nothing that a terminal obeys.
-"""
+"""`LinkProblems`: logged once, always shown in the status, and free of terminal control characters."""
 
 from __future__ import annotations
 
@@ -30,7 +28,7 @@ def clock() -> Clock:
     return Clock()
 
 
-def test_a_problem_that_lasts_is_logged_once_a_minute(clock: Clock, caplog: pytest.LogCaptureFixture):
+def test_persistent_problem_is_logged_once_a_minute(clock: Clock, caplog: pytest.LogCaptureFixture):
     """Another reason, or another node, gets a line of its own."""
     problems = LinkProblems(clock)
     for second in range(130):
@@ -43,7 +41,7 @@ def test_a_problem_that_lasts_is_logged_once_a_minute(clock: Clock, caplog: pyte
     assert {record.levelno for record in caplog.records} == {logging.WARNING}
 
 
-def test_strangers_with_ever_new_names_get_a_limited_number_of_lines(clock: Clock, caplog: pytest.LogCaptureFixture):
+def test_logging_is_bounded_for_untrusted_peers_with_changing_names(clock: Clock, caplog: pytest.LogCaptureFixture):
     """Otherwise they could fill the disk."""
     problems = LinkProblems(clock)
     for number in range(10_000):
@@ -56,7 +54,7 @@ def test_strangers_with_ever_new_names_get_a_limited_number_of_lines(clock: Cloc
     assert caplog.messages[-1] == "refused b"
 
 
-def test_a_strangers_text_is_cut_and_cannot_begin_a_line(clock: Clock, caplog: pytest.LogCaptureFixture):
+def test_untrusted_text_is_truncated_and_cannot_inject_log_lines(clock: Clock, caplog: pytest.LogCaptureFixture):
     """Nor can it move the cursor, in the log or in the status."""
     problems = LinkProblems(clock)
     text = "refused b: \n2031-01-01 ERROR all is lost\x1b[2J" + "x" * 20_000
@@ -68,8 +66,8 @@ def test_a_strangers_text_is_cut_and_cannot_begin_a_line(clock: Clock, caplog: p
         assert len(shown) == 500
 
 
-def test_the_status_has_the_newest_that_is_not_settled(clock: Clock):
-    """Whatever the log has said already."""
+def test_status_shows_the_newest_unresolved_problem(clock: Clock):
+    """Regardless of what was already logged."""
     problems = LinkProblems(clock)
     problems.note("b", "b is wrong")
     problems.note("c", "c is wrong")

@@ -1,6 +1,4 @@
-"""
-`PendingConnections`: how many strangers, for how long, and how often from one host.
-"""
+"""`PendingConnections`: limits on the number, lifetime and per-host rate of untrusted connections."""
 
 from __future__ import annotations
 
@@ -14,7 +12,7 @@ from tests.engine.loops import on_a_loop
 
 
 class Guest:
-    """What the lobby knows of a link."""
+    """A link as seen by `PendingConnections`."""
 
     def __init__(self, host: str, dialled: str = "") -> None:
         self.host = host
@@ -38,8 +36,8 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @on_a_loop
-async def test_when_it_is_full_the_host_with_the_most_loses_its_oldest():
-    """So one host with many connections does not put out the one of another."""
+async def test_host_with_the_most_pending_connections_loses_its_oldest():
+    """A host with many connections cannot evict another host's only one."""
     room = PendingConnections()
     guests = arrive(room, "peer", "crowd", "crowd", "crowd", "other", "crowd")
 
@@ -48,7 +46,7 @@ async def test_when_it_is_full_the_host_with_the_most_loses_its_oldest():
 
 
 @on_a_loop
-async def test_of_equals_the_oldest_goes():
+async def test_oldest_connection_is_evicted_on_a_tie():
     """It has had the most time."""
     room = PendingConnections()
     guests = arrive(room, "a", "b", "c", "d", "e")
@@ -70,7 +68,7 @@ async def test_dialled_connections_are_not_counted_and_never_closed_for_others()
 
 
 @on_a_loop
-async def test_each_has_one_deadline_for_everything(monkeypatch: pytest.MonkeyPatch):
+async def test_each_connection_has_one_overall_deadline(monkeypatch: pytest.MonkeyPatch):
     """A connection that leaves before its deadline is not aborted."""
     monkeypatch.setattr(lobby, "_HANDSHAKE_TIMEOUT_S", 0.01)
     room = PendingConnections()
@@ -83,8 +81,8 @@ async def test_each_has_one_deadline_for_everything(monkeypatch: pytest.MonkeyPa
 
 
 @on_a_loop
-async def test_a_host_that_knocks_again_and_again_is_turned_away_and_no_other():
-    """64 at once, 32 a second."""
+async def test_repeatedly_connecting_host_is_rate_limited_alone():
+    """The limit is a burst of 64, then 32 per second."""
     room = PendingConnections()
     admitted = [room.admit(Guest("crowd"), 0.0) for _ in range(100)]
     arrive(room, "peer")
@@ -97,8 +95,8 @@ async def test_a_host_that_knocks_again_and_again_is_turned_away_and_no_other():
 
 
 @on_a_loop
-async def test_hosts_without_end_do_not_fill_the_memory():
-    """An address of version 6 is one of very many."""
+async def test_memory_is_bounded_for_any_number_of_hosts():
+    """An IPv6 client can use very many addresses."""
     room = PendingConnections()
     for number in range(5000):
         room.admit(Guest(f"host {number}"), number / 1000)

@@ -1,7 +1,7 @@
 """
-Questions from node to node: where they go, what becomes of them, and that they do not hold up what Raft says.
+RPC between nodes: routing, outcomes, and not delaying Raft messages.
 
-Letters are cut into frames and put together again, whatever another node sends.
+Messages are split into frames and reassembled safely, whatever a peer sends.
 """
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ class Wires:
 
     Attributes:
         cut: Pairs that are not linked.
-        carried: Every frame with who sent it to whom.
-        full: Whose backlog is too long for mail.
-        listed: How often somebody has gone through all links.
+        carried: Every frame, with its sender and receiver.
+        full: Peers whose backlog is too long for RPC messages.
+        listed: How often all links were iterated.
     """
 
     def __init__(self, *names: str) -> None:
@@ -71,7 +71,7 @@ class Clock:
 
 
 class Office:
-    """One node's post; it answers each question with the question, unless it is told to be silent."""
+    """One node's RPC endpoint. It echoes each request unless told to be silent."""
 
     def __init__(self, name: str, wires: Wires) -> None:
         self.name = name
@@ -126,7 +126,7 @@ async def unsent(answer: asyncio.Future[bytes]) -> bool:
 
 
 @on_a_loop
-async def test_a_linked_node_is_asked_directly():
+async def test_linked_node_is_queried_directly():
     wires = Wires("a", "b", "c")
 
     assert await wires.offices["a"].ask("c", b"hi") == b"re: hi"
@@ -134,7 +134,7 @@ async def test_a_linked_node_is_asked_directly():
 
 
 @on_a_loop
-async def test_a_node_that_is_not_linked_is_asked_through_the_leader():
+async def test_unlinked_node_is_queried_through_the_leader():
     wires = Wires("a", "b", "c", "d")
     wires.cut.add(frozenset("ad"))
 
@@ -143,7 +143,7 @@ async def test_a_node_that_is_not_linked_is_asked_through_the_leader():
 
 
 @on_a_loop
-async def test_without_a_leader_at_hand_anybody_passes_it_on():
+async def test_any_peer_relays_if_no_leader_is_reachable():
     wires = Wires("a", "b", "c", "d")
     wires.cut |= {frozenset("ad"), frozenset("ab")}
 
@@ -151,8 +151,8 @@ async def test_without_a_leader_at_hand_anybody_passes_it_on():
 
 
 @on_a_loop
-async def test_a_letter_is_passed_on_only_once():
-    """So it cannot go in circles: a and d have b between them, and b has lost d."""
+async def test_message_is_relayed_only_once():
+    """This prevents loops: b is between a and d, and has lost its link to d."""
     wires = Wires("a", "b", "c", "d")
     wires.cut |= {frozenset("ad"), frozenset("bd")}
 
@@ -161,7 +161,7 @@ async def test_a_letter_is_passed_on_only_once():
 
 
 @on_a_loop
-async def test_without_any_link_it_is_certain_that_nothing_was_sent():
+async def test_call_without_any_link_fails_as_not_sent():
     wires = Wires("a", "b")
     wires.cut.add(frozenset("ab"))
 
@@ -169,7 +169,7 @@ async def test_without_any_link_it_is_certain_that_nothing_was_sent():
 
 
 @on_a_loop
-async def test_an_answer_that_does_not_come_is_unknown_after_the_deadline():
+async def test_missing_reply_gives_an_unknown_outcome_after_the_deadline():
     wires = Wires("a", "b")
     wires.offices["b"].silent = True
 
@@ -177,7 +177,7 @@ async def test_an_answer_that_does_not_come_is_unknown_after_the_deadline():
 
 
 @on_a_loop
-async def test_an_answer_that_comes_too_late_is_dropped():
+async def test_late_reply_is_dropped():
     wires = Wires("a", "b")
     b = wires.offices["b"]
     b.silent = True
@@ -190,7 +190,7 @@ async def test_an_answer_that_comes_too_late_is_dropped():
 
 
 @on_a_loop
-async def test_a_link_that_is_lost_makes_what_went_over_it_unknown_at_once():
+async def test_link_loss_immediately_gives_its_calls_an_unknown_outcome():
     wires = Wires("a", "b")
     wires.offices["b"].silent = True
     answer = wires.offices["a"].ask("b", timeout_s=1000)
@@ -202,7 +202,7 @@ async def test_a_link_that_is_lost_makes_what_went_over_it_unknown_at_once():
 
 
 @on_a_loop
-async def test_an_answer_takes_another_way_if_its_own_is_gone():
+async def test_reply_takes_another_route_if_its_link_is_lost():
     wires = Wires("a", "b", "c")
     c = wires.offices["c"]
     c.silent = True
@@ -218,7 +218,7 @@ async def test_an_answer_takes_another_way_if_its_own_is_gone():
 
 
 @on_a_loop
-async def test_only_the_node_that_was_asked_can_answer():
+async def test_only_the_queried_node_can_reply():
     wires = Wires("a", "b", "c")
     wires.offices["b"].silent = True
     answer = wires.offices["a"].ask("b", timeout_s=0.2)
@@ -231,7 +231,7 @@ async def test_only_the_node_that_was_asked_can_answer():
 
 
 @on_a_loop
-async def test_an_answer_to_an_earlier_process_is_none_to_this_one():
+async def test_reply_to_an_earlier_process_is_ignored():
     wires = Wires("a", "b")
     wires.offices["b"].silent = True
     wires.offices["a"].ask("b").cancel()
@@ -253,8 +253,8 @@ async def test_an_answer_to_an_earlier_process_is_none_to_this_one():
 
 
 @on_a_loop
-async def test_large_letters_go_in_pieces_and_something_else_comes_between():
-    """A frame of Raft that is sent meanwhile waits for one piece, not for the letter."""
+async def test_large_messages_are_chunked_and_interleaved():
+    """A Raft frame sent meanwhile waits for one chunk, not for the whole message."""
     wires = Wires("a", "b")
     heartbeat = Append(1, 0, 0, 0, ())
     answer = wires.offices["a"].ask("b", b"x" * (MESSAGE_BYTES_MAX - 4))
@@ -267,8 +267,8 @@ async def test_large_letters_go_in_pieces_and_something_else_comes_between():
 
 
 @on_a_loop
-async def test_passing_on_a_piece_does_not_go_through_all_links():
-    """There may be fifty links, and a letter has many pieces."""
+async def test_relaying_a_chunk_does_not_scan_all_links():
+    """There may be fifty links, and a message has many chunks."""
     wires = Wires("a", "b", "c", "d")
     wires.cut.add(frozenset("ad"))
 
@@ -278,7 +278,7 @@ async def test_passing_on_a_piece_does_not_go_through_all_links():
 
 
 @on_a_loop
-async def test_mail_waits_while_much_waits_to_be_written():
+async def test_messages_wait_while_the_write_buffer_is_full():
     wires = Wires("a", "b")
     wires.full.add("b")
     answer = wires.offices["a"].ask("b")
@@ -300,7 +300,7 @@ async def test_the_queue_for_a_slow_peer_is_bounded():
 
 
 @on_a_loop
-async def test_a_node_that_does_not_answer_is_asked_a_bounded_number_of_questions(monkeypatch: pytest.MonkeyPatch):
+async def test_pending_calls_to_an_unresponsive_node_are_bounded(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(post_module, "_UNANSWERED_MAX", 5)
     wires = Wires("a", "b")
     b = wires.offices["b"]
@@ -329,7 +329,7 @@ async def test_a_caller_that_waits_gets_the_error_with_which_the_node_stops():
 
 
 @on_a_loop
-async def test_everybody_can_ask_everybody_at_once():
+async def test_all_nodes_can_query_each_other_concurrently():
     wires = Wires("a", "b", "c", "d")
     wires.cut.add(frozenset("cd"))
 
@@ -348,7 +348,7 @@ def letter(size: int, number: int = 1, **fields: object) -> RpcMessage:
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_a_letter_of_any_size_is_put_together_as_it_was(size: int):
+def test_message_of_any_size_is_reassembled(size: int):
     whole = letter(size, answers=True, problem="" if size else "no way")
     assembly = Assembly()
 
@@ -361,7 +361,7 @@ def test_a_letter_of_any_size_is_put_together_as_it_was(size: int):
     assert max(len(piece.data) for piece in cut) <= CHUNK_BYTES_MAX
 
 
-def test_the_pieces_of_several_letters_may_come_in_turn():
+def test_chunks_of_several_messages_can_interleave():
     one, other = letter(100_000, 1), letter(100_000, 2)
     assembly = Assembly()
 
@@ -370,14 +370,14 @@ def test_the_pieces_of_several_letters_may_come_in_turn():
     assert results == [None, None, one, other]
 
 
-def test_of_a_letter_that_lost_a_piece_nothing_comes():
+def test_message_with_a_lost_chunk_is_dropped():
     first, _, third, *rest = pieces(letter(4 * CHUNK_BYTES_MAX))
     assembly = Assembly()
 
     assert [assembly.add("a", piece) for piece in (first, third, *rest)] == [None] * 3
 
 
-def test_a_piece_that_comes_over_another_link_is_no_part_of_it():
+def test_chunk_from_another_link_is_not_merged():
     first, second = pieces(letter(2 * CHUNK_BYTES_MAX))
     assembly = Assembly()
     assembly.add("a", first)
@@ -386,7 +386,7 @@ def test_a_piece_that_comes_over_another_link_is_no_part_of_it():
     assert assembly.add("a", second) is None
 
 
-def test_incomplete_letters_are_dropped_with_their_link():
+def test_incomplete_messages_are_dropped_with_their_link():
     first, second = pieces(letter(2 * CHUNK_BYTES_MAX))
     assembly = Assembly()
     assembly.add("a", first)
@@ -396,7 +396,7 @@ def test_incomplete_letters_are_dropped_with_their_link():
     assert assembly.add("a", second) is None
 
 
-def test_letters_that_never_end_fill_their_senders_room_only():
+def test_unfinished_messages_use_only_their_senders_quota():
     assembly = Assembly()
     for number in range(8):
         assembly.add("a", next(pieces(letter(MESSAGE_BYTES_MAX, number))))
@@ -423,7 +423,7 @@ def test_letters_that_never_end_fill_their_senders_room_only():
         {"problem": "p" * 201},
     ],
 )
-def test_a_piece_that_no_node_sends_is_refused(changed: dict[str, object]):
+def test_invalid_chunk_is_rejected(changed: dict[str, object]):
     piece = RpcChunk("a", "b", 1, False, 4, 0, b"abcd")
     check_chunk(piece)
 
@@ -445,7 +445,7 @@ def test_a_piece_that_no_node_sends_is_refused(changed: dict[str, object]):
         )
     )
 )
-def test_whatever_comes_a_letter_is_as_long_as_it_said(sent: list[RpcChunk]):
+def test_reassembled_message_always_has_its_declared_length(sent: list[RpcChunk]):
     assembly = Assembly()
     for piece in sent:
         try:

@@ -1,6 +1,4 @@
-"""
-`Transport` under TLS, and without it where it should be: who is let in, and what both sides say of who is not.
-"""
+"""`Transport` with TLS, and without it where it is required: admission, and what both sides log on rejection."""
 
 from __future__ import annotations
 
@@ -67,7 +65,7 @@ async def exchange(a: Peer, b: Peer) -> None:
 async def test_nodes_with_certificates_of_one_ca_are_linked(
     addresses: Addresses, certificates: Certificates, caplog: pytest.LogCaptureFixture
 ):
-    """Each pair by one connection, the same for both; the log has whose certificate is which, once."""
+    """Each pair shares one connection, and each peer's certificate is logged once."""
     peers = {name: secured(name, addresses, certificates) for name in "abc"}
     async with running(*peers.values()):
         await until(lambda: all(len(peer.links) == 2 and not peer.strangers for peer in peers.values()))
@@ -81,7 +79,7 @@ async def test_nodes_with_certificates_of_one_ca_are_linked(
 
 
 @on_a_loop
-async def test_no_message_can_be_read_on_the_way(addresses: Addresses, certificates: Certificates):
+async def test_messages_are_encrypted_in_transit(addresses: Addresses, certificates: Certificates):
     """Not even a name."""
     a = secured("a", addresses, certificates, dials="")
     async with running(a):
@@ -100,7 +98,7 @@ async def test_no_message_can_be_read_on_the_way(addresses: Addresses, certifica
 
 @asynccontextmanager
 async def eavesdropped(there: str, onwards: str):
-    """Pass each connection to *there* on to *onwards*; yield all bytes that pass."""
+    """Proxy each connection to *there* on to *onwards*, and yield all bytes that pass."""
     heard = bytearray()
 
     async def pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -177,7 +175,7 @@ async def test_a_bad_certificate_is_refused_and_both_sides_log_it_once(
 
 
 @on_a_loop
-async def test_a_node_that_answers_at_anothers_address_is_refused_by_its_certificate(
+async def test_wrong_node_at_an_address_is_rejected_by_its_certificate(
     addresses: Addresses, certificates: Certificates
 ):
     """It does not learn which node has dialled it."""
@@ -195,7 +193,7 @@ async def test_a_node_that_answers_at_anothers_address_is_refused_by_its_certifi
 
 @pytest.mark.parametrize("lies", ["c", "z"])
 @on_a_loop
-async def test_a_node_needs_the_name_that_its_certificate_has(
+async def test_node_name_must_match_its_certificate(
     addresses: Addresses, certificates: Certificates, caplog: pytest.LogCaptureFixture, lies: str
 ):
     """A certificate of b is not one of c, whichever node has it."""
@@ -246,7 +244,7 @@ async def test_a_certificate_that_names_no_node_is_refused(
 
 @asynccontextmanager
 async def dialled_with(certificates: Certificates, name: str, address: str):
-    """Somebody who has that certificate, and is no pydrm."""
+    """Dial with that certificate from a client that is not pydrm."""
     context = ssl.create_default_context(ssl.Purpose.SERVER_AUTH, cafile=str(certificates.ca))
     context.check_hostname = False
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
@@ -288,10 +286,9 @@ async def test_a_node_with_tls_and_one_without_tell_each_other_what_is_missing(
 
 
 @on_a_loop
-async def test_a_link_stays_when_its_certificate_is_renewed_and_the_next_one_is_made_with_the_new(
+async def test_link_survives_certificate_renewal_and_new_links_use_the_new_one(
     addresses: Addresses, certificates: Certificates
 ):
-    """Nothing is interrupted for it."""
     a, b = secured("a", addresses, certificates, "ab"), secured("b", addresses, certificates, "ab")
     async with running(a, b):
         await exchange(a, b)
@@ -317,7 +314,7 @@ def certificate_seen(peer: Peer, of: str) -> str:
 async def test_a_link_ends_when_a_certificate_that_it_was_made_with_has_expired(
     addresses: Addresses, certificates: Certificates, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ):
-    """Renewed meanwhile, it is made again at once."""
+    """If the certificate was renewed, the link reconnects immediately."""
     monkeypatch.setattr(transport, "_PING_S", 0.02)
     a, b = secured("a", addresses, certificates, "ab"), secured("b", addresses, certificates, "ab")
     async with running(a, b):
@@ -339,7 +336,7 @@ async def test_a_link_ends_when_a_certificate_that_it_was_made_with_has_expired(
 
 @on_a_loop
 async def test_frames_arrive_in_the_order_in_which_they_were_sent(addresses: Addresses, certificates: Certificates):
-    """Small and large ones, more at once than fits into the buffers of the host, and one as large as may be."""
+    """Covers small, large and maximum-size frames, in bursts that exceed the socket buffers."""
     a, b = secured("a", addresses, certificates, "ab"), secured("b", addresses, certificates, "ab")
     sent = [Forward(bytes(number * 7919 % 60_000)) for number in range(500)]
     sent.append(Forward(bytes(8 * 1024 * 1024 - 100)))
@@ -353,8 +350,8 @@ async def test_frames_arrive_in_the_order_in_which_they_were_sent(addresses: Add
 
 
 @on_a_loop
-async def test_what_was_sent_before_the_end_arrives(addresses: Addresses, certificates: Certificates):
-    """A node that leaves has its last words heard, and its peers see that it is gone."""
+async def test_data_sent_before_close_arrives(addresses: Addresses, certificates: Certificates):
+    """A leaving node's final frames are delivered, and its peers see the disconnect."""
     a, b = secured("a", addresses, certificates, "ab"), secured("b", addresses, certificates, "")
     last_words = [Forward(bytes(100_000)), Vote(3)]
     async with running(b):
@@ -403,10 +400,10 @@ async def test_a_peer_that_does_not_read_is_closed(
     ],
 )
 @on_a_loop
-async def test_beyond_loopback_a_node_does_not_start_without_tls(
+async def test_non_loopback_bind_requires_tls(
     addresses: Addresses, monkeypatch: pytest.MonkeyPatch, bind: str, stands_for: list[str] | None
 ):
-    """However the address is written: what it resolves to counts. The error names both ways out."""
+    """The resolved address decides. The error names both remedies."""
     resolve_to(monkeypatch, stands_for)
     addresses["a"] = bind
     a = Peer("a", addresses, "b")
@@ -429,8 +426,8 @@ def resolve_to(monkeypatch: pytest.MonkeyPatch, found: list[str] | None) -> None
 
 
 @on_a_loop
-async def test_a_name_that_stands_for_loopback_is_loopback(addresses: Addresses, monkeypatch: pytest.MonkeyPatch):
-    """As a host's own name does on many."""
+async def test_hostname_resolving_to_loopback_counts_as_loopback(addresses: Addresses, monkeypatch: pytest.MonkeyPatch):
+    """Many systems resolve their own hostname to loopback."""
     port = addresses["a"].rpartition(":")[2]
     resolve_to(monkeypatch, ["127.0.0.1", "127.0.1.1"])
     addresses["a"] = f"this-host:{port}"
@@ -440,7 +437,7 @@ async def test_a_name_that_stands_for_loopback_is_loopback(addresses: Addresses,
 
 
 @on_a_loop
-async def test_insecure_starts_beyond_loopback_and_warns_each_time(
+async def test_insecure_allows_a_non_loopback_bind_and_always_warns(
     addresses: Addresses, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ):
     """On loopback there is nothing to warn of."""
@@ -465,7 +462,7 @@ async def listen_at(address: str) -> asyncio.Server:
 
 
 @on_a_loop
-async def test_beyond_loopback_no_node_is_dialled_without_tls(
+async def test_non_loopback_peer_is_not_dialled_without_tls(
     addresses: Addresses, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ):
     """Another host on the way could pretend to be the node. This also holds for the address in a peer's Hello."""
@@ -487,7 +484,7 @@ async def test_beyond_loopback_no_node_is_dialled_without_tls(
 
 
 @on_a_loop
-async def test_files_that_cannot_be_used_keep_a_node_from_starting(addresses: Addresses, certificates: Certificates):
+async def test_unusable_tls_files_prevent_startup(addresses: Addresses, certificates: Certificates):
     """Nothing listens then."""
     a = secured("a", addresses, certificates, "")
     certificates.files("a").key.unlink()

@@ -1,6 +1,4 @@
-"""
-`Tls`: what is read from files, when it is read again, and what is said of it.
-"""
+"""`Tls`: loading and reloading certificate files, and the resulting messages."""
 
 from __future__ import annotations
 
@@ -26,7 +24,7 @@ from tests.certificates import CLUSTER, DAY, Certificates, root_and_between
 
 
 class Wall:
-    """The wall clock, and how far it was moved by hand."""
+    """The wall clock, with an offset set by the test."""
 
     def __init__(self) -> None:
         self.moved_s = 0.0
@@ -65,8 +63,8 @@ def lines(caplog: pytest.LogCaptureFixture, level: int) -> list[str]:
 # --- at the start ----------------------------------------------------------------------------------------------------
 
 
-def test_a_node_tells_which_certificate_it_shows(certificates: Certificates, caplog: pytest.LogCaptureFixture):
-    """Once, with its serial number and its end."""
+def test_node_reports_its_certificate(certificates: Certificates, caplog: pytest.LogCaptureFixture):
+    """It is logged once, with its serial number and expiry."""
     tls = loaded(certificates)
 
     [line] = lines(caplog, logging.INFO)
@@ -77,7 +75,7 @@ def test_a_node_tells_which_certificate_it_shows(certificates: Certificates, cap
 
 @pytest.mark.parametrize("field", ["tls_cert", "tls_key", "tls_ca"])
 @pytest.mark.parametrize("content", [None, b"", b"nonsense", b"-----BEGIN nonsense"])
-def test_a_file_that_is_not_what_it_should_be_is_named(certificates: Certificates, field: str, content: bytes | None):
+def test_invalid_file_is_named_in_the_error(certificates: Certificates, field: str, content: bytes | None):
     """With the setting and the path."""
     files = certificates.files("a")
     path = {"tls_cert": files.cert, "tls_key": files.key, "tls_ca": files.ca}[field]
@@ -91,8 +89,8 @@ def test_a_file_that_is_not_what_it_should_be_is_named(certificates: Certificate
 
 
 @pytest.mark.parametrize("file", ["cert", "key", "ca"])
-def test_half_a_file_is_refused(certificates: Certificates, file: str):
-    """It begins as it should."""
+def test_truncated_file_is_rejected(certificates: Certificates, file: str):
+    """The file has a valid beginning."""
     path: Path = getattr(certificates.files("a"), file)
     path.write_bytes(path.read_bytes()[:150])
 
@@ -101,7 +99,6 @@ def test_half_a_file_is_refused(certificates: Certificates, file: str):
 
 
 def test_a_key_of_another_certificate_is_refused(certificates: Certificates):
-    """The pair does not fit."""
     certificates.files("a").key.write_bytes(certificates.authority.sign("a", until=certificates.authority.until).key)
 
     with pytest.raises(ConfigurationError, match="is not the key of") as refusal:
@@ -139,7 +136,7 @@ def test_a_certificate_of_another_node_or_cluster_is_refused(tmp_path: Path, nod
         ({"by": Authority.make(CLUSTER, days=5)}, "is not signed by the CA in tls_ca"),
     ],
 )
-def test_a_certificate_that_the_others_will_refuse_is_a_problem_at_once_until_it_is_renewed(
+def test_certificate_that_peers_would_reject_is_reported_until_renewed(
     certificates: Certificates, caplog: pytest.LogCaptureFixture, how: dict[str, object], problem: str
 ):
     """The node starts all the same, because the certificate may be renewed."""
@@ -161,8 +158,11 @@ def test_a_certificate_that_the_others_will_refuse_is_a_problem_at_once_until_it
 
 
 @pytest.mark.parametrize("trusted", ["root", "between"])
-def test_there_may_be_a_ca_between_the_root_and_the_nodes(certificates: Certificates, trusted: str):
-    """It comes with the certificate; and it may be the only one that is trusted, as it should be beside others."""
+def test_intermediate_ca_is_supported(certificates: Certificates, trusted: str):
+    """
+    The intermediate is sent with the certificate. It can also be the only trusted CA, which is advisable if the root
+    has others.
+    """
     root, between = root_and_between()
     for name in "ab":
         pair = certificates.make(name, by=between)
@@ -193,9 +193,7 @@ def test_new_files_are_used_for_the_next_link(certificates: Certificates, caplog
     assert lines(caplog, logging.WARNING) == []
 
 
-def test_half_a_pair_is_passed_over_until_the_other_half_is_there(
-    certificates: Certificates, caplog: pytest.LogCaptureFixture
-):
+def test_half_updated_key_pair_is_ignored_until_complete(certificates: Certificates, caplog: pytest.LogCaptureFixture):
     """The certificate may be written first, or the key."""
     tls = loaded(certificates)
     before = shown(tls)
@@ -233,7 +231,7 @@ def test_new_files_that_the_others_would_refuse_are_not_used(
     assert len(lines(caplog, logging.WARNING)) == 1
 
 
-def test_files_that_are_gone_are_no_reason_to_stop(certificates: Certificates, caplog: pytest.LogCaptureFixture):
+def test_missing_files_do_not_stop_the_node(certificates: Certificates, caplog: pytest.LogCaptureFixture):
     """Their content is in memory."""
     tls = loaded(certificates)
     before = shown(tls)
@@ -244,7 +242,7 @@ def test_files_that_are_gone_are_no_reason_to_stop(certificates: Certificates, c
 
 
 def test_a_directory_that_is_swapped_behind_a_symbolic_link_is_noticed(certificates: Certificates):
-    """So Kubernetes renews what it mounts."""
+    """This is how Kubernetes updates mounted files."""
     old, new, link = (certificates.directory / name for name in ("old", "new", "link"))
     for directory in (old, new):
         directory.mkdir()
@@ -263,8 +261,8 @@ def test_a_directory_that_is_swapped_behind_a_symbolic_link_is_noticed(certifica
     assert shown(tls).serial != before.serial
 
 
-def test_a_new_ca_is_taken_in_three_steps(certificates: Certificates):
-    """Both CAs in tls_ca, then new certificates, then the new CA alone: at each step every node knows every other."""
+def test_ca_is_rotated_in_three_steps(certificates: Certificates):
+    """Both CAs in tls_ca, then new certificates, then the new CA alone: all nodes trust each other at every step."""
     certificates.make("b")
     a, b = loaded(certificates), loaded(certificates, "b")
     new = Authority.make(CLUSTER, days=9)
@@ -286,9 +284,7 @@ def test_a_new_ca_is_taken_in_three_steps(certificates: Certificates):
 # --- as time goes by -------------------------------------------------------------------------------------------------
 
 
-def test_a_certificate_that_ends_soon_is_warned_of_once_a_day(
-    certificates: Certificates, caplog: pytest.LogCaptureFixture
-):
+def test_expiring_certificate_logs_a_daily_warning(certificates: Certificates, caplog: pytest.LogCaptureFixture):
     """From 14 days before, and with the command that renews it."""
     wall = Wall()
     certificates.make("a", until=60 * DAY)
@@ -321,9 +317,7 @@ def test_for_a_certificate_of_one_day_the_warning_comes_in_its_last_third(
     assert len(lines(caplog, logging.WARNING)) == 1
 
 
-def test_one_that_has_expired_meanwhile_is_a_problem_until_it_is_renewed(
-    certificates: Certificates, caplog: pytest.LogCaptureFixture
-):
+def test_expired_certificate_is_reported_until_renewed(certificates: Certificates, caplog: pytest.LogCaptureFixture):
     """Links that were made with it end with it."""
     wall = Wall()
     tls = loaded(certificates, wall=wall)
@@ -342,7 +336,7 @@ def test_one_that_has_expired_meanwhile_is_a_problem_until_it_is_renewed(
     assert tls.problem == ""
 
 
-def test_one_that_was_not_valid_yet_is_used_once_it_is(certificates: Certificates):
+def test_not_yet_valid_certificate_is_used_once_valid(certificates: Certificates):
     """The files do not change for that. (OpenSSL's clock cannot be moved; so the certificate is early by seconds.)"""
     wall = Wall()
     certificates.make("a", since=timedelta(seconds=2))
@@ -358,7 +352,7 @@ def test_one_that_was_not_valid_yet_is_used_once_it_is(certificates: Certificate
     assert tls.problem == ""
 
 
-def test_a_link_ends_with_the_certificate_that_ends_first(certificates: Certificates):
+def test_link_closes_when_either_certificate_expires(certificates: Certificates):
     """This node's or the other's."""
     tls = loaded(certificates)
     mine = shown(tls)

@@ -1,6 +1,4 @@
-"""
-`Transport` on real sockets: one link for each pair, in order, and strangers cost little.
-"""
+"""`Transport` on real sockets: one ordered link per pair, and bounded cost for untrusted peers."""
 
 from __future__ import annotations
 
@@ -57,7 +55,7 @@ async def test_each_pair_has_one_link_and_it_is_the_same_for_both(addresses: Add
 async def test_nodes_that_dial_each_other_at_the_same_time_keep_the_same_connection(
     addresses: Addresses, monkeypatch: pytest.MonkeyPatch, time: int
 ):
-    """Ten times over, for whether two connections meet is chance."""
+    """Repeated ten times, because the race depends on timing."""
     monkeypatch.setattr(dialler, "_YIELD_S", 0.0)
     a, b = Peer("a", addresses, "ab"), Peer("b", addresses, "ab")
     async with running(a, b):
@@ -73,8 +71,8 @@ async def test_nodes_that_dial_each_other_at_the_same_time_keep_the_same_connect
 
 
 @on_a_loop
-async def test_of_two_connections_both_keep_the_one_that_the_smaller_name_dialled(addresses: Addresses):
-    """Each sees by itself which one that is, so they come to the same without a word."""
+async def test_duplicate_connections_resolve_to_the_one_dialled_by_the_smaller_name(addresses: Addresses):
+    """Both sides reach the same decision without negotiating."""
     a, b = Peer("a", addresses, ""), Peer("b", addresses, "")
     async with running(a, b), RawPeer.dial(addresses["a"]) as one, RawPeer.dial(addresses["a"]) as other:
         one.send(hello("b"))
@@ -94,7 +92,7 @@ async def test_of_two_connections_both_keep_the_one_that_the_smaller_name_dialle
 
 @pytest.mark.parametrize("dials", [("ab", ""), ("", "ab")])
 @on_a_loop
-async def test_it_is_enough_if_one_of_the_two_reaches_the_other(addresses: Addresses, dials: tuple[str, str]):
+async def test_one_way_reachability_is_enough_for_a_link(addresses: Addresses, dials: tuple[str, str]):
     """One of them may be behind a firewall."""
     a, b = Peer("a", addresses, dials[0]), Peer("b", addresses, dials[1])
     async with running(a, b):
@@ -102,7 +100,7 @@ async def test_it_is_enough_if_one_of_the_two_reaches_the_other(addresses: Addre
 
 
 @on_a_loop
-async def test_a_link_that_broke_is_made_again(addresses: Addresses):
+async def test_broken_link_reconnects(addresses: Addresses):
     """`unlinked` comes before the next `linked`."""
     a, b = Peer("a", addresses, "ab"), Peer("b", addresses, "ab")
     async with running(a, b):
@@ -144,7 +142,7 @@ async def test_a_frame_for_a_peer_that_is_not_linked_is_dropped(addresses: Addre
 
 @on_a_loop
 async def test_a_process_that_was_restarted_takes_the_place_of_the_old_one(addresses: Addresses):
-    """Its host may have gone dark, so that the old connection still looks as if it lived."""
+    """Its host may have died without closing the old connection."""
     a = Peer("a", addresses, "")
     async with running(a), RawPeer.dial(addresses["a"]) as old, RawPeer.dial(addresses["a"]) as new:
         old.send(hello("b"))
@@ -191,8 +189,8 @@ async def test_an_announcement_reaches_linked_peers(addresses: Addresses):
 @on_a_loop
 async def test_an_announcement_reaches_peers_whose_hello_has_not_arrived_yet(addresses: Addresses):
     """
-    They have this node's former Hello, and would get no other. A node that formed its cluster at that moment was once
-    left out of it for good.
+    They have this node's former Hello and would get no other. A node forming its cluster at that moment would be left
+    out permanently.
     """
     a = Peer("a", addresses, "")
     async with running(a), RawPeer.dial(addresses["a"]) as b:
@@ -205,7 +203,7 @@ async def test_an_announcement_reaches_peers_whose_hello_has_not_arrived_yet(add
 
 
 @on_a_loop
-async def test_a_node_keeps_the_name_that_it_came_with(addresses: Addresses):
+async def test_peer_cannot_change_its_name(addresses: Addresses):
     """A second Hello may differ, but not in the node's name."""
     a = Peer("a", addresses, "")
     async with running(a), RawPeer.dial(addresses["a"]) as b:
@@ -219,7 +217,7 @@ async def test_a_node_keeps_the_name_that_it_came_with(addresses: Addresses):
 
 
 @on_a_loop
-async def test_an_address_that_is_none_does_not_stop_dialling(addresses: Addresses, monkeypatch: pytest.MonkeyPatch):
+async def test_invalid_address_does_not_stop_dialling(addresses: Addresses, monkeypatch: pytest.MonkeyPatch):
     """A peer may send any address in its Hello. The configured one is still tried."""
     a = Peer("a", addresses, "ab")
     tried: list[str] = []
@@ -260,7 +258,7 @@ async def test_a_node_is_found_at_the_address_in_its_hello(addresses: Addresses)
 async def test_a_node_of_another_cluster_is_refused_and_both_sides_log_it_once(
     addresses: Addresses, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ):
-    """They meet again and again. The log has it once a minute, the status as long as it lasts."""
+    """They keep reconnecting. The problem is logged once a minute, and stays in the status while it lasts."""
     monkeypatch.setattr(dialler, "_REFUSED_BACKOFF_S", 0.02)
     a, b = Peer("a", addresses, "ab"), Peer("b", addresses, "ab", cluster="invoices")
     greeted: list[str] = []
@@ -292,8 +290,8 @@ async def test_nodes_with_a_wire_format_in_common_are_linked(addresses: Addresse
 
 
 @on_a_loop
-async def test_nodes_without_a_wire_format_in_common_say_the_same_of_which_to_upgrade(addresses: Addresses):
-    """Whichever log is read."""
+async def test_incompatible_nodes_agree_on_which_to_upgrade(addresses: Addresses):
+    """Both nodes log the same advice."""
     a, b = Peer("a", addresses, "ab", version=1), Peer("b", addresses, "ab", version=3, oldest_version=2)
     async with running(a, b):
         await until(lambda: a.transport.problem and b.transport.problem)
@@ -305,7 +303,7 @@ async def test_nodes_without_a_wire_format_in_common_say_the_same_of_which_to_up
 
 
 @on_a_loop
-async def test_a_problem_that_was_mended_is_none(addresses: Addresses, monkeypatch: pytest.MonkeyPatch):
+async def test_resolved_problem_is_cleared(addresses: Addresses, monkeypatch: pytest.MonkeyPatch):
     """The other node is restarted with the right configuration."""
     monkeypatch.setattr(dialler, "_REFUSED_BACKOFF_S", 0.02)
     a = Peer("a", addresses, "ab")
@@ -319,7 +317,7 @@ async def test_a_problem_that_was_mended_is_none(addresses: Addresses, monkeypat
 
 
 @on_a_loop
-async def test_a_node_that_answers_at_anothers_address_is_refused(addresses: Addresses):
+async def test_wrong_node_at_an_address_is_rejected(addresses: Addresses):
     """The addresses of two peers are mixed up in the configuration."""
     mixed_up = Addresses(addresses._ports)
     mixed_up["b"] = addresses["c"]
@@ -359,7 +357,7 @@ async def test_a_replica_that_restarts_at_the_same_address_keeps_its_links(
 
 
 @on_a_loop
-async def test_a_stranger_that_is_refused_is_no_problem_of_this_node(addresses: Addresses):
+async def test_rejected_untrusted_peer_is_not_reported_as_a_problem(addresses: Addresses):
     """Any client can connect under any name."""
     a = Peer("a", addresses, "")
     async with running(a), RawPeer.dial(addresses["a"]) as stranger:
@@ -370,7 +368,7 @@ async def test_a_stranger_that_is_refused_is_no_problem_of_this_node(addresses: 
 
 
 @on_a_loop
-async def test_names_without_end_do_not_fill_the_memory(addresses: Addresses, monkeypatch: pytest.MonkeyPatch):
+async def test_memory_is_bounded_for_any_number_of_peer_names(addresses: Addresses, monkeypatch: pytest.MonkeyPatch):
     """Logged problems are remembered, so that they are not repeated at once, but only a limited number of them."""
     monkeypatch.setattr(link_problems, "_LOGGED_MAX", 5)
     a = Peer("a", addresses, "")
@@ -422,7 +420,7 @@ async def test_a_frame_before_the_hello_closes_the_connection(addresses: Address
 
 
 @on_a_loop
-async def test_a_stranger_that_stays_silent_is_closed(addresses: Addresses, monkeypatch: pytest.MonkeyPatch):
+async def test_silent_untrusted_peer_is_disconnected(addresses: Addresses, monkeypatch: pytest.MonkeyPatch):
     """A ping is no Hello."""
     monkeypatch.setattr(lobby, "_HANDSHAKE_TIMEOUT_S", 0.1)
     a = Peer("a", addresses, "")
@@ -433,10 +431,10 @@ async def test_a_stranger_that_stays_silent_is_closed(addresses: Addresses, monk
 
 
 @on_a_loop
-async def test_only_so_many_strangers_are_let_in_and_a_newcomer_takes_the_place_of_the_oldest(
+async def test_pending_connections_are_limited_and_the_oldest_is_evicted(
     addresses: Addresses, monkeypatch: pytest.MonkeyPatch
 ):
-    """So idle connections keep no node out, least of all the peers that this node dials."""
+    """Idle connections cannot lock out a node, in particular the peers that this node dials."""
     monkeypatch.setattr(lobby, "_PENDING_MAX", 2)
     a = Peer("a", addresses, "ab")
     async with running(a), RawPeer.dial(addresses["a"]) as one, RawPeer.dial(addresses["a"]) as two:
@@ -455,7 +453,7 @@ async def test_only_so_many_strangers_are_let_in_and_a_newcomer_takes_the_place_
 
 @on_a_loop
 async def test_an_accepted_peer_may_send_large_frames(addresses: Addresses):
-    """Larger than any stranger's."""
+    """The limit is higher than for untrusted peers."""
     a = Peer("a", addresses, "")
     large = Forward(bytes(2_000_000))
     async with running(a), RawPeer.dial(addresses["a"]) as b:
@@ -465,7 +463,7 @@ async def test_an_accepted_peer_may_send_large_frames(addresses: Addresses):
 
 
 @on_a_loop
-async def test_an_accepted_peer_may_not_send_frames_of_any_size(addresses: Addresses):
+async def test_accepted_peer_has_a_frame_size_limit(addresses: Addresses):
     """This node's memory must stay bounded."""
     a = Peer("a", addresses, "")
     async with running(a), RawPeer.dial(addresses["a"]) as b:
@@ -495,7 +493,7 @@ async def test_a_frame_that_the_node_cannot_use_closes_the_link(addresses: Addre
 
 @on_a_loop
 async def test_a_peer_that_does_not_read_is_closed(addresses: Addresses, monkeypatch: pytest.MonkeyPatch):
-    """Its queue is bounded, and nothing is dropped from it: the link is closed, and it sees that."""
+    """The queue is bounded and never drops frames: the link is closed instead, which the peer notices."""
     monkeypatch.setattr(link, "_QUEUE_BYTES_MAX", 1_000_000)
     a = Peer("a", addresses, "")
     async with running(a), RawPeer.dial(addresses["a"]) as b:
@@ -540,7 +538,7 @@ async def test_a_link_without_any_frame_is_closed(addresses: Addresses, monkeypa
 
 
 @on_a_loop
-async def test_an_address_in_use_is_a_slip_in_the_configuration(addresses: Addresses):
+async def test_address_in_use_is_a_config_error(addresses: Addresses):
     """The setting is named, and the address."""
     with socket.socket() as other:
         other.bind(("127.0.0.1", 0))
@@ -557,8 +555,8 @@ async def test_an_address_in_use_is_a_slip_in_the_configuration(addresses: Addre
 
 
 @on_a_loop
-async def test_what_was_sent_before_the_end_arrives(addresses: Addresses):
-    """A node that leaves has its last words heard, and its peers see that it is gone."""
+async def test_data_sent_before_close_arrives(addresses: Addresses):
+    """A leaving node's final frames are delivered, and its peers see the disconnect."""
     a, b = Peer("a", addresses, "ab"), Peer("b", addresses, "")
     last_words = [Forward(bytes(10_000)), Vote(3)]
     async with running(b):
@@ -583,8 +581,8 @@ async def test_after_stop_no_connection_is_accepted(addresses: Addresses):
             pass
 
 
-def test_whatever_the_consensus_sends_fits_into_a_frame():
-    """PySyncObj closes a message with the entry that makes it too long."""
+def test_every_raft_message_fits_into_a_frame():
+    """PySyncObj ends a message only after the entry that exceeds the size limit."""
     most = raft._MESSAGE_BYTES_MAX + raft.ENTRY_BYTES_MAX
 
     assert len(encode_frame(Append(1, 1, 1, 1, ((bytes(most), 2, 1),)))) < link._FRAME_BYTES_MAX

@@ -1,6 +1,4 @@
-"""
-Which replica must stop when they are not equal.
-"""
+"""Which replica must stop when replicas diverge."""
 
 from __future__ import annotations
 
@@ -17,29 +15,29 @@ def verdicts(said: dict[str, str], voters: tuple[str, ...] = THREE, *, me: str =
     return [agreement.note(node, INDEX, digest, voters) for node, digest in said.items()]
 
 
-def test_equal_replicas_go_on():
+def test_equal_replicas_keep_running():
     assert verdicts({"a": "x", "b": "x", "c": "x"}) == ["", "", ""]
 
 
-def test_one_that_a_majority_contradicts_stops():
-    """It names those that are right."""
+def test_replica_that_differs_from_the_majority_stops():
+    """The error names the majority."""
     *before, last = verdicts({"a": "y", "b": "x", "c": "x"})
 
     assert before == ["", ""]
     assert last == f"as of entry {INDEX} its state differs from that of b, c"
 
 
-def test_the_majority_goes_on_without_the_one_that_differs():
+def test_majority_continues_without_the_diverged_replica():
     assert verdicts({"a": "x", "b": "y", "c": "x"}) == ["", "", ""]
 
 
-def test_one_other_alone_proves_nothing():
+def test_single_mismatch_does_not_stop_a_replica():
     """Of two replicas that differ, either may be wrong. A third one decides."""
     assert verdicts({"a": "x", "b": "y"}) == ["", ""]
 
 
 @pytest.mark.parametrize("me", THREE)
-def test_when_no_value_can_have_a_majority_all_stop(me: str):
+def test_all_stop_when_no_digest_can_reach_a_majority(me: str):
     *_, last = verdicts({"a": "x", "b": "y", "c": "z"}, me=me)
 
     assert last == f"as of entry {INDEX} no majority of the voters has the same state"
@@ -49,7 +47,7 @@ def test_of_two_voters_that_differ_both_stop():
     assert verdicts({"a": "x", "b": "y"}, ("a", "b"))[-1]
 
 
-def test_a_worker_is_measured_by_the_voters_and_does_not_count_itself():
+def test_worker_is_compared_with_the_voters_and_has_no_vote():
     assert verdicts({"w": "x", "a": "x", "b": "x"}, me="w") == ["", "", ""]
     assert verdicts({"w": "y", "a": "x", "b": "x"}, me="w")[-1]
     assert verdicts({"w1": "x", "w2": "x", "a": "y"}, me="a") == ["", "", ""]

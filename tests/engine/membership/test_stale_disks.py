@@ -32,7 +32,7 @@ def hello(state: State, node: str, **more: int | str) -> Hello:
     ("log_end", "refused"),
     [(6, True), (7, False), (-1, False)],  # -1: a former version of pydrm, which does not say it
 )
-def test_a_voter_whose_log_ends_before_what_it_has_confirmed_is_refused(log_end: int, refused: bool):
+def test_voter_with_a_log_shorter_than_it_confirmed_is_rejected(log_end: int, refused: bool):
     state = a_confirmed(7)
 
     rejection_reason = StaleDisks(hello(state, "b"), state).rejection_reason(hello(state, "a", log_end=log_end))
@@ -41,7 +41,7 @@ def test_a_voter_whose_log_ends_before_what_it_has_confirmed_is_refused(log_end:
     assert bool(rejection_reason) is refused
 
 
-def test_what_the_same_process_has_confirmed_proves_nothing():
+def test_confirmation_by_the_same_process_is_not_evidence_of_a_stale_disk():
     """Its confirmation may have overtaken its Hello."""
     state = a_confirmed(7)
 

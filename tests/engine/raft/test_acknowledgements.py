@@ -53,7 +53,7 @@ def without_the_leaders_disk(names: str) -> tuple[World, bytes]:
 
 
 @pytest.mark.parametrize("names", ["ab", "abc"])
-def test_an_entry_for_which_the_leaders_disk_is_needed_waits_for_it(names: str):
+def test_commit_waits_for_the_leaders_disk_when_quorum_needs_it(names: str):
     world, command = without_the_leaders_disk(names)
     before = applied(world, "a", command)
 
@@ -76,7 +76,7 @@ def test_the_leader_may_commit_as_soon_as_its_own_disk_makes_the_majority():
     assert (before, leader.running.may_commit) == (False, True)
 
 
-def test_were_every_acknowledgement_counted_it_would_not_wait(monkeypatch: pytest.MonkeyPatch):
+def test_counting_every_ack_would_commit_before_the_leaders_sync(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(Acknowledgements, "countable", 1_000_000)
 
     world, command = without_the_leaders_disk("ab")
@@ -84,8 +84,8 @@ def test_were_every_acknowledgement_counted_it_would_not_wait(monkeypatch: pytes
     assert applied(world, "a", command)
 
 
-def test_a_leader_stays_while_the_only_other_voter_writes():
-    """Its disk takes longer than a leader waits for an answer. What was there before is acknowledged meanwhile."""
+def test_leader_stays_while_the_only_other_voter_is_syncing():
+    """Its sync takes longer than the leader's response timeout. Earlier entries are acknowledged meanwhile."""
     world = World("ab", seed=1)
     world.start()
     world.elect("a")

@@ -1,4 +1,4 @@
-"""Asking before standing: who says yes, and how many are enough."""
+"""Pre-vote: when it is granted, and how many grants are needed."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pydrm.engine.raft.elections import PreVotes
 LOYALTY_S = 0.24
 
 
-def test_a_majority_with_the_asker_itself_is_enough():
+def test_candidate_counts_toward_its_own_majority():
     votes = PreVotes(5, LOYALTY_S)
     votes.ask(7, last_index=10, last_term=3)
 
@@ -19,14 +19,14 @@ def test_a_majority_with_the_asker_itself_is_enough():
     assert heard == [False, True, True]
 
 
-def test_one_peer_that_answers_twice_is_one():
+def test_duplicate_reply_counts_once():
     votes = PreVotes(5, LOYALTY_S)
     votes.ask(7, last_index=10, last_term=3)
 
     assert [votes.answered("b", PreVoteAnswer(7, granted=True)) for _ in range(4)] == [False] * 4
 
 
-def test_refusals_and_answers_to_an_earlier_question_do_not_count():
+def test_rejections_and_stale_replies_do_not_count():
     votes = PreVotes(3, LOYALTY_S)
     votes.ask(6, last_index=10, last_term=3)
     votes.ask(7, last_index=10, last_term=3)
@@ -46,7 +46,7 @@ def test_refusals_and_answers_to_an_earlier_question_do_not_count():
         (PreVote(7, last_index=99, last_term=2), False),
     ],
 )
-def test_only_whose_log_is_at_least_as_long_would_be_voted_for(asked: PreVote, granted: bool):
+def test_pre_vote_requires_an_up_to_date_log(asked: PreVote, granted: bool):
     """Raft, section 5.4.1: the later last term is the longer log, and of equal terms the larger index."""
     answer = PreVotes(3, LOYALTY_S).answer(asked, now=100.0, leads=False, term=6, last_index=10, last_term=3)
 
@@ -54,7 +54,7 @@ def test_only_whose_log_is_at_least_as_long_would_be_voted_for(asked: PreVote, g
 
 
 @pytest.mark.parametrize(("seconds_since", "granted"), [(0.0, False), (0.23, False), (0.25, True)])
-def test_no_voter_replaces_a_leader_that_it_heard_a_moment_ago(seconds_since: float, granted: bool):
+def test_pre_vote_is_denied_after_recent_leader_contact(seconds_since: float, granted: bool):
     votes = PreVotes(3, LOYALTY_S)
     votes.note_leader(100.0)
 
@@ -63,7 +63,7 @@ def test_no_voter_replaces_a_leader_that_it_heard_a_moment_ago(seconds_since: fl
     assert answer.granted is granted
 
 
-def test_a_leader_would_not_replace_itself():
+def test_leader_denies_pre_votes():
     answer = PreVotes(3, LOYALTY_S).answer(PreVote(7, 10, 3), now=1.0, leads=True, term=6, last_index=10, last_term=3)
 
     assert answer == PreVoteAnswer(7, granted=False, own_term=6)

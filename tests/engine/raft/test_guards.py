@@ -1,5 +1,5 @@
 """
-Guards S1, S4 and S5 as what they are: functions of a message and the log.
+Guards S1, S4 and S5, tested as pure functions of a message and the log.
 
 A log is written as its terms: `log(1, 1, 2)` has entries 1 and 2 of term 1 and entry 3 of term 2.
 """
@@ -22,7 +22,7 @@ def log(*terms: int) -> list[Entry]:
 
 
 def append(previous: int, previous_term: int, *terms: int, commit_index: int = 1, term: int = 9) -> Append:
-    """A message with entries of these terms behind entry *previous*."""
+    """Return a message with entries of these terms after entry *previous*."""
     entries = tuple(entry(index, of) for index, of in enumerate(terms, start=previous + 1))
     return Append(term, commit_index, previous, previous_term, entries)
 
@@ -34,52 +34,52 @@ def answer(next_index: int, *, reset: bool = False, term: int = 9) -> NextIndex:
 # --- S1: nothing is cut without a conflict ---------------------------------------------------------------------------
 
 
-def test_a_heartbeat_at_the_end_of_the_log_goes_through_as_it_is():
-    """There is nothing behind it that the core could cut."""
+def test_heartbeat_at_the_log_end_is_unchanged():
+    """There are no later entries for the core to truncate."""
     heartbeat = append(3, 2, commit_index=3)
 
     assert only_news(log(1, 1, 2), heartbeat, 1) == (heartbeat, None)
 
 
-def test_a_heartbeat_in_the_middle_of_the_log_cuts_nothing_and_proves_only_what_it_names():
+def test_heartbeat_within_the_log_truncates_nothing_and_confirms_only_its_index():
     """
-    It is moved to the end of the log; but the entries behind it may be another leader's, so neither the answer nor
-    the commit index may cover them.
+    It is moved to the end of the log. The later entries may be another leader's, so neither the reply nor the commit
+    index may cover them.
     """
     heartbeat = append(2, 1, commit_index=5)
 
     assert only_news(log(1, 1, 2, 2), heartbeat, 1) == (append(4, 2, commit_index=2), 2)
 
 
-def test_new_entries_at_the_end_go_through_as_they_are():
+def test_new_entries_at_the_log_end_are_unchanged():
     """The usual case."""
     message = append(3, 2, 2, 2, commit_index=4)
 
     assert only_news(log(1, 1, 2), message, 1) == (message, None)
 
 
-def test_entries_that_are_there_already_are_left_out():
-    """A message that came twice proves that the log is right up to there, and no more."""
+def test_existing_entries_are_skipped():
+    """A duplicate message only confirms the log up to its last entry."""
     message = append(1, 1, 1, 2, commit_index=3)
 
     assert only_news(log(1, 1, 2), message, 1) == (append(3, 2, commit_index=3), None)
 
 
-def test_a_duplicate_does_not_cut_what_came_after_it():
-    """The entries behind it were acknowledged, and may be committed: defect S1 lost them."""
+def test_duplicate_does_not_truncate_later_entries():
+    """The later entries were acknowledged and may be committed: defect S1 lost them."""
     message = append(1, 1, 1, 2, commit_index=5)
 
     assert only_news(log(1, 1, 2, 2, 2), message, 5) == (append(5, 2, commit_index=3), 3)
 
 
-def test_of_a_partial_overlap_only_the_new_entries_are_left():
-    """They go behind the last one that is known."""
+def test_partial_overlap_keeps_only_the_new_entries():
+    """They are appended after the last known entry."""
     message = append(1, 1, 1, 2, 2, 3, commit_index=4)
 
     assert only_news(log(1, 1, 2), message, 1) == (append(3, 2, 2, 3, commit_index=4), None)
 
 
-def test_a_conflict_cuts_from_the_first_entry_that_differs():
+def test_conflict_truncates_from_the_first_differing_entry():
     """Earlier entries stay, although the message has them too."""
     message = append(1, 1, 1, 4, 4, commit_index=2)
 
@@ -93,7 +93,7 @@ def test_a_conflict_with_a_committed_entry_raises(message: Append):
         only_news(log(1, 1, 2, 2), message, 3)
 
 
-def test_a_conflict_right_after_the_commit_index_is_cut():
+def test_conflict_right_after_the_commit_index_is_truncated():
     """Such entries may be replaced."""
     message = append(2, 1, 4)
 
@@ -108,13 +108,13 @@ def test_a_conflict_right_after_the_commit_index_is_cut():
         append(0, 0, 1),  # before the first entry
     ],
 )
-def test_a_message_that_does_not_fit_goes_to_the_core_as_it_is(message: Append):
-    """The core answers that its log does not fit, and changes nothing."""
+def test_mismatched_message_is_passed_to_the_core_unchanged(message: Append):
+    """The core replies with a mismatch and changes nothing."""
     assert only_news(log(1, 1, 2), message, 2) == (message, None)
 
 
-def test_a_log_that_does_not_begin_at_1_is_read_by_its_indexes():
-    """An index is not a place in a list."""
+def test_compacted_log_is_read_by_index():
+    """A log index is not a list position."""
     shortened = [entry(11, 1), entry(12, 1), entry(13, 2)]
     message = append(11, 1, 1, 2, 3, commit_index=12)
 
@@ -123,7 +123,7 @@ def test_a_log_that_does_not_begin_at_1_is_read_by_its_indexes():
 
 
 def test_every_message_of_the_same_log_leaves_all_of_it_in_place():
-    """Whatever part of its log a leader sends again, in whatever order: nothing is cut and nothing doubled."""
+    """Resending any part of the log, in any order, neither truncates nor duplicates entries."""
     terms = (1, 1, 2, 2, 4)
     for have in range(1, len(terms) + 1):
         mine = log(*terms[:have])
@@ -137,7 +137,7 @@ def test_every_message_of_the_same_log_leaves_all_of_it_in_place():
 
 
 @pytest.mark.parametrize(("next_index", "proved", "told"), [(6, None, 6), (6, 3, 4), (4, 3, 4), (2, 3, 2)])
-def test_no_more_is_acknowledged_than_was_proved(next_index: int, proved: int | None, told: int):
+def test_ack_covers_only_the_matched_entries(next_index: int, proved: int | None, told: int):
     """The core acknowledges all of its log; the leader counts that as its own entries."""
     assert proved_only(answer(next_index), proved) == answer(told)
 
@@ -153,14 +153,14 @@ def test_no_more_is_acknowledged_than_was_proved(next_index: int, proved: int | 
         (100, 7, 5, 6),  # a commit index that was heard of before its entries
     ],
 )
-def test_a_follower_whose_log_does_not_fit_asks_for_all_entries_after_its_commit_index(
+def test_mismatched_follower_requests_all_entries_after_its_commit_index(
     asked: int, commit_index: int, last_index: int, told: int
 ):
     """Up to there the logs are equal for certain, so it can use the next message."""
     assert back_to_commit(answer(asked, reset=True), commit_index, last_index) == answer(told, reset=True)
 
 
-def test_an_acknowledgement_is_not_set_back():
+def test_acknowledged_index_never_decreases():
     """It states which entries are there."""
     assert back_to_commit(answer(100), 7, 99) == answer(100)
 
@@ -169,8 +169,8 @@ def test_an_acknowledgement_is_not_set_back():
 
 
 @pytest.mark.parametrize(("term", "believed"), [(3, False), (4, True), (5, False)])
-def test_only_an_answer_of_this_term_is_believed(term: int, believed: bool):
-    """Entries that a node acknowledged to an earlier leader may have been cut off since."""
+def test_only_replies_of_the_current_term_are_accepted(term: int, believed: bool):
+    """Entries acknowledged to an earlier leader may have been truncated since."""
     assert of_this_term(answer(10, term=term), 4) is believed
 
 

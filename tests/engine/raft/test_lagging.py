@@ -1,7 +1,7 @@
 """
-Nodes that need what is not in the log any more, and voters that come and go: defects S2, S3, S6 and S8.
+Nodes that need compacted entries, and voter changes: defects S2, S3, S6 and S8.
 
-Each has a test of the test: with its guard out, the same schedule goes wrong.
+Each has a negative control: without its guard, the same schedule fails.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from tests.engine.raft_world import World
 
 
 def led_by_a(names: str = "abc", voters: str = "") -> World:
-    """Everybody is up and linked, and node a leads."""
+    """Return a fully connected cluster led by node a."""
     world = World(names, voters=voters)
     world.start()
     world.elect("a")
@@ -27,7 +27,7 @@ def led_by_a(names: str = "abc", voters: str = "") -> World:
 
 
 def submit(world: World, count: int) -> list[bytes]:
-    """Commands that everybody who is linked has applied."""
+    """Submit commands and have every connected node apply them."""
     commands = [world.submit("a") for _ in range(count)]
     world.calm(0.5)
     return commands
@@ -41,7 +41,7 @@ def applied(world: World, name: str) -> list[bytes]:
 
 
 @pytest.mark.parametrize("name", ["c", "w"])
-def test_a_node_that_was_away_while_the_log_was_cut_gets_a_snapshot(name: str):
+def test_node_that_missed_a_compaction_gets_a_snapshot(name: str):
     """A voter as well as a worker. Then it follows the log."""
     world = led_by_a("abcw", voters="abc")
     world.isolate(name)
@@ -140,7 +140,7 @@ def test_a_long_backlog_is_applied_in_portions(monkeypatch: pytest.MonkeyPatch):
     assert max(portions) < 15
 
 
-def test_entries_that_take_long_are_applied_one_by_one():
+def test_slow_entries_are_applied_one_by_one():
     """However short they are: an entry of 40 bytes may move 500 resources."""
     world = led_by_a()
     world.members["c"].apply_s = 0.02
@@ -154,9 +154,7 @@ def test_entries_that_take_long_are_applied_one_by_one():
 
 
 def offered_what_it_must_not_commit() -> World:
-    """
-    Node b has entries of its own that nobody acknowledged, and hears the new leader c offer a snapshot.
-    """
+    """Node b has unacknowledged entries of its own, and the new leader c offers it a snapshot."""
     world = led_by_a()
     submit(world, 3)
     world.isolate("a")
@@ -193,7 +191,7 @@ def test_an_offer_of_a_snapshot_commits_nothing():
 
 
 def test_without_the_guard_entries_that_no_other_node_has_are_applied(monkeypatch: pytest.MonkeyPatch):
-    """The test of the test: PySyncObj moves the commit index with each chunk."""
+    """Negative control: PySyncObj advances the commit index with each chunk."""
 
     def note_leader(it: Raft, peer: str, term: int) -> bool:
         it._core.receive(peer, {**heartbeat(term), "commit_index": 10**9})
@@ -232,7 +230,7 @@ def test_entries_after_a_snapshot_are_kept_at_boot():
 
 
 def test_without_the_guard_the_log_is_lost_at_boot(monkeypatch: pytest.MonkeyPatch):
-    """The test of the test: PySyncObj clears the journal if it does not begin like the dump."""
+    """Negative control: PySyncObj clears the journal if its start does not match the dump."""
     monkeypatch.setattr(Journal, "align", Journal.reset)
 
     world = restarted_after_a_snapshot_in_the_middle_of_its_log()
@@ -266,8 +264,8 @@ def test_a_log_that_goes_beyond_a_snapshot_is_kept():
     assert world.members["b"].journal[-1] == world.members["a"].journal[-1]
 
 
-def test_without_the_guard_a_longer_log_is_thrown_away(monkeypatch: pytest.MonkeyPatch):
-    """The test of the test: PySyncObj installs whatever it is sent."""
+def test_without_the_guard_a_longer_log_is_discarded(monkeypatch: pytest.MonkeyPatch):
+    """Negative control: PySyncObj installs any snapshot it is sent."""
     monkeypatch.setattr(Raft, "holds", lambda it, index, term: False)
     monkeypatch.setattr(Journal, "reset", lambda journal, index, term: journal._entries.replace(index, term))
 
@@ -280,7 +278,7 @@ def test_without_the_guard_a_longer_log_is_thrown_away(monkeypatch: pytest.Monke
 
 
 def grown_to_five_and_two_are_back() -> World:
-    """Three voters became five, one by one; the power goes everywhere, and two of the first three come back."""
+    """Grow from three voters to five, one by one. After a cluster-wide power loss, two of the first three return."""
     world = led_by_a("abcde", voters="abc")
     for voter in "de":
         world.change_voters("a", voter)
@@ -302,7 +300,7 @@ def ever_led(world: World) -> bool:
 
 
 def test_two_of_five_elect_no_leader_however_they_were_restarted():
-    """Each node knows the voters before it stands (S8)."""
+    """Each node knows the voters before it starts an election (S8)."""
     world = grown_to_five_and_two_are_back()
 
     assert not ever_led(world)
@@ -313,7 +311,7 @@ def test_two_of_five_elect_no_leader_however_they_were_restarted():
 
 
 def test_without_the_guard_two_of_five_elect_a_leader(monkeypatch: pytest.MonkeyPatch):
-    """The test of the test: members that the log added count only once they are known to be committed."""
+    """Negative control: members added by the log count only once they are known to be committed."""
     monkeypatch.setattr(VoterChanges, "proved_index", lambda it: 0)
     monkeypatch.setattr(Journal, "getRaftCommitIndex", lambda journal: 1)
 
@@ -321,7 +319,7 @@ def test_without_the_guard_two_of_five_elect_a_leader(monkeypatch: pytest.Monkey
 
 
 def alone_at_first_and_back_when_the_others_went_on() -> World:
-    """One voter became three; it was away while the other two elected a leader; and it is back before it is linked."""
+    """Grow from one voter to three. The first is down while the others elect a leader, then restarts without links."""
     world = led_by_a("abc", voters="a")
     for voter in "bc":
         world.change_voters("a", voter)
@@ -336,7 +334,7 @@ def alone_at_first_and_back_when_the_others_went_on() -> World:
 
 
 def leads_unlinked(world: World) -> bool:
-    """Whether node a believes for a moment that it leads, while it hears of nobody."""
+    """Return whether node a ever considers itself leader while it is isolated."""
     for _ in range(100):
         world.calm(0.02)
         if "a" in world.leaders:
@@ -346,8 +344,7 @@ def leads_unlinked(world: World) -> bool:
 
 def test_a_former_single_voter_does_not_lead_alone_again():
     """
-    A single voter needs no other's vote. So it must not stand before it has applied the entries that gave votes to
-    others.
+    A single voter needs no other vote, so it must not start an election before applying the entries that added voters.
     """
     world = alone_at_first_and_back_when_the_others_went_on()
 
@@ -360,7 +357,7 @@ def test_a_former_single_voter_does_not_lead_alone_again():
 
 
 def test_without_the_guard_it_leads_alone(monkeypatch: pytest.MonkeyPatch):
-    """The test of the test: it stands, and commits all it has, before it applies any of that."""
+    """Negative control: it elects itself and commits its whole log before applying any of it."""
     monkeypatch.setattr(Raft, "_may_stand", Raft.votes)
 
     assert leads_unlinked(alone_at_first_and_back_when_the_others_went_on())
@@ -380,7 +377,7 @@ def test_changes_are_made_one_at_a_time():
     assert world.members["b"].voters == list("abcde")
 
 
-def test_a_leader_that_is_to_go_hands_over_first():
+def test_leader_transfers_leadership_before_its_removal():
     """It drops the request to remove it. The next leader accepts that."""
     world = led_by_a("abcd")
     world.change_voters("a", "a")
@@ -396,8 +393,8 @@ def test_a_leader_that_is_to_go_hands_over_first():
     assert applied(world, "a") == applied(world, leader)
 
 
-def test_a_node_that_lags_does_not_get_a_vote_yet():
-    """With it, a majority could need who has nothing of the log."""
+def test_lagging_node_is_not_promoted_yet():
+    """Otherwise quorum could depend on a node with an empty log."""
     world = led_by_a("abcd", voters="abc")
     world.isolate("d")
     submit(world, 150)
@@ -413,7 +410,7 @@ def test_a_node_that_lags_does_not_get_a_vote_yet():
     assert world.members["a"].voters == list("abcd")
 
 
-def test_a_voter_that_has_not_learned_of_its_vote_yet_gives_it():
+def test_voter_votes_before_learning_of_its_promotion():
     """It lags. The next leader may need its vote before it can send it the entry."""
     world = World("abc", voters="bc")
     world.start()
@@ -435,7 +432,7 @@ def test_a_voter_that_has_not_learned_of_its_vote_yet_gives_it():
     assert world.members["a"].voters == ["a", "b"]
 
 
-def test_a_node_without_a_vote_never_stands():
+def test_non_voting_node_never_starts_an_election():
     world = led_by_a("abcw", voters="abc")
     for name in "abc":
         world.isolate(name)
@@ -449,8 +446,8 @@ def test_a_node_without_a_vote_never_stands():
 
 def test_a_node_with_a_later_term_than_the_leader_causes_a_new_election():
     """
-    It stood in vain while it was cut off. No other message tells the leader of its term, and without one it would never
-    follow again.
+    It lost elections while partitioned. No other message tells the leader of its term, and it would never follow again
+    otherwise.
     """
     world = led_by_a()
     a, b, c = (world.members[name] for name in "abc")
@@ -522,7 +519,7 @@ def test_request_from_an_older_term_makes_its_sender_step_down(request_in):
 # --- no decision under an outdated list of voters --------------------------------------------------------------------
 
 
-def test_a_node_that_replays_through_old_lists_of_voters_asks_for_no_vote():
+def test_node_replaying_old_voter_lists_requests_no_votes():
     """Wherever its election timeout expires, also between two readings of the clock within one tick."""
     world = led_by_a("abcde", voters="abc")
     submit(world, 60)
@@ -546,7 +543,7 @@ def test_a_node_that_replays_through_old_lists_of_voters_asks_for_no_vote():
     assert (a.running.term, list(world.under_way["a", "b"])) == (term, [])
 
 
-def test_an_order_to_stand_waits_until_the_voters_that_were_applied_count():
+def test_leadership_transfer_waits_until_applied_voter_changes_take_effect():
     world = led_by_a("abcde", voters="abc")
     b = world.members["b"]
     for voter in "de":
@@ -612,7 +609,7 @@ def test_acknowledgements_of_another_replica_with_a_voters_name_commit_nothing()
 
 
 def test_voters_learn_of_a_removal_from_the_removed_node_and_elect_a_leader():
-    """It has the longest log, so it grants no vote, and it cannot stand itself."""
+    """It has the longest log, so it grants no vote, and it cannot be a candidate itself."""
     world = led_by_a("abcd")
     a = world.members["a"]
     world.change_voters("a", "d")

@@ -33,7 +33,7 @@ OTHER_KINDS = [b"\x02a change of members", b"\x03a change of versions", b"\x7f",
 
 
 def led_by_a(names: str = "abc") -> World:
-    """Everybody is up and linked, and node a leads."""
+    """Return a fully connected cluster led by node a."""
     world = World(names)
     world.start()
     world.elect("a")
@@ -42,14 +42,14 @@ def led_by_a(names: str = "abc") -> World:
 
 
 def tick(world: World, name: str, *, after_s: float = 0.0) -> None:
-    """One tick, and the disk catches up with it; nothing is delivered."""
+    """Tick once and sync the disk, without delivering messages."""
     world.clock.seconds += after_s
     world.members[name].tick()
     world.members[name].disk_catches_up()
 
 
 def deliver(world: World, here: str, there: str, most: int = 1_000_000) -> int:
-    """Messages arrive, and the disk catches up with what they bring."""
+    """Deliver messages and sync the resulting writes."""
     arrived = world.deliver(here, there, most)
     tick(world, there)
     return arrived
@@ -73,10 +73,10 @@ def entries_under_way(world: World, here: str, there: str) -> list[int]:
 
 def resent_in_part() -> tuple[World, list[bytes]]:
     """
-    Node a sends its entries to b twice, has all of them acknowledged, and dies when b has only some of them again.
+    Node a sends its entries to b twice, gets them all acknowledged, and dies partway through the second transmission.
 
-    Node c got nothing. How it comes to that: the entries are lost with a link, and two heartbeats on the new one make
-    b ask for them twice.
+    Node c receives nothing. The entries are first lost with a link, and two heartbeats on the new link make b request
+    them twice.
     """
     world = led_by_a()
     world.cut("a", "c")
@@ -109,7 +109,7 @@ def _small_messages(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("_small_messages")
-def test_acknowledged_entries_survive_a_leader_that_dies_while_it_repeats_them():
+def test_acknowledged_entries_survive_a_leader_crash_during_retransmission():
     """A follower keeps its whole log when it receives the beginning of it once more (S1)."""
     world, commands = resent_in_part()
 
@@ -122,8 +122,8 @@ def test_acknowledged_entries_survive_a_leader_that_dies_while_it_repeats_them()
 
 
 @pytest.mark.usefixtures("_small_messages")
-def test_without_the_guard_the_same_schedule_loses_what_was_acknowledged(monkeypatch: pytest.MonkeyPatch):
-    """The test of the test: PySyncObj alone cuts its log at each message."""
+def test_without_the_guard_acknowledged_entries_are_lost(monkeypatch: pytest.MonkeyPatch):
+    """Negative control: unguarded PySyncObj truncates its log on each message."""
     monkeypatch.setattr(guards, "only_news", lambda log, message, commit_index: (message, None))
     world, commands = resent_in_part()
 
@@ -133,7 +133,7 @@ def test_without_the_guard_the_same_schedule_loses_what_was_acknowledged(monkeyp
     assert commands[-1] not in applied(world, "b") + applied(world, "c")
 
 
-def test_a_follower_acknowledges_no_more_than_a_message_has_proved():
+def test_follower_acknowledges_only_the_matched_entries():
     """
     Later entries in its log may be a former leader's. A heartbeat in the middle of the log proves nothing about them
     (S1).
@@ -158,9 +158,9 @@ def test_a_follower_acknowledges_no_more_than_a_message_has_proved():
 
 def after_a_long_separation() -> World:
     """
-    Node a led, and goes on writing alone; the others go on without it, and have to elect another leader at the end.
+    Node a keeps appending while partitioned. The others continue without it and finally elect another leader.
 
-    That one begins behind the end of its own log, where a's is another; and what is between takes many messages.
+    That leader starts from the end of its own log, where a's log differs, and the divergent part spans many messages.
     """
     world = led_by_a()
     world.isolate("a")
@@ -182,8 +182,8 @@ def after_a_long_separation() -> World:
 
 
 @pytest.mark.usefixtures("_small_messages")
-def test_a_log_that_has_diverged_by_many_messages_is_mended():
-    """Its node asks for all behind what it knows to be committed, and once is enough (S4)."""
+def test_log_that_diverged_by_many_messages_is_repaired():
+    """The follower requests everything after its commit index, and one request is enough (S4)."""
     world = after_a_long_separation()
 
     assert len(applied(world, "a")) == 100
@@ -191,8 +191,8 @@ def test_a_log_that_has_diverged_by_many_messages_is_mended():
 
 
 @pytest.mark.usefixtures("_small_messages")
-def test_without_the_guard_it_is_set_back_and_forth_for_ever(monkeypatch: pytest.MonkeyPatch):
-    """The test of the test: PySyncObj asks for one entry less, and for one more at the next message."""
+def test_without_the_guard_log_repair_never_converges(monkeypatch: pytest.MonkeyPatch):
+    """Negative control: PySyncObj steps back one entry, then forward again on the next message."""
     monkeypatch.setattr(guards, "back_to_commit", lambda answer, commit_index, last_index: answer)
     world = after_a_long_separation()
 
@@ -204,8 +204,8 @@ def test_without_the_guard_it_is_set_back_and_forth_for_ever(monkeypatch: pytest
 
 def answered_by_the_past() -> World:
     """
-    Node a has an entry that no other node has, and receives an acknowledgement that b gave to a leader of an earlier
-    term. In that term b had as many entries, which were cut off since.
+    Node a has an unreplicated entry and receives an ack that b sent to the leader of an earlier term. In that term b
+    had as many entries, which have since been truncated.
     """
     world = led_by_a()
     world.isolate("a")
@@ -225,8 +225,8 @@ def test_an_acknowledgement_of_an_earlier_term_does_not_commit():
     assert b"only a has it" not in applied(world, "a")
 
 
-def test_without_the_guard_the_same_acknowledgement_commits_what_one_node_has(monkeypatch: pytest.MonkeyPatch):
-    """The test of the test: applied on a, and lost when a dies."""
+def test_without_the_guard_a_stale_ack_commits_an_unreplicated_entry(monkeypatch: pytest.MonkeyPatch):
+    """Negative control: the entry is applied on a and lost when a dies."""
     monkeypatch.setattr(guards, "of_this_term", lambda answer, term: True)
     world = answered_by_the_past()
     world.crash("a")
@@ -242,7 +242,7 @@ def test_without_the_guard_the_same_acknowledgement_commits_what_one_node_has(mo
 
 @pytest.mark.parametrize("command", OTHER_KINDS)
 def test_an_entry_of_another_kind_is_refused_whole(command: bytes):
-    """PySyncObj would unpickle it. Nothing of the message is taken, not even its term."""
+    """PySyncObj would unpickle it. The whole message is ignored, including its term."""
     world = led_by_a()
     before, term = world.members["b"].journal[:], world.members["b"].running.term
     end, end_term = before[-1][1:]
@@ -257,8 +257,8 @@ def test_an_entry_of_another_kind_is_refused_whole(command: bytes):
 
 
 @pytest.mark.parametrize("command", OTHER_KINDS)
-def test_a_command_of_another_kind_is_not_taken_from_a_follower(command: bytes):
-    """Once it is in the log, every replica would have to live with it."""
+def test_unknown_command_type_from_a_follower_is_rejected(command: bytes):
+    """Once in the log, it would affect every replica."""
     world = led_by_a()
 
     with pytest.raises(ValueError, match="an entry of kind"):
@@ -268,7 +268,7 @@ def test_a_command_of_another_kind_is_not_taken_from_a_follower(command: bytes):
     assert command not in [entry for entry, _, _ in world.members["a"].journal[:]]
 
 
-def test_a_frame_that_is_no_message_of_the_consensus_is_refused():
+def test_non_raft_frame_is_rejected():
     """`Replica` handles other frames itself."""
     world = led_by_a()
 
@@ -276,7 +276,7 @@ def test_a_frame_that_is_no_message_of_the_consensus_is_refused():
         world.members["a"].running.receive("b", Ping())
 
 
-def test_a_snapshot_never_leaves():
+def test_pysyncobj_snapshot_is_never_sent():
     """A peer that asks for the first entry of every log gets the entries after it, and no snapshot (S2, S3, S6)."""
     world = led_by_a()
     asked = NextIndex(world.members["a"].running.term, 1, reset=True, success=False)
@@ -316,7 +316,7 @@ def test_a_command_of_a_follower_is_forwarded_to_the_leader():
     assert [applied(world, name) for name in "abc"] == [[command]] * 3
 
 
-def test_a_restarted_node_applies_without_its_peers_what_it_knew_to_be_committed():
+def test_restarted_node_applies_known_committed_entries_without_peers():
     """The journal has a hint of the commit index. The hint may be old, but is never wrong."""
     world = led_by_a()
     commands = [world.submit("a") for _ in range(3)]
@@ -332,7 +332,7 @@ def test_a_restarted_node_applies_without_its_peers_what_it_knew_to_be_committed
 
 
 def test_an_app_that_uses_pysyncobj_itself_is_not_touched():
-    """Its clock, its dice, its journal and its pickle are its own."""
+    """Its clock, random generator, journal and pickle module are unaffected."""
     before = dict(vars(pysyncobj.syncobj))
 
     led_by_a()
@@ -340,8 +340,8 @@ def test_an_app_that_uses_pysyncobj_itself_is_not_touched():
     assert dict(vars(pysyncobj.syncobj)) == before
 
 
-def test_its_core_has_nothing_to_unpickle_with():
-    """Whatever reaches it: what would run when it is unpickled stays bytes."""
+def test_raft_core_cannot_unpickle():
+    """A malicious pickle is never loaded, however it arrives."""
     core = led_by_a().members["a"].running._core._syncobj
     loads = vars(sys.modules[SyncObj.__module__])["pickle"].loads
     mine = type(core).doTick.__globals__["pickle"].loads
@@ -383,9 +383,7 @@ def test_two_members_in_one_process_do_not_share_their_journal_or_clock():
 
 
 @pytest.mark.parametrize("name", private_copy._NEEDED)
-def test_a_pysyncobj_without_what_is_needed_is_refused_with_the_version_to_install(
-    name: str, monkeypatch: pytest.MonkeyPatch
-):
+def test_incompatible_pysyncobj_is_rejected_with_the_required_version(name: str, monkeypatch: pytest.MonkeyPatch):
     """If PySyncObj did not look up a name that pydrm sets, it would use a clock or a disk of its own."""
     monkeypatch.setattr(private_copy, "_NEEDED", (name + "_of_another_version",))
 
@@ -418,7 +416,7 @@ def test_another_release_of_pysyncobj_is_refused_at_import(tmp_path: Path, monke
 
 
 class Dice:
-    """They fall as the test says."""
+    """A random generator with values set by the test."""
 
     def __init__(self, value: float) -> None:
         self._value = value
@@ -433,8 +431,8 @@ def stagger(rank: int, voters: int, dice: Dice, term: int) -> StaggeredTimeouts:
 
 
 @pytest.mark.parametrize("voters", [1, 2, 3, 5, 7])
-def test_two_voters_never_stand_in_the_same_part_of_a_term(voters: int):
-    """However the dice fall, half a stratum is between any two of them."""
+def test_voters_have_distinct_election_slots_in_each_term(voters: int):
+    """For any random values, two voters' timeouts are at least half a slot apart."""
     for term in range(2 * voters):
         spans = sorted(
             tuple(stagger(rank, voters, Dice(value), term).random() for value in (0.0, 1.0)) for rank in range(voters)
@@ -447,7 +445,7 @@ def test_two_voters_never_stand_in_the_same_part_of_a_term(voters: int):
 
 @pytest.mark.parametrize("voters", [1, 2, 3, 5, 7])
 def test_every_voter_comes_first_in_some_term(voters: int):
-    """One whose log is too short to win must not stand before the others for ever."""
+    """A voter whose log is too short to win must not always time out first."""
     first = {
         min(range(voters), key=lambda rank: stagger(rank, voters, Dice(0.5), term).random()) for term in range(voters)
     }
@@ -458,7 +456,7 @@ def test_every_voter_comes_first_in_some_term(voters: int):
 @pytest.mark.parametrize("names", ["abc", "abcde"])
 @pytest.mark.parametrize("seed", range(10))
 def test_one_election_is_enough(names: str, seed: int):
-    """Voters who lose their leader have another after one term: no vote is split while messages are quick."""
+    """A new leader is elected in one term: votes are not split while messages are fast."""
     world = World(names, seed=seed)
     world.start()
     world.calm(2.0)
@@ -473,7 +471,7 @@ def test_one_election_is_enough(names: str, seed: int):
 
 
 def test_a_voter_whose_term_is_far_ahead_votes_at_once():
-    """It stood many times and never won, and the node with the longer log never heard of that."""
+    """It lost many elections, which the node with the longer log never saw."""
     world = World("abc", seed=1)
     world.start()
     world.elect("a")
@@ -500,9 +498,9 @@ def test_a_voter_whose_term_is_far_ahead_votes_at_once():
 @pytest.mark.parametrize("back", ["ab", "ac", "bc"])
 def test_after_a_power_cut_a_majority_of_the_new_voters_is_enough(back: str):
     """
-    Four voters, one is removed and thrown away, and one more does not come back.
+    Of four voters, one is removed and discarded, and another does not return.
 
-    The engine proposes a change twice before it answers. The second one does nothing but prove the first.
+    The engine proposes a change twice before it replies. The second entry only proves that the first is committed.
     """
     world = World("abcd", seed=1)
     world.start()
@@ -549,8 +547,8 @@ def test_a_snapshot_can_end_at_a_change_that_only_the_next_one_proves():
 # --- replication -----------------------------------------------------------------------------------------------------
 
 
-def test_an_acknowledgement_does_not_have_sent_again_what_is_under_way():
-    """PySyncObj goes back to what is acknowledged; on a link that loses nothing each entry crosses once."""
+def test_ack_does_not_resend_entries_in_flight():
+    """PySyncObj rewinds to the acknowledged index. On a lossless link each entry must be sent only once."""
     world = led_by_a()
     first = last_index(world, "a") + 1
     crossed = []
@@ -583,7 +581,7 @@ def test_entries_that_a_broken_link_lost_are_sent_again():
 
 
 def test_a_leader_without_a_majority_steps_down():
-    """Otherwise it would believe for ever that it leads."""
+    """Otherwise it would consider itself leader forever."""
     world = led_by_a()
     world.isolate("a")
 
@@ -640,8 +638,8 @@ def told_to_lead_while_it_has_much_to_apply(monkeypatch: pytest.MonkeyPatch) -> 
     return world
 
 
-def test_a_node_that_is_ordered_to_stand_does_so_once_it_has_applied_what_is_committed(monkeypatch: pytest.MonkeyPatch):
-    """The leader adds nothing to its log meanwhile, and would wait in vain if the order were dropped."""
+def test_transfer_target_starts_an_election_after_applying_committed_entries(monkeypatch: pytest.MonkeyPatch):
+    """The leader appends nothing meanwhile, and would wait in vain if the transfer request were dropped."""
     world = told_to_lead_while_it_has_much_to_apply(monkeypatch)
     b = world.members["b"]
 
@@ -655,7 +653,7 @@ def test_a_node_that_is_ordered_to_stand_does_so_once_it_has_applied_what_is_com
     assert applied(world, "b")[:5] == applied(world, "a")[:5]
 
 
-def test_an_order_to_lead_is_over_once_the_leader_goes_on(monkeypatch: pytest.MonkeyPatch):
+def test_leadership_transfer_expires_once_the_leader_continues(monkeypatch: pytest.MonkeyPatch):
     """
     The node has fewer entries than the leader by then. It would lose the election, and there would be no leader for a
     while.
@@ -675,15 +673,15 @@ def test_an_order_to_lead_is_over_once_the_leader_goes_on(monkeypatch: pytest.Mo
 
 
 def news(world: World, here: str, there: str) -> bool:
-    """Deliver what is under way; return whether its receiver has more to do than to answer."""
+    """Deliver pending messages. Return whether the receiver has work beyond replying."""
     frames = [decode_frame(data) for data in world.under_way[here, there]]
     world.under_way[here, there].clear()
     found = [world.members[there].raft.receive(here, frame) for frame in frames]
     return any(found)
 
 
-def test_only_what_can_be_committed_or_applied_is_news():
-    """A node does nothing else for what is no news, so an idle cluster takes little of the processor."""
+def test_only_committable_or_applicable_entries_count_as_progress():
+    """Other messages cause no further work, so an idle cluster uses little CPU."""
     world = led_by_a("ab")
     seen = []
 
@@ -705,7 +703,7 @@ def test_only_what_can_be_committed_or_applied_is_news():
     ("voters", "expected"),
     [("abcde", "c"), ("abcd", "c"), ("abc", "b"), ("ade", "d")],
 )
-def test_only_the_acknowledgement_that_makes_a_majority_is_news(voters: str, expected: str):
+def test_only_the_ack_that_completes_a_quorum_counts_as_progress(voters: str, expected: str):
     """Otherwise a leader would tick fifty times for each entry of fifty nodes."""
     world = World("abcde", seed=1, voters=voters)
     world.start()
@@ -727,7 +725,7 @@ def test_only_the_acknowledgement_that_makes_a_majority_is_news(voters: str, exp
 
 
 def test_a_follower_answers_some_heartbeats_and_each_entry():
-    """Each answer wakes the leader. It needs one a second to know that it has a majority."""
+    """Each reply wakes the leader, which needs only one per second to know that it has quorum."""
     world = led_by_a("ab")
 
     def answers(*, heartbeats: int) -> int:
@@ -755,7 +753,7 @@ def test_a_follower_answers_some_heartbeats_and_each_entry():
 # --- the first leader ------------------------------------------------------------------------------------------------
 
 
-def test_nodes_that_start_do_not_wait_for_a_leader_that_they_never_heard():
+def test_starting_nodes_do_not_wait_for_an_unknown_leader():
     """The shortest election timeout is 0.3 s."""
     world = World("abc")
     world.start()
@@ -765,7 +763,7 @@ def test_nodes_that_start_do_not_wait_for_a_leader_that_they_never_heard():
     assert len(world.leaders) == 1
 
 
-def test_a_node_that_starts_leaves_the_leader_alone():
+def test_starting_node_does_not_disrupt_the_leader():
     world = led_by_a()
     term = world.members["a"].running.term
     world.crash("c")

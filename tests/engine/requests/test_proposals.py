@@ -1,6 +1,4 @@
-"""
-`Proposals`: each caller is told once, and the same request is never two. Times are in virtual seconds.
-"""
+"""`Proposals`: each caller gets one result, and a request is never duplicated. Times are in virtual seconds."""
 
 from __future__ import annotations
 
@@ -18,14 +16,14 @@ START = 1000.0
 
 
 class Callers:
-    """What each caller was told, in order."""
+    """Records each caller's results in order."""
 
     def __init__(self) -> None:
         self.told: list[tuple[str, Answer | BaseException]] = []
         self.proposals = Proposals()
 
     def propose(self, name: str, *, deadline: float = START + 100) -> None:
-        """Propose a command that can be told from the others."""
+        """Propose a distinguishable command."""
         self.proposals.add(encode_command(Drain(name, 0)), deadline, lambda result: self.told.append((name, result)))
 
     def due(self, now: float = START) -> list[Request]:
@@ -42,7 +40,7 @@ def request(name: str, sequence: int, floor: int, client: tuple[str, int] = CLIE
 
 
 def joined(*names: str) -> Callers:
-    """A client that has these requests under way."""
+    """Return a client with these requests in flight."""
     callers = Callers()
     callers.proposals.joined(CLIENT)
     for name in names:
@@ -66,7 +64,7 @@ def test_before_the_node_has_joined_nothing_is_sent():
     assert callers.due() == [request("x", 1, 1)]
 
 
-def test_requests_are_numbered_in_order_and_name_the_lowest_that_is_waited_for():
+def test_requests_are_numbered_in_order_and_carry_the_lowest_pending_number():
     """Below the floor, answers can be forgotten."""
     callers = Callers()
     callers.proposals.joined(CLIENT)
@@ -89,7 +87,7 @@ def test_a_request_is_not_repeated_at_once():
     assert callers.due(START + RETRY_S - 0.1) == []
 
 
-def test_a_request_without_an_answer_is_repeated_under_the_same_id_less_and_less_often():
+def test_unanswered_request_is_retried_with_backoff_under_the_same_id():
     """The state machine makes it take effect once. Repeats must not add to the load of a busy cluster."""
     callers = joined("x")
     sent = []
@@ -102,8 +100,8 @@ def test_a_request_without_an_answer_is_repeated_under_the_same_id_less_and_less
     assert sent == [1.0, 3.0, 7.0, 15.0]
 
 
-def test_a_new_leader_is_given_all_that_is_under_way_at_once():
-    """The old one may have taken them with it."""
+def test_pending_requests_are_resent_to_a_new_leader_immediately():
+    """The old leader may have lost them."""
     callers = joined("x", "y")
 
     callers.proposals.retry_now()
@@ -116,7 +114,7 @@ def test_a_new_leader_is_given_all_that_is_under_way_at_once():
 
 
 @pytest.mark.parametrize("answer", [Done(created=1), Refused(Reason.NOT_FOUND, "why")])
-def test_a_caller_is_told_the_answer_once(answer: Answer):
+def test_caller_gets_the_result_once(answer: Answer):
     """However often the request is applied."""
     callers = joined("x", "y")
 
@@ -157,7 +155,7 @@ def test_after_its_deadline_a_request_fails_with_an_unknown_outcome():
     assert len(callers.told) == 1
 
 
-def test_a_request_that_failed_is_not_waited_for_any_more():
+def test_failed_request_is_no_longer_pending():
     """The next request's floor shows it."""
     callers = joined()
     callers.propose("x", deadline=START + 2)
@@ -180,8 +178,8 @@ def test_a_caller_whose_request_was_never_sent_is_told_so():
     assert callers.due() == []
 
 
-def test_a_node_that_lost_its_lease_tells_its_callers():
-    """Their requests were made as another incarnation, which is over; they are numbered anew."""
+def test_lease_loss_fails_pending_requests():
+    """Their requests belong to an ended incarnation. Numbering restarts."""
     callers = joined("x")
 
     callers.proposals.joined(("a", 8))
@@ -193,8 +191,8 @@ def test_a_node_that_lost_its_lease_tells_its_callers():
     assert callers.due() == [request("y", 1, 1, ("a", 8))]
 
 
-def test_joining_as_the_same_again_changes_nothing():
-    """Requests that are under way go on."""
+def test_rejoining_as_the_same_incarnation_changes_nothing():
+    """Requests in flight continue."""
     callers = joined("x")
 
     callers.proposals.joined(CLIENT)

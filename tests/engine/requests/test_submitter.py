@@ -1,6 +1,4 @@
-"""
-How requests become entries: what comes first, what is gathered, what is alone.
-"""
+"""How requests become log entries: priority, batching, and commands that need their own entry."""
 
 from __future__ import annotations
 
@@ -40,7 +38,7 @@ def test_requests_share_an_entry():
 
 
 def test_an_entry_is_closed_before_it_would_be_too_long():
-    """One request may fill an entry by itself; it is not cut."""
+    """A single request may fill an entry; it is never split."""
     large = submitter._ENTRY_BYTES_AIM
     made = Batches()
     made.add([encode_request(asked(1)), encode_request(asked(2, size=large)), encode_request(asked(3))])
@@ -48,7 +46,7 @@ def test_an_entry_is_closed_before_it_would_be_too_long():
     assert entries(made) == [[asked(1)], [asked(2, size=large)], [asked(3)]]
 
 
-def test_the_number_of_entries_under_way_is_bounded():
+def test_entries_in_flight_are_bounded():
     """Entries that are not applied yet count, and so do those that this tick has made already."""
     large = submitter._ENTRY_BYTES_AIM
     made = Batches()
@@ -59,7 +57,7 @@ def test_the_number_of_entries_under_way_is_bounded():
     assert entries(made, backlog=4) == []
 
 
-def test_a_leader_collects_requests_while_an_entry_is_under_way():
+def test_leader_batches_requests_while_an_entry_is_in_flight():
     """Each entry costs every node a tick and a write, however little is in it."""
     made = Batches()
     made.add([encode_request(asked(1))])
@@ -70,8 +68,8 @@ def test_a_leader_collects_requests_while_an_entry_is_under_way():
     assert entries(made, now=10.001) == [[asked(1), asked(2)]]
 
 
-def test_requests_are_collected_for_a_moment_only():
-    """An entry may be under way for long, where the nodes are far apart."""
+def test_batching_delay_is_short():
+    """An entry can be in flight for a long time if the nodes are far apart."""
     made = Batches()
     made.add([encode_request(asked(1))])
     entries(made, now=10.0, backlog=1)
@@ -79,7 +77,7 @@ def test_requests_are_collected_for_a_moment_only():
     assert entries(made, now=made.next_at, backlog=1) == [[asked(1)]]
 
 
-def test_what_fills_an_entry_and_what_another_node_leads_is_not_collected():
+def test_full_entries_and_follower_requests_are_not_delayed():
     large = asked(1, size=submitter._ENTRY_BYTES_AIM)
     leads, follows = Batches(), Batches()
     leads.add([encode_request(large)])
@@ -89,7 +87,7 @@ def test_what_fills_an_entry_and_what_another_node_leads_is_not_collected():
     assert entries(follows, backlog=1, leads=False) == [[asked(1)]]
 
 
-def test_requests_that_keep_leases_do_not_wait_for_the_backlog():
+def test_lease_requests_bypass_the_backlog():
     made = Batches()
     made.add([encode_request(asked(1))])
     made.add_urgent(encode_request(Request(JOIN)))
@@ -117,7 +115,7 @@ def test_a_leader_gathers_renewals_for_a_twentieth_of_the_ttl():
     assert entries(made, now=10.3) == []
 
 
-def test_renewals_of_all_nodes_wait_for_no_more():
+def test_batch_is_sent_once_all_nodes_have_renewed():
     """A confirmation of the log is no renewal of another node."""
     made, confirmation = Batches(), ConfirmLog("b", "replica", "nonce", 7)
     made.add_forwarded([encode_request(Request(RENEW)), encode_request(Request(confirmation))])
@@ -129,14 +127,14 @@ def test_renewals_of_all_nodes_wait_for_no_more():
     assert decode_entry(entry) == [Request(RENEW), Request(confirmation), Request(OTHER_RENEW)]
 
 
-def test_renewals_go_along_with_whatever_goes():
+def test_renewals_piggyback_on_any_entry():
     made = Batches()
     made.add_forwarded([encode_request(Request(RENEW)), encode_request(asked(1))])
 
     assert entries(made) == [[Request(RENEW), asked(1)]]
 
 
-def test_renewals_go_along_with_what_else_a_lease_depends_on():
+def test_renewals_piggyback_on_other_lease_requests():
     made = Batches()
     made.add_forwarded([encode_request(Request(RENEW)), encode_request(Request(JOIN))])
 
@@ -144,7 +142,7 @@ def test_renewals_go_along_with_what_else_a_lease_depends_on():
 
 
 def test_a_change_of_the_voters_is_alone_in_its_entry():
-    """There `Raft` finds it; renewals must not hide it either."""
+    """`Raft` only recognizes it there, so it is not batched even with renewals."""
     change = Request(AddVoter("d", "replica-d", "127.0.0.1:7004", 1), RequestId("b", 2, 2, 1))
     made = Batches()
     made.add([encode_request(asked(1)), encode_request(change), encode_request(asked(3))])

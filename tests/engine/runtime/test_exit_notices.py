@@ -137,7 +137,7 @@ def test_a_core_dump_sends_a_notice(watch, tmp_path: Path):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="the other tests already run without root")
-def test_it_needs_no_privileges(watch):
+def test_exit_notice_needs_no_privileges(watch):
     watched = watch("import encodings.idna, concurrent.futures.thread; os.setuid(65534)")
 
     watched.kill()

@@ -1,4 +1,4 @@
-"""The table of open files is grown ahead, by the word of the kernel."""
+"""The descriptor table is grown in advance, as reported by the kernel."""
 
 from __future__ import annotations
 
@@ -19,5 +19,5 @@ print(open("/proc/self/status").read().partition("FDSize:")[2].split()[0])
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux waits when the table grows")
-def test_there_is_room_for_as_many_files_as_may_be_opened_and_none_stays_open():
+def test_descriptor_table_is_preallocated_without_leaking_files():
     assert int(subprocess.check_output([sys.executable, "-c", SCRIPT])) >= 1000

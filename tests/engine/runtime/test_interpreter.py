@@ -1,7 +1,7 @@
 """
-`interpreter`: what a node changes in the interpreter, and that it puts it back.
+`interpreter`: the interpreter settings that a node changes and restores.
 
-`GilYield`: when the app's loop lets the engine's thread run, and for how long.
+`GilYield`: when, and for how long, the app's loop yields to the engine's thread.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def _as_before() -> Iterator[None]:
     sys.setswitchinterval(interval_s)
 
 
-def test_threads_wait_less_for_the_interpreter_until_the_last_node_has_stopped():
+def test_switch_interval_is_shortened_until_the_last_node_stops():
     switch_interval.shorten()
     switch_interval.shorten()
     during = sys.getswitchinterval()
@@ -50,7 +50,7 @@ def test_threads_wait_less_for_the_interpreter_until_the_last_node_has_stopped()
     assert sys.getswitchinterval() == pytest.approx(0.005)
 
 
-def test_an_interval_that_is_shorter_already_stays():
+def test_shorter_switch_interval_is_kept():
     sys.setswitchinterval(0.0001)
     switch_interval.shorten()
     during = sys.getswitchinterval()
@@ -59,7 +59,7 @@ def test_an_interval_that_is_shorter_already_stays():
     assert during == sys.getswitchinterval() == pytest.approx(0.0001, rel=0.02)
 
 
-def test_an_interval_that_the_app_sets_while_a_node_runs_stays():
+def test_switch_interval_set_by_the_app_is_kept():
     switch_interval.shorten()
     sys.setswitchinterval(0.002)
     switch_interval.restore()
@@ -151,8 +151,8 @@ def test_the_loop_of_an_idle_app_is_not_woken(process: Process, selector: GilYie
     assert process.calls == []
 
 
-def test_the_loop_gives_way_for_as_long_as_the_process_is_busy(process: Process, selector: GilYield):
-    """Also if the engine does not come to ask again, and although it stays at work."""
+def test_loop_yields_while_the_process_is_busy(process: Process, selector: GilYield):
+    """Even if the engine stays busy and does not ask again."""
     process.uses(1.0)
     selector.select(0)
     selector.select(0)
@@ -165,7 +165,7 @@ def test_the_loop_gives_way_for_as_long_as_the_process_is_busy(process: Process,
     assert (process.sleeps, process.calls) == (2, [])
 
 
-def test_it_gives_way_again_when_the_process_is_busy_again(process: Process, selector: GilYield):
+def test_loop_yields_again_when_the_process_is_busy_again(process: Process, selector: GilYield):
     for _ in range(2):
         process.uses(1.0)
         selector.select(0)
@@ -176,7 +176,7 @@ def test_it_gives_way_again_when_the_process_is_busy_again(process: Process, sel
     assert process.sleeps == 2
 
 
-def test_it_gives_no_way_to_an_engine_that_has_ended(process: Process, selector: GilYield):
+def test_loop_does_not_yield_to_a_stopped_engine(process: Process, selector: GilYield):
     process.uses(1.0)
     selector.select(0)
 
@@ -186,7 +186,7 @@ def test_it_gives_no_way_to_an_engine_that_has_ended(process: Process, selector:
     assert (process.sleeps, process.calls) == (0, [])
 
 
-def test_the_engine_goes_on_when_the_loop_of_the_app_is_closed(process: Process):
+def test_engine_continues_after_the_app_loop_closes(process: Process):
     app = asyncio.new_event_loop()
     app.close()
     with GilYield(app) as selector:

@@ -1,7 +1,7 @@
 """
-`Mailbox`: what is posted from any thread runs on the loop, in order.
+`Mailbox`: calls posted from any thread run on the loop, in order.
 
-`Futures`: what is given on one thread arrives on another, once; and nobody waits for ever.
+`Futures`: a result set on one thread arrives once on another, and no caller waits forever.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ async def test_calls_run_on_the_loop_in_the_order_in_which_they_were_posted():
 
 
 @on_a_loop
-async def test_each_thread_has_its_calls_run_in_its_order_on_the_loops_thread():
-    """However the threads take turns."""
+async def test_calls_run_on_the_loop_thread_in_per_thread_order():
+    """For any interleaving of the threads."""
     ran = []
     mailbox = Mailbox(asyncio.get_running_loop())
 
@@ -90,7 +90,7 @@ async def test_a_call_that_is_posted_by_a_call_runs_after_earlier_ones():
 
 
 @on_a_loop
-async def test_a_receiver_that_fails_does_not_lose_the_others_their_calls(caplog: pytest.LogCaptureFixture):
+async def test_failing_receiver_does_not_drop_other_calls(caplog: pytest.LogCaptureFixture):
     """Its failure is logged, with its traceback."""
     ran = []
     mailbox = Mailbox(asyncio.get_running_loop())
@@ -141,7 +141,7 @@ def elsewhere(*calls: partial[None]) -> None:
 
 
 @on_a_loop
-async def test_each_caller_gets_what_was_given_to_it():
+async def test_each_caller_gets_its_own_result():
     """From another thread, and whether or not it waits already."""
     given, raised = future(), future()
     made = answers()

@@ -1,4 +1,4 @@
-"""`Ticks`: soon after anything has happened, and when it was said that something will be due."""
+"""`Ticks`: a tick follows each wakeup and each scheduled deadline."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.waiting import until
 
 
 class Ticking:
-    """What ticks, and when it says that it is to tick next."""
+    """A tick target with a settable next deadline."""
 
     def __init__(self, at_latest_s: float = 1000.0) -> None:
         self.count = 0
@@ -29,7 +29,7 @@ class Ticking:
 
 
 @on_a_loop
-async def test_it_ticks_once_however_often_it_is_woken():
+async def test_many_wakeups_cause_one_tick():
     it = Ticking()
     for _ in range(3):
         it.ticks.wake()
@@ -40,8 +40,8 @@ async def test_it_ticks_once_however_often_it_is_woken():
 
 
 @on_a_loop
-async def test_it_is_asked_after_each_tick_when_the_next_is_due():
-    """Only then is it known: a tick may have put something off."""
+async def test_next_deadline_is_queried_after_each_tick():
+    """A tick may postpone the deadline."""
     it = Ticking(0.001)
     it.ticks.wake()
     await until(lambda: it.count >= 3)
@@ -62,7 +62,7 @@ async def test_a_tick_that_wakes_itself_needs_no_timer():
 
 
 @on_a_loop
-async def test_a_tick_that_fails_is_not_the_last_one():
+async def test_ticking_continues_after_a_failed_tick():
     it = Ticking(0.001)
 
     def fail() -> None:
@@ -77,7 +77,7 @@ async def test_a_tick_that_fails_is_not_the_last_one():
 
 
 @on_a_loop
-async def test_once_stopped_it_ticks_no_more():
+async def test_no_ticks_after_stop():
     it = Ticking(0.001)
     it.ticks.wake()
     await until(lambda: it.count >= 1)

@@ -1,6 +1,4 @@
-"""
-`Journal` in many segments and beside snapshots: it is cut short at its beginning, and forgets nothing by it.
-"""
+"""`Journal` with several segments and snapshots: compaction loses nothing."""
 
 from __future__ import annotations
 
@@ -38,8 +36,8 @@ def five_segments() -> MemoryDisk:
 # --- segments --------------------------------------------------------------------------------------------------------
 
 
-def test_a_segment_is_begun_when_the_one_before_is_long_enough():
-    """Not before: there are as many batches in one as it takes. All of them are read, in order."""
+def test_new_segment_starts_when_the_previous_one_is_full():
+    """A segment holds batches until it is full. All segments are read, in order."""
     disk = MemoryDisk(segment_bytes=300)
     journal = opened(disk)
 
@@ -51,8 +49,8 @@ def test_a_segment_is_begun_when_the_one_before_is_long_enough():
     assert opened(disk, begun=True)[:] == [(b"%03d" % number, number, 1) for number in range(1, 21)]
 
 
-def test_a_batch_is_never_parted():
-    """One that is longer than a segment may be makes a long segment."""
+def test_batch_is_never_split():
+    """An oversized batch produces an oversized segment."""
     disk = MemoryDisk(segment_bytes=300)
     journal = opened(disk)
 
@@ -61,8 +59,8 @@ def test_a_batch_is_never_parted():
     assert segments(disk) == [1, 2]
 
 
-def test_a_header_says_what_the_segments_before_led_to():
-    """The last entry, the term and the vote, as of the batch before: what is noted since then is in the batch."""
+def test_segment_header_summarizes_earlier_segments():
+    """It has the last entry, term and vote as of the previous batch. Later changes are in the batch."""
     disk = small_disk()
     journal = opened(disk)
     add(journal, b"one", b"two", term=3)
@@ -81,7 +79,7 @@ def test_a_header_says_what_the_segments_before_led_to():
     assert contents(opened(disk)) == ([(b"one", 1, 3), (b"other", 2, 5), (b"and more", 3, 5)], 5, None)
 
 
-def test_numbering_and_segments_go_on_after_reopening():
+def test_numbering_and_segments_continue_after_reopening():
     """A last segment that is long enough already gets no more batches; a crash may have left it without any."""
     disk = small_disk()
     journal = opened(disk)
@@ -93,8 +91,8 @@ def test_numbering_and_segments_go_on_after_reopening():
     assert [command for command, _, _ in opened(disk)[:]] == [b"one", b"two", b"three"]
 
 
-def test_a_crash_while_a_segment_is_begun_leaves_what_was_synced():
-    """Wherever it happens: in the header, before it takes its place, after that, in the first batch."""
+def test_crash_during_segment_rollover_keeps_synced_data():
+    """Covers crashes in the header, before and after the rename, and in the first batch."""
     disk = small_disk()
     journal = opened(disk)
     add_synced(journal, b"one")
@@ -142,8 +140,8 @@ def test_a_missing_segment_is_refused():
         )
 
 
-def test_a_torn_tail_is_forgiven_in_the_last_segment_only():
-    """A segment is begun when the one before it is on disk as a whole."""
+def test_torn_tail_is_tolerated_only_in_the_last_segment():
+    """A new segment is started only after the previous one is fully synced."""
     disk = five_segments()
     disk.files[segment(6)] += b"torn"
     assert len(opened(disk)) == 5
@@ -153,7 +151,7 @@ def test_a_torn_tail_is_forgiven_in_the_last_segment_only():
         opened(disk)
 
 
-def test_segments_of_two_journals_do_not_go_together():
+def test_segments_of_different_journals_are_rejected():
     """Their numbers may fit, but their headers do not."""
     one, other = five_segments(), small_disk()
     add_synced(opened(other), b"one", b"two", term=7)
@@ -167,7 +165,7 @@ def test_segments_of_two_journals_do_not_go_together():
 
 
 def test_a_log_begins_with_its_base():
-    """The first entry is one that is not sent any more; what it did is in the snapshot."""
+    """The base entry is no longer sent; the snapshot has its effect."""
     journal = Journal()
     nothing = journal.base
     add(journal, b"one", b"two", b"three", b"four", term=3)
@@ -183,8 +181,8 @@ def test_a_log_begins_with_its_base():
     assert journal[-1] == (b"five", 5, 4)
 
 
-def test_nothing_is_compacted_that_is_not_committed():
-    """A snapshot has what was applied, and nothing else is applied."""
+def test_uncommitted_entries_are_not_compacted():
+    """A snapshot contains only applied entries, and only committed entries are applied."""
     journal = Journal()
     add(journal, b"one", b"two", b"three")
     commit(journal, 2)
@@ -194,7 +192,7 @@ def test_nothing_is_compacted_that_is_not_committed():
     assert len(journal) == 3
 
 
-def test_the_base_is_never_cut_off():
+def test_base_entry_is_never_truncated():
     """It is committed."""
     journal = Journal()
     add(journal, b"one", b"two")
@@ -203,8 +201,8 @@ def test_the_base_is_never_cut_off():
         journal.deleteEntriesFrom(0)
 
 
-def test_bytes_are_those_of_the_entries_after_the_base():
-    """A snapshot would spare these. The base's own command is not kept, and each entry counts besides its command."""
+def test_size_counts_only_entries_after_the_base():
+    """This is what a snapshot would save. The base's command is not kept, and each entry has an overhead."""
     journal = Journal()
     sizes = [journal.bytes]
     add(journal, b"1", b"22", b"333", b"4444")
@@ -228,7 +226,7 @@ def test_bytes_are_those_of_the_entries_after_the_base():
 # --- and on disk -----------------------------------------------------------------------------------------------------
 
 
-def test_segments_are_removed_oldest_first_as_far_as_a_snapshot_has_all_that_is_in_them():
+def test_segments_covered_by_a_snapshot_are_removed_oldest_first():
     """The rest can be read alone, beside the snapshot."""
     disk = five_segments()
     journal = opened(disk)
@@ -257,8 +255,8 @@ def test_a_segment_stays_as_long_as_an_entry_in_it_may_be_needed():
     assert [index for _, index, _ in opened(disk, (4, 1), begun=True)[:]] == [4, 5, 6, 7, 8, 9]
 
 
-def test_entries_that_were_cut_off_keep_their_segment_too():
-    """The next one cuts them off once more when it is read; so they must be there, or older than the snapshot."""
+def test_truncated_entries_also_retain_their_segment():
+    """The next segment truncates them again on replay, so they must exist or be older than the snapshot."""
     disk = small_disk()
     journal = opened(disk)
     add(journal, b"one", b"two", b"three", b"four")
@@ -276,8 +274,8 @@ def test_entries_that_were_cut_off_keep_their_segment_too():
     assert opened(disk, (4, 2), begun=True)[:] == [(NO_OP, 4, 2), (b"other five", 5, 2)]
 
 
-def test_a_cut_that_reaches_into_a_deleted_segment_is_read_without_it():
-    """The entry before the cut is unknown then. It is older than the snapshot, so it is never needed."""
+def test_truncation_into_a_deleted_segment_is_replayed_without_it():
+    """The entry before the truncation point is then unknown. It is older than the snapshot, so it is never needed."""
     disk = small_disk()
     journal = opened(disk)
     add(journal, *(b"%d" % index for index in range(1, 11)))
@@ -295,8 +293,8 @@ def test_a_cut_that_reaches_into_a_deleted_segment_is_read_without_it():
     assert again[:] == [(NO_OP, 10, 2), (b"other 11", 11, 2), (b"other 12", 12, 2)]
 
 
-def test_a_segment_that_a_power_cut_brings_back_is_read_again():
-    """Removing is not waited for. What was written without it may know less of the log than it does."""
+def test_deleted_segment_that_reappears_after_power_loss_is_read():
+    """Deletions are not synced. Later segments may know less of the log than the deleted one."""
     disk = small_disk()
     journal = opened(disk)
     add(journal, *(b"%d" % index for index in range(1, 11)))
@@ -314,7 +312,9 @@ def test_a_segment_that_a_power_cut_brings_back_is_read_again():
 
 
 def test_after_reopening_the_same_segments_can_be_deleted():
-    """The segments that are left tell, although the first of them continues from an entry that it does not have."""
+    """
+    The remaining segments are enough to decide, although the first continues from an entry that it does not contain.
+    """
     disk = five_segments()
     journal = opened(disk)
     for term in (3, 4):
@@ -348,7 +348,7 @@ def test_a_segments_old_entries_count_after_reopening_even_if_none_is_added():
     assert opened(disk, (2, 1), begun=True)[:] == [(NO_OP, 2, 1), (b"three", 3, 1)]
 
 
-def test_a_term_and_a_vote_survive_the_segment_that_they_were_noted_in():
+def test_term_and_vote_survive_removal_of_their_segment():
     """Each header has them."""
     disk = small_disk()
     journal = opened(disk)
@@ -364,7 +364,7 @@ def test_a_term_and_a_vote_survive_the_segment_that_they_were_noted_in():
 # --- the whole log is replaced ---------------------------------------------------------------------------------------
 
 
-def test_a_log_that_is_replaced_goes_on_after_the_snapshot():
+def test_replaced_log_continues_after_the_snapshot():
     """The node has received a snapshot that is newer than its whole log."""
     disk = small_disk()
     journal = opened(disk)
@@ -394,7 +394,7 @@ def test_a_log_that_was_replaced_needs_its_snapshot():
 
 
 def test_segments_before_a_replacement_are_removed_with_the_rest():
-    """But not the one that it was noted in, as long as it is the current one."""
+    """The segment that records the replacement is kept while it is the current one."""
     disk = small_disk()
     journal = opened(disk)
     add_synced(journal, b"one", b"two")
@@ -444,7 +444,7 @@ def test_a_snapshot_of_the_last_entry_leaves_only_the_base():
 
 
 @pytest.mark.parametrize("base", [(3, 2), (5, 2), (6, 1), (900, 8)])
-def test_a_log_that_does_not_have_the_snapshots_entry_is_given_up(base: tuple[int, int]):
+def test_log_without_the_snapshots_entry_is_discarded(base: tuple[int, int]):
     """
     It is shorter, or has a different entry there: the node died after it had received the snapshot and before it had
     written that to the journal.
@@ -470,8 +470,8 @@ def test_a_term_is_never_older_than_the_snapshots():
     assert contents(opened(five_segments(), (900, 2), begun=True)) == ([(NO_OP, 900, 2)], 2, "b")
 
 
-def test_a_snapshot_without_a_journal_is_a_beginning():
-    """Of a directory that was made from it, and has voted in nothing yet."""
+def test_snapshot_without_a_journal_starts_a_new_log():
+    """This is a directory created from the snapshot, which has not voted yet."""
     disk = MemoryDisk()
     journal = opened(disk, (7, 2))
     sync(journal)
@@ -479,7 +479,7 @@ def test_a_snapshot_without_a_journal_is_a_beginning():
     assert contents(opened(disk, (7, 2))) == ([(NO_OP, 7, 2)], 2, None)
 
 
-def test_a_snapshot_of_the_first_entry_goes_with_a_log_that_is_still_empty():
+def test_snapshot_of_the_first_entry_matches_an_empty_log():
     """Every node knows that the first entry is committed, even before it has it."""
     disk = MemoryDisk()
     opened(disk)
@@ -487,7 +487,7 @@ def test_a_snapshot_of_the_first_entry_goes_with_a_log_that_is_still_empty():
     assert opened(disk, (1, 5), begun=True)[:] == [(NO_OP, 1, 5)]
 
 
-def test_an_older_snapshot_than_the_log_goes_on_from_is_refused():
+def test_snapshot_older_than_the_log_base_is_rejected():
     """Something in between would be missing."""
     disk = five_segments()
     opened(disk).free(3)
@@ -497,8 +497,8 @@ def test_an_older_snapshot_than_the_log_goes_on_from_is_refused():
     assert contents(opened(disk, (3, 1), begun=True))[0][0] == (NO_OP, 3, 1)
 
 
-def test_a_segment_that_goes_on_from_a_later_entry_is_refused_though_it_cuts_that_off():
-    """The entries that it cut off are in a segment that should be there."""
+def test_segment_with_a_later_base_is_rejected_even_if_it_truncates_it():
+    """The truncated entries are in a segment that should exist."""
     disk = small_disk()
     journal = opened(disk)
     add_synced(journal, b"one", b"two", b"three")

@@ -1,6 +1,4 @@
-"""
-When a snapshot is taken; and one on its way from a leader to a follower, when something comes between.
-"""
+"""When snapshots are taken, and interruptions of a transfer from leader to follower."""
 
 from __future__ import annotations
 
@@ -30,11 +28,11 @@ FIRST, SECOND = 700, 800  # entries that nobody here has
 
 class Side:
     """
-    The snapshotter of one member of a world.
+    The snapshotter of one simulated member.
 
     Attributes:
-        sent: What it sends, and to whom.
-        installed: Of which entries it has put a state in force.
+        sent: Sent frames and their recipients.
+        installed: The indexes of installed snapshots.
     """
 
     def __init__(self, world: World, name: str, journal_disk: ThreadPoolExecutor, *, log_bytes_min: int) -> None:
@@ -117,8 +115,8 @@ async def is_taken(world: World, it: Side, commands: list[bytes]) -> bool:
 
 
 @on_a_loop
-async def test_one_is_taken_when_the_log_is_longer_than_the_least_and_than_the_last_snapshot():
-    """So no more is written for snapshots than for the log, and a small state does not have one taken all the time."""
+async def test_snapshot_is_due_when_the_log_exceeds_the_minimum_and_the_last_snapshot():
+    """Snapshots then write no more than the log does, and a small state is not snapshotted constantly."""
     async with side("a", "a", log_bytes_min=4000) as (world, it):
         it.state = some_state(500)
 
@@ -132,7 +130,7 @@ async def test_one_is_taken_when_the_log_is_longer_than_the_least_and_than_the_l
 
 
 @on_a_loop
-async def test_many_tiny_entries_make_one_due_too():
+async def test_many_tiny_entries_trigger_a_snapshot():
     """Each costs more than its bytes: objects in memory, and time to be read again."""
     async with side("a", "a", log_bytes_min=100 * ENTRY_BYTES) as (world, it):
         assert not await is_taken(world, it, [b"a%d" % number for number in range(50)])
@@ -140,7 +138,7 @@ async def test_many_tiny_entries_make_one_due_too():
 
 
 @on_a_loop
-async def test_two_thousand_entries_make_one_due_however_short_the_log_is():
+async def test_two_thousand_entries_trigger_a_snapshot_regardless_of_size():
     """An idle cluster would otherwise replay for seconds after a restart."""
     async with side("a", "a") as (world, it):
         assert not await is_taken(world, it, [b"a%d" % number for number in range(1990)])
@@ -151,7 +149,7 @@ async def test_two_thousand_entries_make_one_due_however_short_the_log_is():
 
 
 @on_a_loop
-async def test_an_offer_that_comes_while_another_is_installed_is_taken_up_afterwards():
+async def test_offer_during_an_install_is_handled_afterwards():
     """The new leader does not repeat its offer, and sends nothing else until the snapshot is installed."""
     async with side("b") as (_, it):
         data, term = content(FIRST, some_state(2000)), it.raft.term
@@ -171,7 +169,7 @@ async def test_an_offer_that_comes_while_another_is_installed_is_taken_up_afterw
 
 
 @on_a_loop
-async def test_of_two_offers_that_come_meanwhile_the_later_counts():
+async def test_later_of_two_queued_offers_wins():
     async with side("b") as (_, it):
         data, term = content(FIRST, some_state(2000)), it.raft.term
         it.receive("a", SnapshotOffer(term, FIRST, 1, len(data)))
@@ -202,7 +200,7 @@ async def offered_to_b(it: Side, state: State) -> Snapshot:
 
 
 @on_a_loop
-async def test_a_peer_does_not_wait_for_ever_for_a_snapshot_that_is_unreadable_here(caplog: pytest.LogCaptureFixture):
+async def test_peer_does_not_wait_forever_for_an_unreadable_snapshot(caplog: pytest.LogCaptureFixture):
     """A little later its log is tried again, and then a newer snapshot."""
     async with side("a") as (world, it):
         snapshot = await offered_to_b(it, some_state(10))
@@ -220,7 +218,7 @@ async def test_a_peer_does_not_wait_for_ever_for_a_snapshot_that_is_unreadable_h
 
 
 @on_a_loop
-async def test_a_link_that_is_lost_meanwhile_is_not_taken_for_there():
+async def test_link_lost_during_a_transfer_is_not_treated_as_connected():
     async with side("a") as (world, it):
         await offered_to_b(it, some_state(10))
         it.receive("b", SnapshotDone(it.raft.term, FIRST, "it is damaged"))
@@ -234,8 +232,8 @@ async def test_a_link_that_is_lost_meanwhile_is_not_taken_for_there():
 
 
 @on_a_loop
-async def test_a_slow_follower_has_one_piece_on_its_way_and_no_more():
-    """However large the state is: the next is read when the follower wants it."""
+async def test_slow_follower_has_one_chunk_in_flight():
+    """The next chunk is read only when the follower requests it, however large the state is."""
     async with side("a") as (_, it):
         snapshot = await offered_to_b(it, some_state(12_000))
         assert snapshot.size > 3 * PIECE_BYTES

@@ -28,7 +28,7 @@ def test_a_sync_function_is_refused_because_it_would_block_the_loop() -> None:
         Callbacks().register("trades", lambda message: None)
 
 
-def test_a_name_is_given_once() -> None:
+def test_duplicate_callback_name_is_rejected() -> None:
     callbacks = Callbacks()
     callbacks.register("trades", on_trade)
 

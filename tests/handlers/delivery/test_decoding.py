@@ -18,19 +18,19 @@ from pydrm.handlers.delivery.decoding import decoded, json_message
         (r'"\ud83d\n"', "\ufffd\n"),
     ],
 )
-def test_half_of_a_character_costs_that_character_alone(text: str, value: object) -> None:
+def test_lone_surrogate_affects_only_that_character(text: str, value: object) -> None:
     assert json_message(text) == json_message(text.encode()) == decoded(text.encode(), "json") == value
 
 
 @pytest.mark.parametrize("text", [r'"\ud83d', "{", "", r'"\x"', "NaN"])
-def test_what_is_no_json_stays_an_error(text: str) -> None:
+def test_invalid_json_is_still_an_error(text: str) -> None:
     with pytest.raises(ValueError, match=r"JSON|truncated"):
         json_message(text)
     with pytest.raises(ValueError, match=r"JSON|truncated"):
         decoded(text.encode(), "json")
 
 
-def test_whole_characters_stay_whole() -> None:
+def test_valid_characters_are_preserved() -> None:
     value = {"text": '\U0001f600 \\ " \x00'}
 
     assert json_message(json.dumps(value)) == value

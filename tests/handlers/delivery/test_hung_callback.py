@@ -19,7 +19,7 @@ from tests.waiting import until
 
 
 @pytest.mark.parametrize("transport", ["websockets", "picows"])
-def test_a_callback_that_hangs_holds_up_its_own_resource_alone(transport: Any, tmp_path: Path) -> None:
+def test_hanging_callback_blocks_only_its_resource(transport: Any, tmp_path: Path) -> None:
     pytest.importorskip(transport)
     told, numbers = Counter[str](), count()
 

@@ -49,7 +49,7 @@ def test_a_kind_knows_the_fields_that_its_page_lists(kind: type[Named], page: st
         (Resource("r", kind="http_poll", url="http://x.example/", intervall=3), "intervall", "interval"),
     ],
 )
-def test_a_field_that_looks_like_a_slip_is_refused_by_name(resource: Resource, field: str, meant: str) -> None:
+def test_misspelled_field_is_rejected_by_name(resource: Resource, field: str, meant: str) -> None:
     with pytest.raises(InvalidResource, match=f"did you mean {meant!r}") as refused:
         ResourceManager(cluster="orders", node="a", resources=[resource])._builder.validate(resource)
 
@@ -57,7 +57,7 @@ def test_a_field_that_looks_like_a_slip_is_refused_by_name(resource: Resource, f
     assert refused.value.field == field
 
 
-def test_what_is_for_templates_may_have_any_other_name() -> None:
+def test_template_values_can_have_any_other_name() -> None:
     resource = Resource("r", kind="websocket", url="ws://x.example/{market}/{since}", market="btc", since=7, priority=1)
 
     ResourceManager(cluster="orders", node="a")._builder.validate(resource)

@@ -42,9 +42,11 @@ def run_scenario(scenario: Callable[[], Awaitable[None]]) -> None:
 
 class Site:
     """
+    A test server.
+
     Attributes:
-        url: Where it is, by the name "feed.example", which only proxies know.
-        seen: The method and path of each request, and its Host.
+        url: Its URL, with the host "feed.example", which only the proxies resolve.
+        seen: The method, path and Host of each request.
     """
 
     def __init__(self, port: int, scheme: str) -> None:
@@ -105,7 +107,7 @@ KINDS = ("http_poll", "webhook", "source.http")
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_requests_go_through_the_proxy_that_the_resource_names(kind: str) -> None:
-    """A proxy by HTTP gets the whole url of a plain request, because many refuse to connect to port 80."""
+    """An HTTP proxy gets the absolute URL of a plain request, because many reject CONNECT to port 80."""
 
     async def scenario() -> None:
         async with site() as at, Proxy(names={"feed.example": "127.0.0.1"}) as proxy:
@@ -123,7 +125,7 @@ def test_requests_go_through_the_proxy_that_the_resource_names(kind: str) -> Non
     run_scenario(scenario)
 
 
-def test_a_kept_connection_leads_through_the_proxy_and_is_cut_with_the_lease(tmp_path: Path) -> None:
+def test_pooled_connection_uses_the_proxy_and_closes_at_lease_expiry(tmp_path: Path) -> None:
     async def scenario() -> None:
         signed = SelfSigned(tmp_path / "feed")
         async with site(signed.context()) as at, Proxy() as proxy:
@@ -147,7 +149,7 @@ def test_a_kept_connection_leads_through_the_proxy_and_is_cut_with_the_lease(tmp
     run_scenario(scenario)
 
 
-def test_a_proxy_that_is_down_stops_nothing_that_goes_directly() -> None:
+def test_proxy_outage_does_not_affect_direct_connections() -> None:
     async def scenario() -> None:
         async with site() as at:
             kind = HttpPollKind(Callbacks(), clock=SystemClock(), random=random.Random(7))
@@ -210,7 +212,7 @@ def test_a_websocket_goes_through_each_kind_of_proxy(scheme: str, asked: str, mo
     run_scenario(scenario)
 
 
-def test_a_websocket_that_is_lost_on_the_way_through_a_proxy_fails_like_any_other(
+def test_websocket_lost_behind_a_proxy_fails_normally(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     """asyncio reports the loss to a protocol that was never connected."""
@@ -232,9 +234,7 @@ def test_a_websocket_that_is_lost_on_the_way_through_a_proxy_fails_like_any_othe
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_an_address_that_does_not_answer_keeps_no_kind_from_the_next_one(
-    kind: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_every_kind_falls_back_from_an_unresponsive_address(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     looked_up(monkeypatch, "feed.example", addresses=("127.0.0.2", "127.0.0.1"))
 
     async def scenario() -> None:
@@ -247,7 +247,9 @@ def test_an_address_that_does_not_answer_keeps_no_kind_from_the_next_one(
 
 
 @pytest.mark.parametrize("kind", ["websockets", "picows", "redis_pubsub", "redis_stream"])
-def test_such_an_address_keeps_neither_websockets_nor_redis(kind: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_websockets_and_redis_fall_back_from_an_unresponsive_address(
+    kind: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Both addresses are being connected to when the second one answers."""
     looked_up(monkeypatch, "feed.example", addresses=("127.0.0.2", "127.0.0.1"))
     pytest.importorskip(kind if kind == "picows" else "websockets")
@@ -279,7 +281,7 @@ def test_such_an_address_keeps_neither_websockets_nor_redis(kind: Any, monkeypat
     run_scenario(scenario)
 
 
-def test_a_long_poll_does_not_wait_as_long_for_its_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_poll_has_a_shorter_connect_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_client, "CONNECT_TIMEOUT_S", 0.2)
 
     async def scenario() -> None:
@@ -293,7 +295,7 @@ def test_a_long_poll_does_not_wait_as_long_for_its_connection(monkeypatch: pytes
 
 
 def looked_up(monkeypatch: pytest.MonkeyPatch, *known: str, addresses: Iterable[str] = ("127.0.0.1",)) -> list[str]:
-    """Have the names *known* lead to *addresses*; return the list of all that are looked up."""
+    """Resolve the names *known* to *addresses*. Return a list that records all lookups."""
     names: list[str] = []
 
     def getaddrinfo(host: str, *_: Any, **__: Any) -> list[Any]:
@@ -348,7 +350,7 @@ def test_a_proxy_can_be_reached_by_tls(tmp_path: Path, monkeypatch: pytest.Monke
     run_scenario(scenario)
 
 
-def test_the_environment_counts_only_where_the_resource_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_proxy_environment_variables_are_opt_in(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         async with site() as at, Proxy() as proxy:
             monkeypatch.setenv("http_proxy", proxy.url)
@@ -370,7 +372,7 @@ def test_the_environment_counts_only_where_the_resource_says_so(monkeypatch: pyt
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_proxy_that_says_not_now_is_heeded(kind: str) -> None:
+def test_proxy_rate_limit_starts_a_cooldown(kind: str) -> None:
     async def scenario() -> None:
         async with Proxy() as proxy:
             proxy.refusal = b"HTTP/1.0 429 Slow down\r\nRetry-After: 60\r\n\r\n"
@@ -384,8 +386,8 @@ def test_a_proxy_that_says_not_now_is_heeded(kind: str) -> None:
     run_scenario(scenario)
 
 
-def test_an_event_goes_to_no_private_address_through_a_proxy_either(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The proxy may stand in the network that must not be reached. Its own address needs no permission."""
+def test_private_addresses_are_blocked_through_a_proxy_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The proxy may be inside the protected network. Its own address needs no permission."""
     looked_up(monkeypatch, "inside.example")
 
     async def scenario() -> None:
@@ -420,14 +422,14 @@ def test_an_event_goes_to_no_private_address_through_a_proxy_either(monkeypatch:
         {"tls_ca": "/ca.pem", "url": "http://a.example/"},
     ],
 )
-def test_what_was_a_value_for_templates_stays_one(fields: dict[str, Any]) -> None:
+def test_existing_template_value_stays_a_template_value(fields: dict[str, Any]) -> None:
     """In version 0.1.0 polled urls and webhooks had no such fields, and took any value under these names."""
     definition = Resource.from_dict({"id": "r1", "kind": "http_poll", "url": "https://a.example/", **fields})
 
     assert route_fields(definition) == ()
 
 
-def test_a_proxy_that_cannot_be_one_is_named_while_the_resource_is_open() -> None:
+def test_invalid_proxy_is_reported_while_the_resource_is_open() -> None:
     async def scenario() -> None:
         async with site() as at, held(resource("http_poll", at.here, proxy="127.0.0.1:3128")) as drm:
             await until(lambda: detail(drm).startswith("ignoring proxy='127.0.0.1:3128': expected"))
@@ -436,7 +438,7 @@ def test_a_proxy_that_cannot_be_one_is_named_while_the_resource_is_open() -> Non
     run_scenario(scenario)
 
 
-def test_a_source_refuses_a_proxy_that_cannot_be_one() -> None:
+def test_source_rejects_an_invalid_proxy() -> None:
     async def scenario() -> None:
         async with ResourceManager(cluster="orders", node="a") as drm:
             for fields in ({"proxy": "eu-west"}, {"tls_ca": "ca.pem"}):

@@ -95,7 +95,7 @@ def nothing_shown(held: Held, caplog: pytest.LogCaptureFixture) -> bool:
 
 
 @pytest.mark.usefixtures("each_transport")
-def test_the_third_party_gets_them_and_nothing_else_does(secret_file: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_secrets_are_sent_only_to_the_third_party(secret_file: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         async with server() as (url, asked):
             held = Held(WebsocketKind(Callbacks()), feed(url, secret_file, headers={"X-Key": "{env:ASCII_KEY}"}))
@@ -129,9 +129,7 @@ def redirect(connection: ServerConnection, request: Any) -> Any:
 
 @pytest.mark.usefixtures("each_transport")
 @pytest.mark.parametrize("process", [echo, redirect], ids=["echo", "redirect"])
-def test_a_third_party_that_repeats_them_makes_nobody_show_them(
-    process: Process, secret_file: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_echoed_secrets_are_redacted(process: Process, secret_file: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         async with server(process) as (url, _):
             held = Held(WebsocketKind(Callbacks()), feed(url, secret_file))
@@ -144,7 +142,7 @@ def test_a_third_party_that_repeats_them_makes_nobody_show_them(
 
 
 @pytest.mark.usefixtures("each_transport")
-def test_a_close_reason_that_repeats_them_is_shown_without(secret_file: Path) -> None:
+def test_secrets_in_a_close_reason_are_redacted(secret_file: Path) -> None:
     async def scenario() -> None:
         async def turn_away(connection: ServerConnection) -> None:
             await connection.close(4001, f"wrong key {SECRET}")
@@ -188,8 +186,8 @@ def test_errors_of_opening_do_not_show_secrets(
 
 
 @pytest.mark.usefixtures("each_transport")
-def test_an_error_does_not_carry_them_in_its_context(secret_file: Path) -> None:
-    """Whatever prints a traceback prints the errors that led to an error too."""
+def test_error_context_contains_no_secrets(secret_file: Path) -> None:
+    """A traceback includes chained exceptions."""
 
     async def scenario() -> None:
         async with server(redirect) as (url, _):
@@ -206,7 +204,7 @@ def test_an_error_does_not_carry_them_in_its_context(secret_file: Path) -> None:
 
 
 @pytest.mark.usefixtures("each_transport")
-def test_one_that_is_not_there_is_named_and_looked_for_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_secret_is_named_and_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario() -> None:
         async with server() as (url, _):
             subject = Resource("r1", kind="websocket", url=url + "/{env:LATE_KEY}")
@@ -222,7 +220,7 @@ def test_one_that_is_not_there_is_named_and_looked_for_again(monkeypatch: pytest
     asyncio.run(scenario())
 
 
-def test_status_and_resources_of_a_node_do_not_show_them(secret_file: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_status_and_resources_show_no_secrets(secret_file: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         async with server(echo) as (url, _), ResourceManager(cluster="orders", node="a") as drm:
             await drm.add(feed(url, secret_file))
@@ -241,7 +239,7 @@ def test_status_and_resources_of_a_node_do_not_show_them(secret_file: Path, capl
 
 @pytest.mark.usefixtures("each_transport")
 @pytest.mark.parametrize("template", ["{env:1X}", "{env:A-B}", "{env:A.B}", "{file:relative}", "{file:/a\nb}"])
-def test_a_reference_that_cannot_be_one_is_refused_when_it_is_added(template: str) -> None:
+def test_invalid_reference_is_rejected_on_add(template: str) -> None:
     with pytest.raises(InvalidResource) as refused:
         WebsocketKind(Callbacks()).validate(Resource("r1", kind="websocket", url=f"ws://x/?{template}"))
 
@@ -249,25 +247,25 @@ def test_a_reference_that_cannot_be_one_is_refused_when_it_is_added(template: st
 
 
 @pytest.mark.usefixtures("each_transport")
-def test_adding_does_not_need_what_only_the_holder_has() -> None:
+def test_add_does_not_require_the_secret_locally() -> None:
     WebsocketKind(Callbacks()).validate(
         Resource("r1", kind="websocket", url="ws://x/?k={env:NOWHERE}&f={file:/no/where}")
     )
 
 
-def test_they_are_found_inside_of_objects_and_lists_once() -> None:
+def test_nested_references_are_found_once() -> None:
     templates = ["{env:A} {id}", {"x": ["{env:B}", {"y": "{env:A}{{env:C}}"}]}, None, 3]
 
     assert references(templates) == ["env:A", "env:B"]
 
 
 @pytest.mark.parametrize("template", ["{env:{A}}", "{env!r:A}", "{id:A}"])
-def test_nothing_else_of_a_format_is_a_reference(template: str) -> None:
+def test_other_format_syntax_is_not_a_reference(template: str) -> None:
     with pytest.raises(TemplateError):
         references([template])
 
 
-def test_a_file_that_cannot_be_a_secret_is_named(tmp_path: Path) -> None:
+def test_unusable_secret_file_is_named(tmp_path: Path) -> None:
     large, binary, empty = (tmp_path / name for name in ("large", "binary", "empty"))
     large.write_bytes(b"x" * (SECRET_BYTES_MAX + 1))
     binary.write_bytes(b"\x80\x81")
@@ -278,8 +276,8 @@ def test_a_file_that_cannot_be_a_secret_is_named(tmp_path: Path) -> None:
         assert str(path) in str(missing.value)
 
 
-def test_a_poll_may_refer_to_them(secret_file: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """In its url, where they are encoded, in its headers and in its body; and one that fails does not show them."""
+def test_poll_can_use_secrets(secret_file: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """Secrets work in the URL (encoded), the headers and the body. A failing poll does not show them."""
 
     async def scenario() -> None:
         async with site() as at:
@@ -311,8 +309,8 @@ def test_a_poll_may_refer_to_them(secret_file: Path, caplog: pytest.LogCaptureFi
         asyncio.run(scenario())
 
 
-def test_the_whole_url_may_be_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Many hosts of apps give the url of a service in one variable, with the credentials in it."""
+def test_whole_url_can_be_a_secret(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Many hosting platforms provide a service URL, including credentials, in one variable."""
 
     async def scenario(redis: Server) -> None:
         async with server() as (feed_url, connected), site() as at:
@@ -338,7 +336,7 @@ def test_the_whole_url_may_be_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
         asyncio.run(scenario(redis))
 
 
-def test_a_url_that_a_secret_does_not_begin_needs_its_scheme() -> None:
+def test_url_needs_a_scheme_unless_it_starts_with_a_secret() -> None:
     for url in ("unread-secret/x", "{env:A}://x/", "x/{env:A}"):
         with pytest.raises(InvalidResource, match="url"):
             WebsocketKind(Callbacks()).validate(Resource("r1", kind="websocket", url=url))
@@ -366,8 +364,8 @@ def test_the_error_for_a_malformed_response_does_not_show_the_url(caplog: pytest
 
 
 @pytest.mark.usefixtures("secret_file")
-def test_redis_may_refer_to_them(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """One that is wrong is named, and not shown."""
+def test_redis_can_use_secrets(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """A wrong secret is named but not shown."""
 
     async def scenario(server: Server) -> None:
         url = f"redis://:{{env:FEED_KEY}}@127.0.0.1:{server.port}"
@@ -392,7 +390,7 @@ def test_redis_may_refer_to_them(tmp_path: Path, caplog: pytest.LogCaptureFixtur
 
 
 @pytest.mark.skipif(not OPEN_DESCRIPTORS.exists(), reason="there is nothing that lists what a process has open")
-def test_a_directory_in_place_of_a_secret_leaves_nothing_open_however_often_it_is_tried(tmp_path: Path) -> None:
+def test_directory_as_a_secret_file_leaks_no_descriptors(tmp_path: Path) -> None:
     """A node without a descriptor left can open no segment of its journal, so it stops."""
     before = len(os.listdir(OPEN_DESCRIPTORS))
 
@@ -403,7 +401,7 @@ def test_a_directory_in_place_of_a_secret_leaves_nothing_open_however_often_it_i
     assert len(os.listdir(OPEN_DESCRIPTORS)) == before
 
 
-def test_a_pipe_is_no_file_and_keeps_nobody_waiting(tmp_path: Path) -> None:
+def test_pipe_as_a_secret_file_is_rejected_without_blocking(tmp_path: Path) -> None:
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
 
@@ -411,8 +409,8 @@ def test_a_pipe_is_no_file_and_keeps_nobody_waiting(tmp_path: Path) -> None:
         read_reference(f"file:{pipe}")
 
 
-def test_a_file_that_hangs_keeps_only_those_waiting_who_need_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Names are looked up in threads too, and many may wait for a file system that is not there."""
+def test_hanging_file_blocks_only_resources_that_need_a_file(monkeypatch: pytest.MonkeyPatch) -> None:
+    """DNS lookups use threads too, and many reads may be blocked on an unavailable file system."""
 
     async def scenario() -> None:
         over = threading.Event()
@@ -429,7 +427,7 @@ def test_a_file_that_hangs_keeps_only_those_waiting_who_need_one(monkeypatch: py
 
 
 @pytest.mark.parametrize("encoded", ["a%2fb%2bc+d", "a%2Fb%2Bc+d", "a%2Fb%2Bc%20d", "a/b%2Bc%20d", "a/b+c d"])
-def test_a_value_is_known_however_it_is_encoded(encoded: str) -> None:
+def test_secret_is_recognized_in_any_encoding(encoded: str) -> None:
     """A server that repeats a url may encode it differently."""
     secrets = Secrets({"env:KEY": "a/b+c d"})
 

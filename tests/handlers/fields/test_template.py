@@ -25,7 +25,7 @@ VALUES = TemplateValues(RESOURCE, node="a", token=7)
         ("", ""),
     ],
 )
-def test_a_name_in_braces_stands_for_a_value(template: str, text: str) -> None:
+def test_placeholder_is_replaced_by_its_value(template: str, text: str) -> None:
     assert render(template, VALUES) == text
 
 
@@ -44,7 +44,7 @@ def test_a_name_in_braces_stands_for_a_value(template: str, text: str) -> None:
         ('{"op": 1}', "brace"),
     ],
 )
-def test_anything_else_is_refused_with_the_reason(template: str, complaint: str) -> None:
+def test_invalid_template_is_rejected_with_the_reason(template: str, complaint: str) -> None:
     """A definition is data that may come from anywhere, and format strings can reach into objects."""
     with pytest.raises(TemplateError, match=complaint):
         render(template, VALUES)
@@ -56,7 +56,7 @@ def test_values_are_not_templates_themselves() -> None:
     assert render("{text}", TemplateValues(resource, node="a", token=7)) == "{token}"
 
 
-def test_a_field_called_token_makes_the_name_ambiguous_and_so_unknown() -> None:
+def test_field_named_token_makes_the_placeholder_ambiguous() -> None:
     """Else a definition with an API token of its own would send the fencing token in its place, or the reverse."""
     resource = Resource("r1", kind="websocket", token="secret")
 
@@ -64,7 +64,7 @@ def test_a_field_called_token_makes_the_name_ambiguous_and_so_unknown() -> None:
         render("{token}", TemplateValues(resource, node="a", token=7))
 
 
-def test_in_json_the_strings_are_templates_and_everything_else_stays() -> None:
+def test_only_strings_in_json_are_templates() -> None:
     template = {"op": "subscribe", "{id}": ["{symbol}", 1, None, {"deep": "{token}"}]}
 
     assert render_json(template, VALUES) == {"op": "subscribe", "{id}": ["BTC-USD", 1, None, {"deep": "7"}]}
@@ -72,7 +72,7 @@ def test_in_json_the_strings_are_templates_and_everything_else_stays() -> None:
 
 @pytest.mark.parametrize(("value", "encoded"), [("R&D", "R%26D"), ("a+b", "a%2Bb"), ("%41", "%2541"), (5, "5")])
 def test_a_field_can_be_encoded_in_a_url(value: str | int, encoded: str) -> None:
-    """Alone it stands there as it is, because it may be a part of the url."""
+    """A bare field is inserted verbatim, because it may be part of the URL."""
     values = TemplateValues(Resource("r1", kind="k", sym=value, node="x"), node="a", token=1)
 
     assert render("?s={field:sym}&t={sym}&n={field:node}", values, in_url) == f"?s={encoded}&t={value}&n=x"

@@ -1,4 +1,4 @@
-"""Each way in which third parties say "not now", said to each kind: everything that talks to them waits."""
+"""Every form of rate limit, sent to every kind, pauses all resources of that third party."""
 
 from __future__ import annotations
 
@@ -118,9 +118,7 @@ async def refuse(exchange: Exchange, told: str, transport: Any, least_s: float) 
 @pytest.mark.parametrize(
     ("told", "refusal"), [pair for pair in itertools.product(TOLD, REFUSALS) if pair != ("webhook", "503")]
 )
-def test_whatever_the_words_and_whoever_is_told_everything_waits(
-    told: str, refusal: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_any_form_of_rate_limit_pauses_all_kinds(told: str, refusal: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(holdbacks, "DEFAULT_BACKOFF_FIRST_S", 60.0)
     monkeypatch.setattr(widening, "FIRST_S", 60.0)
     words, seconds = REFUSALS[refusal]
@@ -129,7 +127,7 @@ def test_whatever_the_words_and_whoever_is_told_everything_waits(
 
 
 @pytest.mark.parametrize("transport", ["websockets", "picows"])
-def test_after_the_close_code_1013_everything_waits(transport: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_close_code_1013_starts_a_cooldown_for_all(transport: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(holdbacks, "DEFAULT_BACKOFF_FIRST_S", 60.0)
     pytest.importorskip(transport)
 
@@ -138,7 +136,7 @@ def test_after_the_close_code_1013_everything_waits(transport: str, monkeypatch:
 
 @pytest.mark.parametrize("told", TOLD)
 @pytest.mark.parametrize("status", [429, 503])
-def test_haproxy_is_heeded(status: int, told: str, tmp_path: Path) -> None:
+def test_haproxy_rate_limit_is_honoured(status: int, told: str, tmp_path: Path) -> None:
     """It sends its error files in HTTP/1.0, as they are in Debian's package, and names no length."""
     kind, transport = kind_and_transport(told)
     page = tmp_path / "503.http"

@@ -1,4 +1,4 @@
-"""Packed bodies, in chunks of any size."""
+"""Compressed bodies in chunks of any size."""
 
 from __future__ import annotations
 
@@ -37,17 +37,17 @@ def unpacked(body: bytes, coding: str, size: int, bytes_max: int = 10**6) -> byt
         (TEXT, "br"),
     ],
 )
-def test_a_body_comes_out_whole_whatever_its_chunks_are(body: bytes, coding: str, size: int) -> None:
+def test_body_is_reassembled_from_any_chunks(body: bytes, coding: str, size: int) -> None:
     assert unpacked(body, coding, size) == TEXT
 
 
 @pytest.mark.parametrize("body", [b"", b"x"])
-def test_a_body_may_be_shorter_than_the_mark_of_its_coding(body: bytes) -> None:
+def test_body_can_be_shorter_than_its_encodings_magic_bytes(body: bytes) -> None:
     assert unpacked(body, "gzip", 1) == body
 
 
 @pytest.mark.parametrize("coding", ["gzip", "deflate"])
-def test_a_part_of_a_body_is_never_the_whole(coding: str) -> None:
+def test_truncated_body_is_never_accepted_as_complete(coding: str) -> None:
     body = gzip.compress(TEXT) if coding == "gzip" else zlib.compress(TEXT)
 
     for length in (3, 100, len(body) - 1):
@@ -55,7 +55,7 @@ def test_a_part_of_a_body_is_never_the_whole(coding: str) -> None:
             unpacked(body[:length], coding, 64)
 
 
-def test_no_more_is_unpacked_than_one_byte_too_many() -> None:
+def test_decompression_stops_one_byte_past_the_limit() -> None:
     bomb = gzip.compress(bytes(10**7))
 
     assert len(Decompressor("gzip").feed(bomb + bomb, 1000)) == 1001

@@ -1,4 +1,4 @@
-"""`Retry-After` as RFC 9110, section 10.2.3 has it, and what a server may not do with it."""
+"""`Retry-After` (RFC 9110, section 10.2.3), and limits on what a server can request."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_seconds_and_all_three_forms_of_a_date_are_read_and_bounded(value: str, 
     ],
 )
 def test_a_malformed_or_past_retry_after_is_ignored(value: str):
-    """Zero too: otherwise a server could make everybody try without a pause."""
+    """Zero is ignored too, or a server could make clients retry without a pause."""
     assert retry_after_s(value, date="", wall=WALL) is None
 
 
@@ -99,12 +99,12 @@ def test_unix_time_is_read_too(value: str):
         (429, {"X-Ms-Retry-After-Ms": "20"}, 1),
     ],
 )
-def test_a_refusal_that_means_not_now_is_recognised_in_all_its_spellings(status: int, headers: dict, seconds: float):
-    """0 is "not now" without a time; None is a refusal for another reason."""
+def test_all_forms_of_rate_limit_response_are_recognized(status: int, headers: dict, seconds: float):
+    """0 is a rate limit without a delay; None is a rejection for another reason."""
     assert requested_delay_s(status, lambda name: headers.get(name, ""), wall=WALL) == seconds
 
 
-def test_a_moment_is_counted_from_the_servers_own_clock():
+def test_absolute_time_is_relative_to_the_servers_clock():
     """The server's clock is an hour slow, and its date means one minute from now."""
     waits = retry_after_s("Wed, 21 Oct 2015 06:29:00 GMT", date="Wed, 21 Oct 2015 06:28:00 GMT", wall=WALL)
 
@@ -112,7 +112,7 @@ def test_a_moment_is_counted_from_the_servers_own_clock():
 
 
 @given(st.text(), st.text())
-def test_whatever_comes_the_wait_is_bounded(value: str, date: str):
+def test_delay_is_bounded_for_any_input(value: str, date: str):
     seconds = retry_after_s(value, date=date, wall=WALL)
 
     assert seconds is None or 0 < seconds <= RETRY_AFTER_S_MAX

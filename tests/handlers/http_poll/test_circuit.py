@@ -14,14 +14,14 @@ def opened(now: float = 0.0) -> CircuitBreakers:
     return circuits
 
 
-def test_failures_in_a_row_open_it_and_for_that_host_only() -> None:
+def test_consecutive_failures_open_the_circuit_for_that_host_only() -> None:
     circuits = opened()
 
     assert circuits.admit(HOST, 0.0, 5.0) == OPEN_FIRST_S
     assert circuits.admit("http://y.example:80", 0.0, 5.0) == 0
 
 
-def test_one_success_in_between_and_it_stays_closed() -> None:
+def test_one_success_keeps_the_circuit_closed() -> None:
     circuits = CircuitBreakers()
     for _ in range(10):
         for _ in range(FAILURES_MAX - 1):
@@ -31,14 +31,14 @@ def test_one_success_in_between_and_it_stays_closed() -> None:
     assert circuits.admit(HOST, 0.0, 5.0) == 0
 
 
-def test_when_its_time_is_over_one_probe_may_go_and_the_rest_waits_for_it() -> None:
+def test_half_open_circuit_allows_one_probe() -> None:
     circuits = opened()
 
     assert circuits.admit(HOST, OPEN_FIRST_S, 5.0) == 0
     assert circuits.admit(HOST, OPEN_FIRST_S, 5.0) == 5.0
 
 
-def test_a_probe_that_succeeds_closes_it() -> None:
+def test_successful_probe_closes_the_circuit() -> None:
     circuits = opened()
     circuits.admit(HOST, OPEN_FIRST_S, 5.0)
 
@@ -47,7 +47,7 @@ def test_a_probe_that_succeeds_closes_it() -> None:
     assert circuits.admit(HOST, OPEN_FIRST_S, 5.0) == 0
 
 
-def test_a_probe_that_fails_opens_it_for_twice_as_long_up_to_a_minute() -> None:
+def test_failed_probe_doubles_the_open_time_up_to_a_minute() -> None:
     circuits, now, waits = opened(), 0.0, []
     for _ in range(10):
         waits.append(circuits.admit(HOST, now, 5.0))
@@ -59,7 +59,7 @@ def test_a_probe_that_fails_opens_it_for_twice_as_long_up_to_a_minute() -> None:
     assert waits[-1] == OPEN_LONGEST_S
 
 
-def test_a_probe_that_never_reports_is_given_up() -> None:
+def test_unfinished_probe_times_out() -> None:
     """Its hold may have ended."""
     circuits = opened()
     circuits.admit(HOST, OPEN_FIRST_S, 5.0)
@@ -67,7 +67,7 @@ def test_a_probe_that_never_reports_is_given_up() -> None:
     assert circuits.admit(HOST, OPEN_FIRST_S + 5.0, 5.0) == 0
 
 
-def test_those_that_were_under_way_when_it_opened_do_not_prolong_it() -> None:
+def test_requests_in_flight_do_not_extend_the_open_time() -> None:
     circuits = opened()
     for _ in range(100):
         circuits.failed(HOST, 0.5)
@@ -75,7 +75,7 @@ def test_those_that_were_under_way_when_it_opened_do_not_prolong_it() -> None:
     assert circuits.admit(HOST, 0.5, 5.0) == OPEN_FIRST_S - 0.5
 
 
-def test_a_url_that_fails_behind_a_host_that_works_is_left_alone_by_itself() -> None:
+def test_failing_url_on_a_healthy_host_trips_only_its_own_circuit() -> None:
     circuits = CircuitBreakers()
     for _ in range(FAILURES_MAX):
         circuits.failed_behind(HOST, f"{HOST}/bad", 0.0)
@@ -85,7 +85,7 @@ def test_a_url_that_fails_behind_a_host_that_works_is_left_alone_by_itself() -> 
 
 
 def test_a_url_without_a_path_has_a_breaker_besides_that_of_its_host() -> None:
-    """They have the same name."""
+    """Both have the same name."""
     circuits = CircuitBreakers()
     for _ in range(FAILURES_MAX):
         circuits.failed_behind(HOST, HOST, 0.0)
@@ -94,7 +94,7 @@ def test_a_url_without_a_path_has_a_breaker_besides_that_of_its_host() -> None:
     assert circuits.admit(HOST, 0.0, 5.0, url=f"{HOST}/good") == 0
 
 
-def test_a_probe_of_a_url_is_not_used_up_while_its_host_is_left_alone() -> None:
+def test_url_probe_is_not_consumed_while_the_host_circuit_is_open() -> None:
     circuits = opened()
     for _ in range(FAILURES_MAX):
         circuits.failed(HOST, -OPEN_FIRST_S, url=f"{HOST}/bad")
@@ -103,7 +103,7 @@ def test_a_probe_of_a_url_is_not_used_up_while_its_host_is_left_alone() -> None:
     assert circuits.admit(HOST, OPEN_FIRST_S, 5.0, url=f"{HOST}/bad") == 0
 
 
-def test_what_gets_no_request_shows_why() -> None:
+def test_resource_behind_an_open_circuit_shows_the_reason() -> None:
     circuits = CircuitBreakers()
     for _ in range(FAILURES_MAX):
         circuits.failed_behind(HOST, f"{HOST}/bad", 0.0, "HTTP status 500")

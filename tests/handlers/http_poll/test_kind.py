@@ -95,7 +95,7 @@ def noted(held: Held) -> dict[str, Any]:
 # --- polling ---------------------------------------------------------------------------------------------------------
 
 
-def test_it_is_open_once_a_response_was_usable_and_polls_again_after_each_interval() -> None:
+def test_opens_after_a_usable_response_and_polls_every_interval() -> None:
     async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
@@ -112,7 +112,7 @@ def test_it_is_open_once_a_response_was_usable_and_polls_again_after_each_interv
     run_scenario(scenario)
 
 
-def test_a_response_has_its_resource_token_status_headers_and_what_it_says() -> None:
+def test_response_has_resource_token_status_headers_and_body() -> None:
     async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
@@ -262,7 +262,7 @@ def test_a_new_body_under_the_same_etag_is_a_change() -> None:
     run_scenario(scenario)
 
 
-def test_as_json_a_204_says_that_nothing_is_new() -> None:
+def test_204_means_no_change_in_json_mode() -> None:
     async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
@@ -282,7 +282,7 @@ def test_as_json_a_204_says_that_nothing_is_new() -> None:
     run_scenario(scenario)
 
 
-def test_a_head_request_has_no_json_and_still_tells_of_changes() -> None:
+def test_head_request_has_no_json_but_reports_changes() -> None:
     async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
@@ -298,7 +298,7 @@ def test_a_head_request_has_no_json_and_still_tells_of_changes() -> None:
     run_scenario(scenario)
 
 
-def test_a_change_whose_callback_failed_is_told_again_at_the_next_poll() -> None:
+def test_change_is_redelivered_after_its_callback_failed() -> None:
     async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
@@ -326,7 +326,7 @@ def test_a_change_whose_callback_failed_is_told_again_at_the_next_poll() -> None
 # --- what a checkpoint is for ----------------------------------------------------------------------------------------
 
 
-def test_the_next_holder_polls_when_the_former_one_would_have_and_is_open_until_then() -> None:
+def test_next_holder_keeps_the_schedule_and_is_open_until_the_first_poll() -> None:
     async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
@@ -343,7 +343,7 @@ def test_the_next_holder_polls_when_the_former_one_would_have_and_is_open_until_
     run_scenario(scenario)
 
 
-def test_the_next_holder_tells_of_nothing_that_the_former_one_saw() -> None:
+def test_next_holder_does_not_report_known_changes() -> None:
     async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"one")
@@ -375,7 +375,7 @@ def test_validators_survive_a_move() -> None:
     run_scenario(scenario)
 
 
-def test_a_changed_definition_begins_anew() -> None:
+def test_changed_definition_resets_the_poll_state() -> None:
     async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
@@ -406,7 +406,7 @@ def test_the_next_due_time_is_saved_before_a_request_is_sent() -> None:
     run_scenario(scenario)
 
 
-def test_a_poller_that_ends_before_that_is_saved_takes_it_back() -> None:
+def test_poller_stopped_before_the_save_rolls_back_its_due_time() -> None:
     """Nothing was sent, so the next holder polls now."""
 
     async def scenario() -> None:
@@ -422,10 +422,10 @@ def test_a_poller_that_ends_before_that_is_saved_takes_it_back() -> None:
     run_scenario(scenario)
 
 
-def test_from_its_second_poll_on_it_goes_by_the_nodes_watermark_and_saves_nothing(
+def test_later_polls_use_the_watermark_instead_of_a_checkpoint(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """One record of the log is enough for all that is due on a node."""
+    """One log record covers everything that is due on a node."""
     claims_from(0.3, monkeypatch)
 
     async def scenario() -> None:
@@ -449,7 +449,7 @@ def test_from_its_second_poll_on_it_goes_by_the_nodes_watermark_and_saves_nothin
     run_scenario(scenario)
 
 
-def test_a_poller_that_ends_before_the_watermark_is_raised_takes_its_poll_back(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_poller_stopped_before_the_watermark_rises_rolls_back_its_poll(monkeypatch: pytest.MonkeyPatch) -> None:
     """The watermark may be raised past this poll later, but the handler's last checkpoint takes precedence."""
     claims_from(0.3, monkeypatch)
 
@@ -469,8 +469,8 @@ def test_a_poller_that_ends_before_the_watermark_is_raised_takes_its_poll_back(m
 
 
 @pytest.mark.parametrize("shared", [True, False])
-def test_the_next_holder_leaves_out_what_a_dead_node_may_have_polled(shared: bool) -> None:
-    """Unless that had saved its next due time by itself, because its polls did not go by the watermark."""
+def test_next_holder_skips_polls_that_a_dead_node_may_have_sent(shared: bool) -> None:
+    """The exception is a poller that saved its own due time instead of using the watermark."""
 
     async def scenario() -> None:
         async with site() as at:
@@ -503,7 +503,7 @@ def test_the_next_holder_knows_the_interval_that_a_dead_node_polled_at() -> None
     run_scenario(scenario)
 
 
-def test_the_next_holder_polls_at_once_what_a_dead_node_had_not_come_to() -> None:
+def test_next_holder_immediately_runs_polls_that_a_dead_node_missed() -> None:
     """The poll was due after the dead node's watermark, so it was not sent, and is late."""
 
     async def scenario() -> None:
@@ -520,9 +520,7 @@ def test_the_next_holder_polls_at_once_what_a_dead_node_had_not_come_to() -> Non
 
 
 @pytest.mark.parametrize("fields", [{"jitter": 0.01}, {"max_age": 1}])
-def test_polls_whose_times_do_not_follow_are_saved_one_by_one(
-    fields: dict[str, Any], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_irregular_polls_are_saved_individually(fields: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
     """The next holder could not compute which of them were sent."""
     claims_from(0.3, monkeypatch)
 
@@ -540,7 +538,7 @@ def test_polls_whose_times_do_not_follow_are_saved_one_by_one(
     run_scenario(scenario)
 
 
-def test_a_response_that_stays_fresh_for_long_shows_why_there_are_few_polls() -> None:
+def test_long_freshness_is_shown_as_the_reason_for_few_polls() -> None:
     async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"fresh", Cache_Control="max-age=2591034")
@@ -552,8 +550,8 @@ def test_a_response_that_stays_fresh_for_long_shows_why_there_are_few_polls() ->
     run_scenario(scenario)
 
 
-def test_a_poll_that_is_late_is_saved_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The response before it took longer than the interval, so what follows is at other times."""
+def test_late_poll_is_saved_individually(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The previous response took longer than the interval, which shifts the later due times."""
     claims_from(0.1, monkeypatch)
 
     async def scenario() -> None:
@@ -573,7 +571,7 @@ def test_a_poll_that_is_late_is_saved_by_itself(monkeypatch: pytest.MonkeyPatch)
     run_scenario(scenario)
 
 
-def test_with_a_short_interval_only_what_is_new_is_saved_and_the_phase_says_when_to_go_on() -> None:
+def test_short_interval_saves_only_changes_and_resumes_by_phase() -> None:
     async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
@@ -597,7 +595,7 @@ def test_with_a_short_interval_only_what_is_new_is_saved_and_the_phase_says_when
 
 
 @pytest.mark.parametrize("checkpoint", [b"bytes", {"definition": 7}, [], {"definition": "x", "due_s": "soon"}])
-def test_a_checkpoint_that_cannot_be_understood_is_as_good_as_none(checkpoint: Any) -> None:
+def test_unreadable_checkpoint_is_ignored(checkpoint: Any) -> None:
     async def scenario() -> None:
         async with site() as at:
             held = Held(Inbox().kind, resource(at), checkpoint=encode_checkpoint(checkpoint))
@@ -623,7 +621,7 @@ def test_a_holder_whose_clock_is_behind_waits_no_longer_than_was_saved() -> None
 # --- how long to wait ------------------------------------------------------------------------------------------------
 
 
-def test_it_is_not_polled_while_it_is_fresh() -> None:
+def test_fresh_response_is_not_polled_again() -> None:
     async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"one", Cache_Control="public, max-age=3", Age="2")
@@ -636,7 +634,7 @@ def test_it_is_not_polled_while_it_is_fresh() -> None:
     run_scenario(scenario)
 
 
-def test_each_line_of_cache_control_counts() -> None:
+def test_every_cache_control_header_is_honoured() -> None:
     async def scenario() -> None:
         async with site() as at:
 
@@ -654,7 +652,7 @@ def test_each_line_of_cache_control_counts() -> None:
     run_scenario(scenario)
 
 
-def test_what_answers_a_post_is_never_fresh() -> None:
+def test_post_response_is_never_fresh() -> None:
     async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"one", Cache_Control="max-age=60")
@@ -666,7 +664,7 @@ def test_what_answers_a_post_is_never_fresh() -> None:
 
 
 @pytest.mark.parametrize("fields", [{"max_wait": 0.1}, {"max_fresh": 0}, {"max_fresh": "100ms"}])
-def test_what_max_age_asks_for_can_be_bounded(fields: dict[str, Any]) -> None:
+def test_max_age_can_be_capped(fields: dict[str, Any]) -> None:
     async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"one", Cache_Control="max-age=31536000")
@@ -678,7 +676,7 @@ def test_what_max_age_asks_for_can_be_bounded(fields: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("status", [429, 503])
-def test_retry_after_is_heeded_and_shown_and_it_is_open_again_afterwards(status: int) -> None:
+def test_retry_after_is_honoured_and_shown_until_the_resource_reopens(status: int) -> None:
     async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
@@ -696,8 +694,8 @@ def test_retry_after_is_heeded_and_shown_and_it_is_open_again_afterwards(status:
     run_scenario(scenario)
 
 
-def test_a_long_retry_after_is_heeded_although_a_response_counts_as_fresh_for_an_hour_at_most() -> None:
-    """A third party that has banned an address for a day may do so anew for each request."""
+def test_retry_after_is_not_capped_by_the_one_hour_freshness_limit() -> None:
+    """A third party that bans an address for a day may renew the ban on each request."""
 
     async def scenario() -> None:
         async with site() as at:
@@ -716,7 +714,7 @@ def test_a_long_retry_after_is_heeded_although_a_response_counts_as_fresh_for_an
     run_scenario(scenario)
 
 
-def test_the_next_holder_heeds_a_retry_after_that_the_former_one_was_told() -> None:
+def test_next_holder_honours_an_earlier_retry_after() -> None:
     async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"no", 429, Retry_After="1")
@@ -733,7 +731,7 @@ def test_the_next_holder_heeds_a_retry_after_that_the_former_one_was_told() -> N
     run_scenario(scenario)
 
 
-def test_a_429_that_does_not_say_for_how_long_counts_twice_as_much_each_time() -> None:
+def test_429_without_retry_after_backs_off_exponentially() -> None:
     async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"no", 429)
@@ -752,9 +750,7 @@ def test_a_429_that_does_not_say_for_how_long_counts_twice_as_much_each_time() -
     [(302, {}), (401, {}), (403, {}), (404, {}), (429, {}), (503, {}), (503, {"Retry_After": "1"})],
 )
 @pytest.mark.parametrize("interval", [60, 86400])
-def test_a_refusal_is_no_reason_to_poll_sooner_than_when_all_is_well(
-    status: int, headers: dict[str, str], interval: float
-) -> None:
+def test_rate_limit_never_shortens_the_poll_interval(status: int, headers: dict[str, str], interval: float) -> None:
     async def scenario() -> None:
         async with site() as at:
             regular_s: list[float] = []
@@ -775,7 +771,7 @@ def test_a_refusal_is_no_reason_to_poll_sooner_than_when_all_is_well(
 
 
 @pytest.mark.parametrize("status", [408, 425, 500])
-def test_a_failure_that_may_soon_pass_does_not_cost_an_interval(status: int) -> None:
+def test_transient_failure_is_retried_before_the_next_interval(status: int) -> None:
     async def scenario() -> None:
         async with site() as at:
             at.answer = says(b"no", status)
@@ -799,7 +795,7 @@ def test_a_failure_that_may_soon_pass_does_not_cost_an_interval(status: int) -> 
         (b"hello", "identity"),
     ],
 )
-def test_a_body_is_unpacked_if_it_is_packed(body: bytes, coding: str) -> None:
+def test_compressed_body_is_decompressed(body: bytes, coding: str) -> None:
     async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
@@ -835,7 +831,7 @@ def test_a_body_is_unpacked_if_it_is_packed(body: bytes, coding: str) -> None:
         (says_late(5), {"timeout": 0.1}, "no response within 0.1 s"),
     ],
 )
-def test_what_cannot_be_used_shows_as_retrying_with_its_reason(answer: Any, fields: Any, detail: str) -> None:
+def test_unusable_response_shows_as_retrying_with_the_reason(answer: Any, fields: Any, detail: str) -> None:
     async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
@@ -852,7 +848,7 @@ def test_what_cannot_be_used_shows_as_retrying_with_its_reason(answer: Any, fiel
     run_scenario(scenario)
 
 
-def test_a_server_that_is_down_is_asked_less_and_less_and_found_when_it_is_back() -> None:
+def test_polls_back_off_during_an_outage_and_resume_afterwards() -> None:
     async def scenario() -> None:
         accepted = []
 
@@ -905,7 +901,7 @@ def test_urls_that_fail_do_not_stop_the_polls_of_a_healthy_one_at_the_same_host(
     run_scenario(scenario)
 
 
-def test_a_body_without_end_is_cut_off() -> None:
+def test_endless_body_is_aborted() -> None:
     async def scenario() -> None:
         async with site() as at:
 
@@ -930,7 +926,7 @@ def test_a_body_without_end_is_cut_off() -> None:
 # --- the end of the hold ---------------------------------------------------------------------------------------------
 
 
-def test_what_comes_when_the_lease_is_over_is_not_delivered() -> None:
+def test_response_after_lease_expiry_is_dropped() -> None:
     """The handler was not notified; it sees the deadline itself."""
 
     async def scenario() -> None:
@@ -956,7 +952,7 @@ def test_what_comes_when_the_lease_is_over_is_not_delivered() -> None:
     run_scenario(scenario)
 
 
-def test_nothing_is_sent_when_the_lease_is_over() -> None:
+def test_nothing_is_sent_after_lease_expiry() -> None:
     async def scenario() -> None:
         async with site() as at:
             subject = resource(at, interval=60)
@@ -971,7 +967,7 @@ def test_nothing_is_sent_when_the_lease_is_over() -> None:
     run_scenario(scenario)
 
 
-def test_a_request_under_way_is_given_up_when_the_hold_ends() -> None:
+def test_request_in_flight_is_cancelled_when_the_hold_ends() -> None:
     async def scenario() -> None:
         async with site() as at:
             inbox = Inbox()
@@ -990,7 +986,7 @@ def test_a_request_under_way_is_given_up_when_the_hold_ends() -> None:
 # --- definitions -----------------------------------------------------------------------------------------------------
 
 
-def test_a_callback_that_this_node_lacks_is_shown_when_the_resource_came_from_elsewhere() -> None:
+def test_missing_callback_is_shown_for_a_resource_added_elsewhere() -> None:
     async def scenario() -> None:
         async with site() as at:
             held = Held(Inbox().kind, resource(at, on_change="trades"))

@@ -61,7 +61,7 @@ def test_a_file_is_fetched_once_for_each_change_of_it(tmp_path: Path) -> None:
     run_scenario(scenario)
 
 
-def test_a_file_that_changes_twice_in_a_second_is_told_of_twice(tmp_path: Path) -> None:
+def test_two_changes_within_a_second_are_both_reported(tmp_path: Path) -> None:
     """nginx gives both versions the same ETag and the same Last-Modified."""
 
     async def scenario() -> None:
@@ -102,7 +102,7 @@ def test_a_file_that_is_missing_is_retried_until_it_is_there(tmp_path: Path) -> 
     run_scenario(scenario)
 
 
-def test_a_server_that_is_killed_and_started_again_is_polled_on(tmp_path: Path) -> None:
+def test_polling_resumes_after_a_server_restart(tmp_path: Path) -> None:
     async def scenario() -> None:
         with nginx(tmp_path) as server:
             write(tmp_path / "www" / "a.txt", "a", 1_700_000_000)

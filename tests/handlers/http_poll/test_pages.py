@@ -179,7 +179,7 @@ def test_pages_do_not_wait_for_the_interval() -> None:
     run_scenario(scenario)
 
 
-def test_the_next_holder_goes_on_with_the_page_at_which_the_former_one_stopped() -> None:
+def test_next_holder_resumes_at_the_same_page() -> None:
     async def scenario() -> None:
         async with site() as at:
             Book(at, 3)
@@ -204,7 +204,7 @@ def test_the_next_holder_goes_on_with_the_page_at_which_the_former_one_stopped()
     run_scenario(scenario)
 
 
-def test_a_cursor_for_later_is_used_at_the_next_poll_and_kept_while_nothing_is_new() -> None:
+def test_saved_cursor_is_used_for_the_next_poll_and_kept_until_it_changes() -> None:
     async def scenario() -> None:
         async with site() as at:
             reader = Reader()
@@ -229,7 +229,7 @@ def test_a_cursor_for_later_is_used_at_the_next_poll_and_kept_while_nothing_is_n
     run_scenario(scenario)
 
 
-def test_pages_without_end_are_cut_into_polls() -> None:
+def test_endless_pagination_is_split_across_polls() -> None:
     async def scenario() -> None:
         async with site() as at:
             Book(at, 1_000_000)
@@ -245,7 +245,7 @@ def test_pages_without_end_are_cut_into_polls() -> None:
     run_scenario(scenario)
 
 
-def test_a_callback_that_leads_elsewhere_is_a_failed_one() -> None:
+def test_callback_returning_another_server_fails() -> None:
     async def scenario() -> None:
         async with site() as at:
             reader = Reader()
@@ -275,7 +275,7 @@ def test_a_callback_that_leads_elsewhere_is_a_failed_one() -> None:
         ({}, BASE),
     ],
 )
-def test_what_a_callback_returned_is_taken_relative_to_the_definition(returned: Any, url: str) -> None:
+def test_callback_result_is_resolved_relative_to_the_definition(returned: Any, url: str) -> None:
     follow = following(returned, BASE)
 
     assert follow is not None
@@ -297,12 +297,12 @@ def test_what_a_callback_returned_is_taken_relative_to_the_definition(returned: 
         "x" * 3000,
     ],
 )
-def test_what_no_poll_can_go_on_with_is_refused(returned: Any) -> None:
+def test_invalid_continuation_is_rejected(returned: Any) -> None:
     with pytest.raises(ValueError):  # noqa: PT011 (each has words of its own)
         following(returned, BASE)
 
 
-def test_after_pages_the_next_poll_is_saved_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_poll_after_pagination_is_saved_individually(monkeypatch: pytest.MonkeyPatch) -> None:
     """The last saved position may be between two pages, so the next holder could not compute the due times from it."""
     claims_from(0.3, monkeypatch)
 

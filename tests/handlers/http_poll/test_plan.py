@@ -25,7 +25,7 @@ def plan_of(subject: Resource, *, node: str = "a", token: int = 7) -> PollPlan:
     return PollPlan.of(FieldReader.of(subject, node=node, token=token, may_hold_secrets=MAY_HOLD_SECRETS))
 
 
-def test_what_is_left_out_has_a_default() -> None:
+def test_omitted_fields_have_defaults() -> None:
     plan = plan_of(resource())
 
     assert (plan.url, plan.method, plan.origin) == ("http://x.example/r1", "GET", "http://x.example:80")
@@ -67,14 +67,14 @@ def test_what_is_left_out_has_a_default() -> None:
         ("next_request", "unknown"),
     ],
 )
-def test_a_field_that_cannot_be_used_is_named(field: str, value: Any) -> None:
+def test_invalid_field_is_named(field: str, value: Any) -> None:
     with pytest.raises(InvalidResource) as refused:
         HttpPollKind(Callbacks(), clock=SystemClock(), random=Random(7)).validate(resource(**{field: value}))
 
     assert refused.value.field == field
 
 
-def test_the_digest_differs_if_something_else_is_asked_for_and_only_then() -> None:
+def test_digest_changes_only_when_the_request_changes() -> None:
     def digest(**fields: Any) -> str:
         return plan_of(resource(**fields)).digest
 

@@ -22,7 +22,7 @@ def test_ten_thousand_with_the_same_interval_are_spread_over_it() -> None:
 
 
 @given(st.text(min_size=1, max_size=20), st.floats(0.01, 86_400), st.floats(0, 86_400))
-def test_from_poll_to_poll_it_is_the_interval_within_a_tenth(id: str, interval_s: float, later_s: float) -> None:
+def test_poll_spacing_is_within_ten_percent_of_the_interval(id: str, interval_s: float, later_s: float) -> None:
     polled_s = WALL_S + later_s
 
     due_s = next_due_s(id, interval_s, polled_s)
@@ -50,10 +50,8 @@ def test_a_poller_that_is_at_its_phase_stays_there(id: str, interval_s: float, l
 
 
 @given(st.text(min_size=1, max_size=20), st.floats(0.1, 86_400), st.floats(0, 86_400), st.integers(0, 40))
-def test_who_knows_one_due_time_comes_to_all_that_follow(
-    id: str, interval_s: float, later_s: float, polls: int
-) -> None:
-    """To the very instant: by how far a node may have polled, it is known which of them are over."""
+def test_all_due_times_follow_from_one(id: str, interval_s: float, later_s: float, polls: int) -> None:
+    """The times are exact, so a node's watermark shows which polls have happened."""
     due = [next_due_s(id, interval_s, WALL_S + later_s)]
     for _ in range(polls + 1):
         due.append(next_due_s(id, interval_s, due[-1]))
@@ -62,8 +60,8 @@ def test_who_knows_one_due_time_comes_to_all_that_follow(
     assert due_after_s(id, interval_s, due[0], due[polls] - 2e-6) == due[polls]
 
 
-def test_that_takes_no_longer_however_long_ago_it_was() -> None:
-    """A year of polls, each five seconds, is not gone through one by one."""
+def test_catching_up_takes_constant_time() -> None:
+    """It does not iterate over a year of polls at five-second intervals."""
     due_s = due_after_s("r", 5.0, WALL_S, WALL_S + 365 * 86_400)
 
     assert 0 < due_s - (WALL_S + 365 * 86_400) <= 5.0
@@ -106,5 +104,5 @@ def test_that_takes_no_longer_however_long_ago_it_was() -> None:
         ),
     ],
 )
-def test_how_long_it_stays_fresh(headers: dict[str, str], seconds: float) -> None:
+def test_freshness_lifetime(headers: dict[str, str], seconds: float) -> None:
     assert fresh_s(headers) == seconds

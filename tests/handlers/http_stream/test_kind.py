@@ -322,7 +322,7 @@ async def test_the_stream_is_read_through_a_proxy() -> None:
 
 
 @in_loop
-async def test_a_hook_surrounds_each_connection_and_a_callback_can_request_a_new_one() -> None:
+async def test_hook_wraps_each_connection_and_a_callback_can_request_a_reconnect() -> None:
     steps: list[object] = []
 
     async def login(connect: Connect) -> AsyncIterator[None]:

@@ -64,7 +64,7 @@ def test_a_handler_that_is_registered_after_the_start_takes_over_from_the_built_
     asyncio.run(scenario())
 
 
-def test_the_fields_of_an_own_kind_mean_nothing_to_add_or_to_a_source(
+def test_fields_of_a_custom_kind_are_ignored_by_add_and_sources(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     fields = {"url": "https://127.0.0.1:1/{q}", "q": "R&D", "format": 7, "idle_timeout": "10s", "on_connect": "hello"}

@@ -1,4 +1,4 @@
-"""Connections are aborted whatever was done to them before."""
+"""Connections can be aborted in any state."""
 
 from __future__ import annotations
 

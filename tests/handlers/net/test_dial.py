@@ -36,7 +36,7 @@ def listener(host: str) -> Iterator[int]:
 
 @pytest.fixture
 def named(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The name of each test has the addresses that are its parts."""
+    """Resolve each test hostname to the addresses that it is made of."""
 
     async def resolve(host: str, port: int) -> list[Any]:
         return [(socket.AF_INET, (address, port)) for address in host.split(",")]
@@ -45,7 +45,7 @@ def named(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("named")
-def test_an_address_that_does_not_answer_has_a_head_start_and_no_share_of_the_timeout() -> None:
+def test_unresponsive_address_gets_a_head_start_and_the_full_timeout() -> None:
     async def scenario(port: int) -> None:
         hold: Any = Guard()
         began_s = time.monotonic()
@@ -87,7 +87,7 @@ def test_addresses_that_do_not_answer_are_named_after_the_timeout() -> None:
 
 
 @pytest.mark.usefixtures("named")
-def test_a_hold_that_is_over_ends_all_tries() -> None:
+def test_ended_hold_cancels_all_attempts() -> None:
     def guard(sock: socket.socket, *, shared: bool) -> None:
         raise Fenced("over")
 
@@ -98,7 +98,7 @@ def test_a_hold_that_is_over_ends_all_tries() -> None:
     asyncio.run(scenario())
 
 
-def test_ipv6_and_ipv4_take_turns() -> None:
+def test_ipv6_and_ipv4_alternate() -> None:
     six, four = [(socket.AF_INET6, (f"::{n}", 1, 0, 0)) for n in (1, 2, 3)], [(socket.AF_INET, ("127.0.0.1", 1))]
 
     assert dialling._interleave([*six, *four]) == [six[0], four[0], six[1], six[2]]

@@ -66,7 +66,7 @@ class Deaf:
             sock.sendall(b"".join(protocol.data_to_send()))
 
     def late_bytes(self) -> int:
-        """Read to the end, below TLS; return how much more that was than had arrived before."""
+        """Read to EOF below TLS. Return how many bytes arrived beyond those already received."""
         had = int.from_bytes(fcntl.ioctl(self.sock.fileno(), termios.FIONREAD, bytes(4)), sys.byteorder)
         assert had > 0, "nothing was being sent"
         got = 0
@@ -110,7 +110,7 @@ async def flood(transport: asyncio.Transport) -> None:
     await asyncio.sleep(0.05)
 
 
-def test_the_fence_discards_it_while_the_event_loop_is_blocked(deaf: Deaf, run_scenario: RunScenario) -> None:
+def test_fence_discards_unsent_data_while_the_loop_is_blocked(deaf: Deaf, run_scenario: RunScenario) -> None:
     async def scenario() -> None:
         transport, fence = await connected(deaf), Fence()
         fence.opened(7, 1, guarded=True)
@@ -125,7 +125,7 @@ def test_the_fence_discards_it_while_the_event_loop_is_blocked(deaf: Deaf, run_s
     run_scenario(scenario)
 
 
-def test_an_abort_discards_it(deaf: Deaf, run_scenario: RunScenario) -> None:
+def test_abort_discards_unsent_data(deaf: Deaf, run_scenario: RunScenario) -> None:
     async def scenario() -> None:
         transport = await connected(deaf)
         await flood(transport)
@@ -175,7 +175,7 @@ def test_a_connection_without_queued_data_ends_without_a_reset() -> None:
 
 
 @pytest.mark.usefixtures("each_transport")
-def test_a_websocket_whose_close_times_out_discards_it(deaf: Deaf, run_scenario: RunScenario) -> None:
+def test_websocket_close_timeout_discards_unsent_data(deaf: Deaf, run_scenario: RunScenario) -> None:
     async def scenario() -> None:
         fields = {"tls_ca": deaf.tls_ca} if deaf.tls_ca else {}
         held = Held(WebsocketKind(Callbacks()), Resource("r1", kind="websocket", url=deaf.url("ws"), **fields))

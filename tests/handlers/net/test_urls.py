@@ -1,4 +1,4 @@
-"""Urls as they go out."""
+"""Encoding of outgoing URLs."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from tests.waiting import until
         ("http://x.example", "/"),
     ],
 )
-def test_only_what_may_not_stand_in_a_url_is_encoded(url: str, sent: str) -> None:
+def test_only_characters_invalid_in_a_url_are_encoded(url: str, sent: str) -> None:
     assert as_sent(url) == f"http://x.example{sent}"
 
 
@@ -50,8 +50,8 @@ def test_a_host_is_named_in_ascii(url: str, sent: str) -> None:
     assert as_sent(url) == sent
 
 
-def test_one_rule_names_hosts_outside_ascii_for_all_kinds() -> None:
-    """By an older rule "faß.example" is the domain of somebody else, "fass.example"."""
+def test_all_kinds_encode_non_ascii_hosts_alike() -> None:
+    """Under IDNA 2003, "faß.example" maps to a different domain, "fass.example"."""
     name = "xn--fa-hia.example"
     redis = Resource("r", kind="redis_pubsub", url="redis://faß.example")
 
@@ -60,13 +60,13 @@ def test_one_rule_names_hosts_outside_ascii_for_all_kinds() -> None:
     assert proxy_for("http://me:ß@faß.example:3128", "https", "x.example", 443) == Proxy("http", name, 3128, "me", "ß")
 
 
-def test_a_port_and_capital_letters_may_be_written_or_not() -> None:
+def test_port_and_letter_case_are_normalized() -> None:
     assert server_of("https://Api.example:443/a") == server_of("https://api.example/b")
     assert server_of("https://api.example:80") != server_of("https://api.example")
 
 
 def test_a_request_has_the_url_as_it_was_written() -> None:
-    """A signature is over each byte of it."""
+    """A signature covers every byte of the URL."""
     lines = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -90,7 +90,7 @@ def test_a_request_has_the_url_as_it_was_written() -> None:
 
 @pytest.mark.parametrize("kind", ["websockets", "picows", "http_poll", "source.http", "webhook"])
 def test_a_signed_url_is_sent_as_it_was_signed_by_every_kind(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also with a secret in it, which is encoded but for what is so already; and with one line of Host."""
+    """Also with a secret, which is encoded without double-encoding. The request has one Host header."""
     pytest.importorskip(kind if kind == "picows" else "websockets")
     monkeypatch.setenv("FEED_KEY", "a+b/c=%41&#")
     signed, key = "/a%2Cb%2f/c,d;e?x=%5b%41+b&t=10:20&key=a%2Bb%2Fc%3D%41%26%23", "a%2Bb%2Fc%3D%41%26%23"
@@ -140,7 +140,7 @@ def test_a_signed_url_is_sent_as_it_was_signed_by_every_kind(kind: str, monkeypa
     ],
 )
 def test_a_link_to_its_own_server_stays_secure(page: str, reference: str, url: str) -> None:
-    """Behind a proxy that ends TLS, an app does not know that it is asked over https."""
+    """Behind a TLS-terminating proxy, an app does not know that it is served over HTTPS."""
     assert linked_url(page, reference) == url
 
 
@@ -158,5 +158,5 @@ def test_a_link_to_its_own_server_stays_secure(page: str, reference: str, url: s
         ("/prices", ""),
     ],
 )
-def test_a_third_party_is_held_back_under_its_host_and_port(url: str, name: str) -> None:
+def test_cooldown_is_keyed_by_host_and_port(url: str, name: str) -> None:
     assert held_back_as(Resource("r", kind="websocket", url=url, sym="btc", budget="mine")) == name

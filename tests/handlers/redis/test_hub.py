@@ -18,7 +18,7 @@ from tests.servers import redis_server
 
 
 class HandClock:
-    """Stands still until a test sets it forward; then tasks whose sleep is over go on."""
+    """A manual clock. Advancing it wakes the tasks whose sleep has ended."""
 
     def __init__(self) -> None:
         self._now = 0.0
@@ -52,8 +52,8 @@ def news() -> ChannelSubscription:
     return ChannelSubscription((("SUBSCRIBE", b"news"),), 10)
 
 
-def test_what_was_asked_of_a_lost_connection_is_not_expected_of_the_next_one(tmp_path: Path) -> None:
-    """Its time to be asked whether it is there comes between the two; the next one's answers are its own."""
+def test_pending_commands_are_not_expected_on_the_next_connection(tmp_path: Path) -> None:
+    """A ping falls due between the two connections. Replies on the new one must match its own commands."""
 
     async def scenario() -> None:
         with redis_server(tmp_path) as server:

@@ -1,4 +1,4 @@
-"""How far a stream was read, and what of it was cut off since."""
+"""The read position in a stream, and detection of trimmed entries."""
 
 from __future__ import annotations
 
@@ -29,9 +29,7 @@ UNCOUNTED = StreamInfo(first="8-0", last="10-0", length=3, added=0)
         (StreamInfo(first="", last="10-0", length=0, added=10), Mark("10-0", 10), 0),
     ],
 )
-def test_what_was_cut_off_unread_is_counted_as_far_as_the_server_counts(
-    info: StreamInfo, mark: Mark, cut_off: int
-) -> None:
+def test_trimmed_unread_entries_are_counted_where_the_server_allows(info: StreamInfo, mark: Mark, cut_off: int) -> None:
     assert info.cut_off(mark) == cut_off
 
 
@@ -55,7 +53,9 @@ def test_ids_are_compared_as_numbers() -> None:
         ("1-1", 0, Mark("1700000001000-0", 0), False),
     ],
 )
-def test_a_stream_without_its_newest_entries_is_not_another(last: str, added: int, mark: Mark, same: bool) -> None:
+def test_stream_missing_its_newest_entries_is_not_treated_as_recreated(
+    last: str, added: int, mark: Mark, same: bool
+) -> None:
     info = StreamInfo(first="1-1", last=last, length=1, added=added)
 
     assert info.ends_before(mark)
@@ -63,7 +63,7 @@ def test_a_stream_without_its_newest_entries_is_not_another(last: str, added: in
 
 
 @pytest.mark.parametrize(("start", "mark"), [("$", Mark("10-0", 10)), ("0", Mark(NONE, 7)), ("9-0", Mark("9-0", 0))])
-def test_where_a_new_resource_begins(start: str, mark: Mark) -> None:
+def test_start_position_of_a_new_resource(start: str, mark: Mark) -> None:
     assert TEN.mark(start) == mark
 
 
@@ -72,11 +72,11 @@ def test_where_a_new_resource_begins(start: str, mark: Mark) -> None:
     [None, b"bytes", [], {"definition": "d", "marks": {"s": "1"}},
      {"definition": "d", "marks": {"s": ["x", 1]}}, {"definition": "d", "marks": 7}],
 )  # fmt: skip
-def test_a_checkpoint_that_cannot_be_used_marks_nothing(checkpoint: Any) -> None:
+def test_invalid_checkpoint_is_ignored(checkpoint: Any) -> None:
     assert StreamPosition.read(checkpoint).marks == {}
 
 
-def test_a_position_survives_its_checkpoint() -> None:
+def test_position_round_trips_through_its_checkpoint() -> None:
     position = StreamPosition("d", {"s": Mark("1-0", 1), "t": Mark(NONE, 0)})
 
     assert StreamPosition.read(position.to_json()) == position

@@ -62,7 +62,7 @@ async def clients(publisher: Any) -> int:
     return len(await publisher.client_list()) - 1
 
 
-def test_it_is_open_once_confirmed_and_delivers_what_is_published_with_its_token(tmp_path: Path) -> None:
+def test_opens_once_subscribed_and_delivers_messages_with_the_token(tmp_path: Path) -> None:
     async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         subject = resource(server, channels="news-{id}", patterns=["price.*"], decode="text")
         held = Held(inbox.kind, subject, token=17)
@@ -83,7 +83,7 @@ def test_it_is_open_once_confirmed_and_delivers_what_is_published_with_its_token
     run_scenario(tmp_path, scenario)
 
 
-def test_many_resources_share_one_connection_and_each_hears_its_own(tmp_path: Path) -> None:
+def test_resources_share_a_connection_and_get_only_their_own_messages(tmp_path: Path) -> None:
     async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         many = [
             Held(inbox.kind, resource(server, f"r{number}", channels=["all", f"c{number}"]), token=number)
@@ -112,7 +112,7 @@ async def until_async(ask: Callable[[], Awaitable[int]], wanted: int) -> None:
             await asyncio.sleep(0.01)
 
 
-def test_sharded_channels_are_heard_too(tmp_path: Path) -> None:
+def test_sharded_channels_are_supported(tmp_path: Path) -> None:
     async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         held = Held(inbox.kind, resource(server, sharded=["s1", "s2"]))
         await held.until_open()
@@ -123,7 +123,7 @@ def test_sharded_channels_are_heard_too(tmp_path: Path) -> None:
     run_scenario(tmp_path, scenario)
 
 
-def test_when_the_server_is_killed_it_shows_and_when_it_is_back_all_hear_again(tmp_path: Path) -> None:
+def test_server_kill_is_shown_and_all_resubscribe_after_the_restart(tmp_path: Path) -> None:
     async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         many = [Held(inbox.kind, resource(server, f"r{n}", channels=[f"c{n}"]), token=n) for n in range(1, 11)]
         await until(lambda: all(held.is_open for held in many))
@@ -140,8 +140,8 @@ def test_when_the_server_is_killed_it_shows_and_when_it_is_back_all_hear_again(t
     run_scenario(tmp_path, scenario)
 
 
-def test_all_come_back_with_the_first_one(tmp_path: Path) -> None:
-    """None of them waits for the end of its own pause, which grows while the server is away."""
+def test_all_resources_reconnect_with_the_first(tmp_path: Path) -> None:
+    """None waits for its own backoff, which grows during the outage."""
 
     async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         many = [Held(inbox.kind, resource(server, f"r{n}", channels=[f"c{n}"]), token=n) for n in range(1, 11)]
@@ -157,7 +157,7 @@ def test_all_come_back_with_the_first_one(tmp_path: Path) -> None:
     run_scenario(tmp_path, scenario)
 
 
-def test_those_that_every_node_has_given_up_come_back_with_the_first_one(tmp_path: Path) -> None:
+def test_quarantined_resources_reconnect_with_the_first(tmp_path: Path) -> None:
     """However long their quarantine would last."""
 
     async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
@@ -176,7 +176,7 @@ def test_those_that_every_node_has_given_up_come_back_with_the_first_one(tmp_pat
     run_scenario(tmp_path, scenario)
 
 
-def test_while_a_server_does_not_answer_it_is_not_open(tmp_path: Path) -> None:
+def test_resource_is_not_open_while_the_server_is_unresponsive(tmp_path: Path) -> None:
     async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         await publisher.execute_command("CLIENT", "PAUSE", "1000", "ALL")
         held = Held(inbox.kind, resource(server, channels=["c"]))
@@ -188,7 +188,7 @@ def test_while_a_server_does_not_answer_it_is_not_open(tmp_path: Path) -> None:
     run_scenario(tmp_path, scenario)
 
 
-def test_what_the_server_refuses_is_shown_and_costs_nobody_else_anything(tmp_path: Path) -> None:
+def test_rejected_subscription_is_shown_and_does_not_affect_others(tmp_path: Path) -> None:
     async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         await publisher.execute_command("ACL", "SETUSER", "guest", "on", ">sesame", "resetchannels", "&open", "+@all")
         as_guest = {"username": "guest", "password": "sesame"}
@@ -208,7 +208,7 @@ def test_what_the_server_refuses_is_shown_and_costs_nobody_else_anything(tmp_pat
     run_scenario(tmp_path, scenario)
 
 
-def test_what_comes_when_the_lease_is_over_is_not_delivered(tmp_path: Path) -> None:
+def test_message_after_lease_expiry_is_dropped(tmp_path: Path) -> None:
     async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         held = Held(inbox.kind, resource(server, channels=["c"]))
         await held.until_open()
@@ -223,7 +223,7 @@ def test_what_comes_when_the_lease_is_over_is_not_delivered(tmp_path: Path) -> N
     run_scenario(tmp_path, scenario)
 
 
-def test_a_slow_callback_costs_its_own_oldest_messages_and_nobody_elses(tmp_path: Path) -> None:
+def test_slow_callback_drops_only_its_own_oldest_messages(tmp_path: Path) -> None:
     async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         told: list[bytes] = []
         go = asyncio.Event()
@@ -251,7 +251,7 @@ def test_a_slow_callback_costs_its_own_oldest_messages_and_nobody_elses(tmp_path
     run_scenario(tmp_path, scenario)
 
 
-def test_a_callback_that_raises_costs_its_message_only(tmp_path: Path) -> None:
+def test_callback_error_loses_only_its_message(tmp_path: Path) -> None:
     async def scenario(server: Server, publisher: Any, inbox: Inbox) -> None:
         held = Held(inbox.kind, resource(server, channels=["c"], decode="json"))
         await held.until_open()
@@ -266,7 +266,7 @@ def test_a_callback_that_raises_costs_its_message_only(tmp_path: Path) -> None:
     run_scenario(tmp_path, scenario)
 
 
-def test_where_nobody_listens_it_is_tried_again_and_shown() -> None:
+def test_refused_connection_is_shown_and_retried() -> None:
     async def run() -> None:
         inbox = Inbox()
         held = Held(inbox.kind, Resource("r1", kind="redis_pubsub", url="redis://127.0.0.1:1", channels=["c"]))
@@ -295,7 +295,7 @@ def test_where_nobody_listens_it_is_tried_again_and_shown() -> None:
         ("on_message", "unknown"),
     ],
 )
-def test_a_field_that_cannot_be_used_is_named(field: str, value: Any) -> None:
+def test_invalid_field_is_named(field: str, value: Any) -> None:
     given = {"url": "redis://x", "channels": ["c"]} | {field: value}
     subject = Resource("r1", kind="redis_pubsub", **{name: value for name, value in given.items() if value is not None})
 

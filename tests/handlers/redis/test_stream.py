@@ -85,7 +85,7 @@ def test_entries_are_delivered_in_order_with_their_ids_and_token(tmp_path: Path)
     run_scenario(tmp_path, scenario)
 
 
-def test_start_says_where_a_new_resource_begins(tmp_path: Path) -> None:
+def test_start_sets_the_initial_position(tmp_path: Path) -> None:
     async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         ids = await add(writer, 1, 2, 3)
         for start, numbers in {"0": [1, 2, 3], ids[1]: [3]}.items():
@@ -97,7 +97,7 @@ def test_start_says_where_a_new_resource_begins(tmp_path: Path) -> None:
     run_scenario(tmp_path, scenario)
 
 
-def test_what_is_published_during_a_move_is_read_by_the_next_holder(tmp_path: Path) -> None:
+def test_next_holder_reads_entries_published_during_a_move(tmp_path: Path) -> None:
     async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         former = Held(inbox.kind, resource(server), token=17)
         await former.until_open()
@@ -116,7 +116,7 @@ def test_what_is_published_during_a_move_is_read_by_the_next_holder(tmp_path: Pa
 
 
 def test_a_move_before_the_first_entry_loses_nothing_either(tmp_path: Path) -> None:
-    """Where it begins is saved before it shows as open; the stream need not even be there."""
+    """The start position is saved before the resource shows as open, even if the stream does not exist."""
 
     async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         former = Held(inbox.kind, resource(server), token=17)
@@ -144,7 +144,7 @@ def test_several_streams_are_read_by_one_resource(tmp_path: Path) -> None:
     run_scenario(tmp_path, scenario)
 
 
-def test_when_the_server_is_killed_it_goes_on_where_it_was(tmp_path: Path) -> None:
+def test_stream_resumes_at_its_position_after_a_server_kill(tmp_path: Path) -> None:
     async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         held = Held(inbox.kind, resource(server))
         await held.until_open()
@@ -161,7 +161,7 @@ def test_when_the_server_is_killed_it_goes_on_where_it_was(tmp_path: Path) -> No
     run_scenario(tmp_path, scenario)
 
 
-def test_a_server_that_pauses_delays_and_nothing_more(tmp_path: Path) -> None:
+def test_server_pause_only_delays_delivery(tmp_path: Path) -> None:
     async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         held = Held(inbox.kind, resource(server))
         await held.until_open()
@@ -175,7 +175,7 @@ def test_a_server_that_pauses_delays_and_nothing_more(tmp_path: Path) -> None:
     run_scenario(tmp_path, scenario)
 
 
-def test_what_maxlen_cut_off_before_it_was_read_is_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_unread_entries_trimmed_by_maxlen_are_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         former = Held(inbox.kind, resource(server), token=17)
         await former.until_open()
@@ -197,7 +197,7 @@ def test_what_maxlen_cut_off_before_it_was_read_is_reported(tmp_path: Path, capl
     ]
 
 
-def test_what_was_cut_off_after_it_was_read_is_none_of_anybodys_business(tmp_path: Path) -> None:
+def test_trimming_entries_already_read_is_not_reported(tmp_path: Path) -> None:
     async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         former = Held(inbox.kind, resource(server, start="0"), token=17)
         await former.until_open()
@@ -270,8 +270,8 @@ def test_in_a_cluster_a_stream_is_read_on_the_node_that_has_it(tmp_path: Path) -
         asyncio.run(asyncio.wait_for(scenario(first, second), 40))
 
 
-def test_a_stream_that_began_anew_is_read_from_its_beginning(tmp_path: Path) -> None:
-    """Its ids may be lower than those before; without that they would never be seen."""
+def test_recreated_stream_is_read_from_the_start(tmp_path: Path) -> None:
+    """Its new ids may be lower than the old ones, and would otherwise never be read."""
 
     async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         former = Held(inbox.kind, resource(server), token=17)
@@ -288,9 +288,7 @@ def test_a_stream_that_began_anew_is_read_from_its_beginning(tmp_path: Path) -> 
     run_scenario(tmp_path, scenario)
 
 
-def test_a_stream_that_begins_anew_while_it_is_read_is_read_from_its_beginning(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_stream_recreated_during_a_read_is_read_from_the_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The new ids may be lower because the server's clock was set back. Then the only sign is that no entries come."""
     monkeypatch.setattr("pydrm.handlers.redis.stream.BLOCK_S", 0.05)
     monkeypatch.setattr("pydrm.handlers.redis.stream.LOOK_AGAIN_S", 0.0)
@@ -310,7 +308,7 @@ def test_a_stream_that_begins_anew_while_it_is_read_is_read_from_its_beginning(
     run_scenario(tmp_path, scenario)
 
 
-def test_an_entry_whose_event_could_not_be_published_is_given_again(tmp_path: Path) -> None:
+def test_entry_is_redelivered_if_publishing_its_event_failed(tmp_path: Path) -> None:
     """
     `hold.publish` raises Unavailable if the outcome is unknown and it should be repeated, so the entry must not be
     lost.
@@ -361,7 +359,7 @@ def test_a_callback_that_raises_temporary_gets_the_same_entry_again(tmp_path: Pa
     run_scenario(tmp_path, scenario)
 
 
-def test_the_position_is_noted_after_the_callback(tmp_path: Path) -> None:
+def test_position_is_saved_after_the_callback(tmp_path: Path) -> None:
     async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         at_work, go = asyncio.Event(), asyncio.Event()
 
@@ -386,7 +384,7 @@ def test_the_position_is_noted_after_the_callback(tmp_path: Path) -> None:
     run_scenario(tmp_path, scenario)
 
 
-def test_what_comes_when_the_lease_is_over_is_not_delivered(tmp_path: Path) -> None:
+def test_entry_after_lease_expiry_is_dropped(tmp_path: Path) -> None:
     async def scenario(server: Server, writer: Any, inbox: Inbox) -> None:
         held = Held(inbox.kind, resource(server))
         await held.until_open()
@@ -415,7 +413,7 @@ def test_what_comes_when_the_lease_is_over_is_not_delivered(tmp_path: Path) -> N
         ("on_message", "unknown"),
     ],
 )
-def test_a_field_that_cannot_be_used_is_named(field: str, value: Any) -> None:
+def test_invalid_field_is_named(field: str, value: Any) -> None:
     given = {"url": "redis://x", "streams": "s"} | {field: value}
     subject = Resource("r1", kind="redis_stream", **{name: value for name, value in given.items() if value is not None})
 
@@ -426,7 +424,7 @@ def test_a_field_that_cannot_be_used_is_named(field: str, value: Any) -> None:
 
 
 @pytest.mark.parametrize("waits_s", [0.0, 0.05])
-def test_a_server_that_has_no_connection_left_is_left_alone(
+def test_server_at_its_client_limit_gets_a_cooldown(
     waits_s: float, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It says why and closes the connection, perhaps before this node has sent or read anything."""

@@ -20,7 +20,7 @@ def address(url: str, **fields: Any) -> RedisAddress:
 @pytest.mark.parametrize(
     "url", ["redis://h/1?db=2", "redis://h?password=a%2Bb&username=u", "redis://u:p@h/3?password=q"]
 )
-def test_a_url_means_what_it_means_to_redis_py(url: str) -> None:
+def test_url_is_parsed_like_redis_py_does(url: str) -> None:
     from redis.connection import parse_url
 
     ours, theirs = address(url), parse_url(url)
@@ -60,7 +60,7 @@ def test_a_malformed_sentinel_url_is_rejected(rest: str) -> None:
         ("redis://h:26379", "redis+sentinel://"),
     ],
 )
-def test_what_is_ignored_gets_a_warning_without_its_value(url: str, warning: str) -> None:
+def test_ignored_option_logs_a_warning_without_its_value(url: str, warning: str) -> None:
     [found] = url_warnings(Resource("r", kind="redis_pubsub", url=url))
 
     assert warning in found

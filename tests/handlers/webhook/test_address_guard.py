@@ -1,4 +1,4 @@
-"""Which addresses are public, also if they stand for another address."""
+"""Which addresses are public, including those that embed another address."""
 
 from __future__ import annotations
 
@@ -49,8 +49,8 @@ from pydrm.handlers.webhook.address_guard import address_problem, network_of
         "not-an-address",
     ],
 )
-def test_what_is_not_public_is_refused(address: str):
-    """Whatever it is written as."""
+def test_non_public_address_is_rejected(address: str):
+    """In any notation."""
     assert address_problem(address, ()) != ""
 
 
@@ -58,13 +58,13 @@ def test_what_is_not_public_is_refused(address: str):
     "address",
     ["93.184.215.14", "192.0.0.9", "172.32.0.1", "2606:2800:21f:cb07:6820:80da:af6b:8b2c", "64:ff9b::808:808"],
 )
-def test_what_is_public_may_be_connected_to(address: str):
-    """Also through a translator."""
+def test_public_address_is_accepted(address: str):
+    """Also through address translation."""
     assert address_problem(address, ()) == ""
 
 
 @pytest.mark.parametrize("address", ["10.1.2.3", "::ffff:10.1.2.3", "64:ff9b::a01:203"])
-def test_what_is_allowed_may_be_connected_to(address: str):
+def test_allowlisted_address_is_accepted(address: str):
     """The address that counts is the one that a packet reaches."""
     assert address_problem(address, (network_of("10.1.0.0/16"),)) == ""
     assert address_problem(address, (network_of("10.2.0.0/16"),)) != ""

@@ -39,8 +39,8 @@ def due(drm: ResourceManager, id: str) -> list[DeliveryState]:
     return [delivery.state for delivery in drm._running().engine.state.ledger.of(id)]
 
 
-def test_all_webhooks_of_a_group_together_keep_to_its_rate():
-    """One at once, and then one in a twentieth of a second."""
+def test_webhooks_of_a_group_share_its_rate():
+    """One is sent immediately, then one every 50 ms."""
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         await drm.budgets.set("customers", requests_per_second=20)
@@ -74,7 +74,7 @@ def test_a_delivery_that_waits_for_the_budget_is_not_claimed_and_is_dropped_at_o
     run(scenario)
 
 
-def test_what_waits_for_the_budget_takes_no_room_from_the_others(monkeypatch: pytest.MonkeyPatch):
+def test_deliveries_waiting_for_the_budget_do_not_block_others(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr("pydrm.handlers.webhook.kind.POSTS_MAX", 1)
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
@@ -91,7 +91,7 @@ def test_what_waits_for_the_budget_takes_no_room_from_the_others(monkeypatch: py
     run(scenario)
 
 
-def test_a_webhook_that_is_told_to_wait_makes_the_others_of_its_group_wait():
+def test_rate_limited_webhook_pauses_its_group():
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         receiver.answer = lambda received: web.Response(status=429, headers={"Retry-After": "3600"})
         await drm.add(hook(receiver, "one", budget="customers"), hook(receiver, "two", budget="customers"))

@@ -43,8 +43,8 @@ def post_to(url: str, allowed: tuple[Network, ...] = LOOPBACK, *, timeout_s: flo
 @pytest.mark.parametrize(
     "host", ["127.0.0.1", "127.1", "2130706433", "0x7f000001", "0177.0.0.1", "[::ffff:127.0.0.1]", "localhost"]
 )
-def test_nothing_leads_to_an_address_that_is_not_public(host: str):
-    """However it is written: what counts is what would be connected to."""
+def test_non_public_address_is_never_reached(host: str):
+    """In any notation: the resolved address is checked."""
 
     async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         with pytest.raises(NotSent):
@@ -54,7 +54,7 @@ def test_nothing_leads_to_an_address_that_is_not_public(host: str):
     talk(scenario)
 
 
-def test_one_address_that_is_not_public_is_enough_to_refuse_a_name(monkeypatch: pytest.MonkeyPatch):
+def test_one_non_public_address_rejects_the_hostname(monkeypatch: pytest.MonkeyPatch):
     """Otherwise it would depend on chance which address is connected to."""
     found = [(socket.AF_INET, 1, 6, "", ("127.0.0.1", 0)), (socket.AF_INET6, 1, 6, "", ("::1", 0, 0, 0))]
 
@@ -70,8 +70,8 @@ def test_one_address_that_is_not_public_is_enough_to_refuse_a_name(monkeypatch: 
     talk(scenario)
 
 
-def test_a_redirect_is_an_answer_like_any_other():
-    """Where it points is not asked."""
+def test_redirect_is_returned_like_any_other_response():
+    """The redirect target is not requested."""
 
     async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         receiver.answer = lambda received: web.Response(status=302, headers={"Location": receiver.url})
@@ -81,7 +81,7 @@ def test_a_redirect_is_an_answer_like_any_other():
     talk(scenario)
 
 
-def test_a_request_that_was_not_answered_is_lost_and_one_that_never_left_is_not_sent():
+def test_unanswered_request_is_lost_and_unconnected_one_is_not_sent():
     """With "at_most_once" the difference decides whether to try again."""
 
     async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
@@ -101,8 +101,8 @@ def test_a_request_that_was_not_answered_is_lost_and_one_that_never_left_is_not_
     talk(scenario)
 
 
-def test_connections_are_kept_unless_a_fresh_one_is_wanted():
-    """One that was idle can be gone without anybody having heard of it."""
+def test_connections_are_reused_unless_a_fresh_one_is_requested():
+    """An idle connection can be dead without either side knowing."""
 
     async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         for fresh, connections in ((False, 1), (True, 3)):
@@ -159,7 +159,7 @@ OK = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
     ],
     ids=["without end", "malformed", "long header"],
 )
-def test_a_status_counts_whatever_follows_it(answer: bytes, monkeypatch: pytest.MonkeyPatch):
+def test_status_counts_regardless_of_the_rest_of_the_response(answer: bytes, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(http_client, "DRAIN_S", 0.3)
 
     async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
@@ -193,7 +193,7 @@ def test_a_status_counts_if_the_rest_of_its_packet_is_malformed(answer: bytes):
     talk(scenario)
 
 
-def test_the_outcome_is_unknown_if_an_answer_begins_with_empty_lines_and_has_no_status():
+def test_outcome_is_unknown_for_blank_lines_without_a_status():
     async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         async with scripted(b"\r\n\r\nno status\r\n\r\n", in_one=True) as (url, _):
             with pytest.raises(OutcomeUnknown):
@@ -202,7 +202,7 @@ def test_the_outcome_is_unknown_if_an_answer_begins_with_empty_lines_and_has_no_
     talk(scenario)
 
 
-def test_a_kept_connection_that_was_lost_is_no_failure():
+def test_lost_pooled_connection_is_not_a_failure():
     """The request is sent again at once, on a new connection and not on another kept one."""
 
     async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
@@ -226,7 +226,7 @@ def test_a_new_connection_that_is_lost_is_a_failure():
     talk(scenario)
 
 
-def test_an_answer_to_no_request_is_not_the_next_ones():
+def test_unsolicited_response_is_not_matched_to_the_next_request():
     """RFC 9112, section 9.2."""
     refusal = b"HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n"
 
@@ -240,8 +240,8 @@ def test_an_answer_to_no_request_is_not_the_next_ones():
     talk(scenario)
 
 
-def test_a_connection_is_not_kept_when_its_name_has_another_address(monkeypatch: pytest.MonkeyPatch):
-    """It might never be idle, and stay with the old server."""
+def test_connection_is_not_reused_after_a_dns_change(monkeypatch: pytest.MonkeyPatch):
+    """It might never become idle, and would stay connected to the old server."""
     monkeypatch.setattr(http_client, "LOOK_UP_AGAIN_S", 0)
     found = ["127.0.0.1"]
 
@@ -266,8 +266,8 @@ def test_a_connection_is_not_kept_when_its_name_has_another_address(monkeypatch:
     talk(scenario)
 
 
-def test_a_request_that_meets_the_end_of_an_idle_connection_is_sent_again():
-    """A server that closes an idle connection may say so with status 408, which answers no request."""
+def test_request_on_a_closing_idle_connection_is_resent():
+    """A server may send 408 when it closes an idle connection. That is not a response to any request."""
     timeout = b"HTTP/1.1 408 Request Timeout\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 
     async def scenario(poster: HttpPoster, receiver: Receiver) -> None:

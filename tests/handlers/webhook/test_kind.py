@@ -53,7 +53,7 @@ def verified(received: Received, secret: str = SECRET) -> Any:
     return Verifier(secret).verify(received.body, received.headers)
 
 
-def test_an_event_is_posted_to_every_webhook_that_wants_its_topic_and_signed():
+def test_event_is_signed_and_posted_to_every_matching_webhook():
     """Signed as in Standard Webhooks, with the subscription's token in a header."""
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
@@ -92,12 +92,12 @@ def test_an_id_that_was_published_is_not_delivered_again():
 
 @pytest.fixture
 def soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The schedule, in a hundredth of a second for each of its steps."""
+    """Shorten each step of the schedule to 10 ms."""
     monkeypatch.setattr(webhook_schedule, "_DELAYS_S", (0.0, *[0.01] * 9))
 
 
 def statuses(*wanted: int) -> Callable[[Received], web.Response]:
-    """Answers with these, one after the other, then with the last of them."""
+    """Respond with these statuses in order, then repeat the last one."""
     left = list(wanted)
     return lambda received: web.Response(status=left.pop(0) if len(left) > 1 else left[0])
 
@@ -151,7 +151,7 @@ def test_with_two_secrets_each_of_them_verifies():
     run(scenario)
 
 
-def test_secrets_are_read_where_the_definition_says_and_not_shown(monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
+def test_secret_references_are_resolved_and_not_shown(monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
     """From the environment or a file of the holder's."""
     monkeypatch.setenv("HOOK_SECRET", SECRET)
     (tmp_path / "key").write_text("Bearer xyz\n")
@@ -171,7 +171,7 @@ def test_secrets_are_read_where_the_definition_says_and_not_shown(monkeypatch: p
 
 
 @pytest.mark.usefixtures("soon")
-def test_what_is_not_answered_with_2xx_is_sent_again_under_the_same_id():
+def test_non_2xx_response_is_retried_under_the_same_id():
     """A redirect is no success, and is not followed."""
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
@@ -187,7 +187,7 @@ def test_what_is_not_answered_with_2xx_is_sent_again_under_the_same_id():
 
 
 @pytest.mark.usefixtures("soon")
-def test_after_the_last_try_it_is_dead_and_can_be_replayed():
+def test_delivery_is_dead_lettered_after_the_last_attempt_and_can_be_replayed():
     """After ten tries, as in the schedule of Standard Webhooks, it is delivered only if the app asks for it."""
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
@@ -208,7 +208,7 @@ def test_after_the_last_try_it_is_dead_and_can_be_replayed():
     run(scenario)
 
 
-def test_a_receiver_that_is_gone_for_good_is_not_asked_again():
+def test_permanently_gone_receiver_is_not_retried():
     """After status 410 the subscription is paused with the reason, until it is resumed by hand."""
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
@@ -226,7 +226,7 @@ def test_a_receiver_that_is_gone_for_good_is_not_asked_again():
 
 
 @pytest.mark.usefixtures("soon")
-def test_one_that_fails_for_long_is_disabled():
+def test_long_failing_webhook_is_disabled():
     """After it is resumed, the time is counted from 0."""
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
@@ -242,7 +242,7 @@ def test_one_that_fails_for_long_is_disabled():
 
 
 @pytest.mark.usefixtures("soon")
-def test_retry_after_is_heeded_for_all_of_a_subscription():
+def test_retry_after_applies_to_the_whole_subscription():
     """Whatever else is due waits as well."""
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
@@ -265,8 +265,8 @@ def test_retry_after_is_heeded_for_all_of_a_subscription():
 
 
 @pytest.mark.usefixtures("soon")
-def test_ordered_means_one_after_the_other_in_the_order_of_publication():
-    """One that fails holds up those behind it."""
+def test_ordered_delivers_sequentially_in_publish_order():
+    """A failing delivery blocks later ones."""
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         receiver.answer = statuses(200, 500, 500, 200)
@@ -280,8 +280,8 @@ def test_ordered_means_one_after_the_other_in_the_order_of_publication():
 
 
 @pytest.mark.usefixtures("soon")
-def test_at_most_once_nothing_that_may_have_left_is_sent_again():
-    """Neither after an answer that is no success, nor without any; what never left is tried again."""
+def test_at_most_once_never_resends_a_possibly_sent_request():
+    """This covers error responses and missing responses. A request that was never sent is retried."""
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         async def hang(received: Received) -> web.Response:
@@ -304,7 +304,7 @@ def test_at_most_once_nothing_that_may_have_left_is_sent_again():
 
 
 @pytest.mark.usefixtures("soon")
-def test_at_most_once_a_connection_that_was_refused_is_tried_again():
+def test_at_most_once_retries_a_refused_connection():
     """Nothing can have been received."""
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
@@ -321,8 +321,8 @@ def test_at_most_once_a_connection_that_was_refused_is_tried_again():
     run(scenario)
 
 
-def test_where_it_may_not_be_sent_is_known_at_once_if_the_url_has_an_address():
-    """A name is known when it is connected to; then it counts as a failure."""
+def test_forbidden_ip_literal_is_detected_immediately():
+    """A hostname is only checked on connect, where it counts as a failure."""
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
         with pytest.raises(InvalidResource, match="is not a public address") as refused:
@@ -338,7 +338,7 @@ def test_where_it_may_not_be_sent_is_known_at_once_if_the_url_has_an_address():
     run(scenario)
 
 
-def test_connections_are_shared_only_where_the_same_is_allowed():
+def test_connections_are_shared_only_with_the_same_allowlist():
     """Otherwise a subscription could use a connection to an address that only another one allows."""
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
@@ -379,7 +379,7 @@ def test_slow_receivers_do_not_hold_up_the_events_of_others(monkeypatch: pytest.
     run(scenario)
 
 
-def test_a_long_response_is_cut_off():
+def test_long_response_is_truncated():
     """The body of a response is not used."""
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
@@ -445,7 +445,7 @@ def deep(levels: int) -> Any:
         ({"event_id": "ü"}, "event_id"),
     ],
 )
-def test_what_cannot_be_published_is_refused_before_anything_is_sent(arguments: dict[str, Any], field: str):
+def test_invalid_event_is_rejected_before_sending(arguments: dict[str, Any], field: str):
     """The error names the argument."""
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
@@ -456,8 +456,8 @@ def test_what_cannot_be_published_is_refused_before_anything_is_sent(arguments: 
     run(scenario)
 
 
-def test_a_full_ledger_says_so(monkeypatch: pytest.MonkeyPatch):
-    """The app can wait, or do without."""
+def test_full_event_store_is_reported(monkeypatch: pytest.MonkeyPatch):
+    """The app can wait or drop the event."""
     monkeypatch.setattr(events, "EVENTS_MAX", 0)
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
@@ -509,7 +509,7 @@ def test_a_field_that_cannot_be_used_is_named(fields: dict[str, Any], field: str
     assert "AAAA" not in str(refused.value)
 
 
-def test_a_holder_that_leaves_waits_for_what_is_under_way():
+def test_leaving_holder_waits_for_deliveries_in_flight():
     """So a planned move sends no event twice."""
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
@@ -529,7 +529,7 @@ def test_a_holder_that_leaves_waits_for_what_is_under_way():
     run(scenario)
 
 
-def test_nothing_is_sent_under_a_hold_that_is_over():
+def test_nothing_is_sent_after_the_hold_ends():
     """The lease may end between the claim's commit and the request."""
 
     async def scenario(drm: ResourceManager, receiver: Receiver) -> None:
@@ -552,7 +552,7 @@ def test_nothing_is_sent_under_a_hold_that_is_over():
     run(scenario)
 
 
-def test_a_dead_receiver_pays_for_a_full_store_visibly(
+def test_full_store_drops_and_reports_deliveries_of_a_dead_receiver(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ):
     monkeypatch.setattr(events, "EVENTS_MAX", 4)

@@ -12,6 +12,6 @@ def test_the_schedule_is_that_of_standard_webhooks():
     assert delays == [5, 300, 1800, 7200, 18000, 36000, 50400, 72000, 86400, None]
 
 
-def test_delays_differ_by_a_fifth():
+def test_delays_have_20_percent_jitter():
     """Deliveries that failed at the same moment are not tried again at the same moment."""
     assert (delay_s(1, 0.0), delay_s(1, 1.0)) == (4, 6)

@@ -45,7 +45,7 @@ def logged(caplog: pytest.LogCaptureFixture) -> str:
 
 
 class Exchange:
-    """A server that keeps what it was asked; *close* ends each connection with a code and a reason."""
+    """A server that records its requests. *close* ends each connection with a code and a reason."""
 
     def __init__(self, close: tuple[int, str] | None = None) -> None:
         self.close = close
@@ -126,7 +126,7 @@ def test_a_hook_that_changes_nothing_leaves_the_definition_as_it_is() -> None:
     run_scenario(scenario)
 
 
-def test_a_generator_encloses_the_connection_and_ends_before_the_next_one_begins() -> None:
+def test_generator_hook_wraps_the_connection_and_ends_before_the_next() -> None:
     async def scenario() -> None:
         exchange, diary = Exchange(), []
 
@@ -154,7 +154,7 @@ def test_a_generator_encloses_the_connection_and_ends_before_the_next_one_begins
     run_scenario(scenario)
 
 
-def test_a_hook_that_raises_is_a_failed_try_to_open() -> None:
+def test_hook_error_is_a_failed_open_attempt() -> None:
     async def scenario() -> None:
         exchange, tries = Exchange(), []
 
@@ -191,8 +191,8 @@ def test_a_hook_may_ask_for_a_delay_or_for_another_node() -> None:
     run_scenario(scenario)
 
 
-def test_when_a_task_of_the_hook_fails_the_connection_is_opened_anew() -> None:
-    """Such as the one that renews the key without which nothing arrives any more."""
+def test_failed_hook_task_causes_a_reconnect() -> None:
+    """For example a task that renews a key that the stream depends on."""
 
     async def scenario() -> None:
         exchange, renewals = Exchange(), []
@@ -221,8 +221,8 @@ def test_when_a_task_of_the_hook_fails_the_connection_is_opened_anew() -> None:
     run_scenario(scenario)
 
 
-def test_what_a_hook_gave_is_shown_nowhere(caplog: pytest.LogCaptureFixture) -> None:
-    """The third party repeats the ticket, the signature and the login in the reason for which it closes."""
+def test_hook_values_are_never_shown(caplog: pytest.LogCaptureFixture) -> None:
+    """The third party echoes the ticket, the signature and the login in its close reason."""
 
     async def scenario() -> None:
         secret = ["ticket-4711", "c2lnbmVk+w==", "pass phrase"]
@@ -250,7 +250,7 @@ def test_what_a_hook_gave_is_shown_nowhere(caplog: pytest.LogCaptureFixture) -> 
     run_scenario(scenario)
 
 
-def test_an_error_of_the_hook_shows_neither_what_it_gave_nor_the_query_of_a_url(
+def test_hook_error_shows_neither_hook_values_nor_the_url_query(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def scenario() -> None:
@@ -282,7 +282,7 @@ def test_an_error_of_the_hook_shows_neither_what_it_gave_nor_the_query_of_a_url(
         ("subscribe", {"secret": object()}, "not JSON serializable"),
     ],
 )
-def test_what_cannot_be_used_is_named_and_not_shown(name: str, value: Any, shown: str) -> None:
+def test_invalid_hook_value_is_named_but_not_shown(name: str, value: Any, shown: str) -> None:
     async def scenario() -> None:
         async def account(connect: Connect) -> None:
             setattr(connect, name, value)
@@ -340,7 +340,7 @@ def test_when_the_hold_ends_a_hook_that_takes_too_long_is_cancelled() -> None:
     run_scenario(scenario)
 
 
-def test_a_hook_is_cancelled_when_the_lease_is_over() -> None:
+def test_hook_is_cancelled_at_lease_expiry() -> None:
     async def scenario() -> None:
         exchange, diary = Exchange(), []
 
@@ -363,7 +363,7 @@ def test_a_hook_is_cancelled_when_the_lease_is_over() -> None:
 
 
 def test_a_hook_is_not_called_if_the_lease_ended_while_a_secret_was_read(tmp_path: Path) -> None:
-    """It may sign in somewhere, and another node may do so by then."""
+    """The hook may log in somewhere, and another node may be doing so by then."""
     secret = tmp_path / "token"
     secret.write_text("not-a-real-one")
 
@@ -383,7 +383,7 @@ def test_a_hook_is_not_called_if_the_lease_ended_while_a_secret_was_read(tmp_pat
     run_scenario(scenario)
 
 
-def test_a_third_party_that_is_held_back_while_the_hook_runs_gets_no_connection() -> None:
+def test_cooldown_that_starts_during_the_hook_prevents_the_connection() -> None:
     class Budget:
         limits = True
         held_back = False
@@ -418,7 +418,7 @@ def test_a_third_party_that_is_held_back_while_the_hook_runs_gets_no_connection(
     run_scenario(scenario)
 
 
-def test_a_hook_waits_for_the_pause_after_a_failed_try() -> None:
+def test_hook_runs_after_the_backoff() -> None:
     """What it fetches would be stale by the time of the connection."""
 
     async def scenario() -> None:
@@ -469,7 +469,7 @@ def test_a_hook_that_is_not_async_is_refused(hook: Any) -> None:
         kind_with(hook)
 
 
-def test_a_name_is_registered_once() -> None:
+def test_duplicate_hook_name_is_rejected() -> None:
     async def account(connect: Connect) -> None: ...
 
     kind = kind_with(account)
@@ -478,7 +478,7 @@ def test_a_name_is_registered_once() -> None:
         kind.hooks.register("account", account)
 
 
-def test_a_node_without_the_hook_wants_another_node_to_hold_the_resource() -> None:
+def test_node_without_the_hook_requests_another_holder() -> None:
     async def scenario() -> None:
         async with Exchange().served() as url:
             held = Held(WebsocketKind(Callbacks()), resource(url))
@@ -490,7 +490,7 @@ def test_a_node_without_the_hook_wants_another_node_to_hold_the_resource() -> No
     run_scenario(scenario)
 
 
-def test_a_misspelt_hook_is_refused_where_there_are_any() -> None:
+def test_misspelled_hook_is_rejected_if_any_are_registered() -> None:
     async def account(connect: Connect) -> None: ...
 
     kind = kind_with(account)
@@ -533,7 +533,7 @@ def test_a_name_that_the_templates_use_stays_a_value(fields: dict[str, Any]) -> 
         ({"on_conect": "btc"}, "ignoring unknown field 'on_conect'; did you mean 'on_connect'?"),
     ],
 )
-def test_what_was_accepted_before_is_so_still_with_a_remark(fields: dict[str, Any], remark: str) -> None:
+def test_previously_valid_definition_is_accepted_with_a_warning(fields: dict[str, Any], remark: str) -> None:
     kind, subject = WebsocketKind(Callbacks()), Resource("r1", kind="websocket", url="ws://feed.example/", **fields)
 
     kind.validate(subject)
@@ -541,7 +541,7 @@ def test_what_was_accepted_before_is_so_still_with_a_remark(fields: dict[str, An
     assert kind.remark_on(subject).startswith(remark)
 
 
-def test_a_value_that_is_no_hook_changes_no_connection() -> None:
+def test_non_hook_value_does_not_affect_the_connection() -> None:
     async def scenario() -> None:
         exchange = Exchange()
 

@@ -49,7 +49,7 @@ def test_a_url_alone_is_enough() -> None:
 
 
 def test_a_password_in_the_url_is_not_remembered_for_others() -> None:
-    """Unlike the origins that thousands share: one that was rotated is to be gone."""
+    """Origins are cached and shared by thousands of resources, but a rotated password must not be retained."""
     before = _parse.cache_info().currsize
 
     read = endpoint(url="wss://user:not-a-real-one@y.example:8443/feed")
@@ -58,23 +58,23 @@ def test_a_password_in_the_url_is_not_remembered_for_others() -> None:
     assert _parse.cache_info().currsize == before
 
 
-def test_a_path_may_hold_any_sign_that_ends_a_name_elsewhere() -> None:
+def test_path_can_contain_url_delimiters() -> None:
     read = endpoint(url="ws://x.example:9000/stream/btc@trade?to=a@b://c")
 
     assert (read.uri.host, read.uri.port, read.uri.secure) == ("x.example", 9000, False)
 
 
-def test_an_id_cannot_end_the_part_of_the_url_that_it_stands_in() -> None:
+def test_id_cannot_escape_its_url_component() -> None:
     assert endpoint("a/b?c d", url="ws://x.example/r/{id}").url == "ws://x.example/r/a%2Fb%3Fc%20d"
 
 
-def test_a_letter_outside_ascii_leaves_the_rest_of_the_url_as_it_is() -> None:
+def test_non_ascii_character_leaves_the_rest_of_the_url_unchanged() -> None:
     uri = endpoint("w,b", url="ws://faß.example/ü/{id}?key=%2F").uri
 
     assert (uri.host, uri.path, uri.query) == ("xn--fa-hia.example", "/%C3%BC/w%2Cb", "key=%2F")
 
 
-def test_other_fields_stand_in_the_url_as_they_are_written() -> None:
+def test_other_fields_are_inserted_into_the_url_verbatim() -> None:
     assert endpoint(url="{base}/v1", base="ws://10.0.0.1:9000").url == "ws://10.0.0.1:9000/v1"
 
 
@@ -125,7 +125,7 @@ def test_headers_are_templates_too() -> None:
         ("open_timeout", 301),
     ],
 )
-def test_a_field_that_cannot_be_used_is_named(field: str, value: Any) -> None:
+def test_invalid_field_is_named(field: str, value: Any) -> None:
     with pytest.raises(InvalidResource) as refused:
         endpoint(**{field: value})
 
@@ -174,7 +174,7 @@ def test_a_proxy_is_used_only_if_the_resource_asks_for_one(value: str, proxy: st
         ("checkpoint_start", []),
     ],
 )
-def test_each_field_that_cannot_be_used_is_named(field: str, value: object) -> None:
+def test_each_invalid_field_is_named(field: str, value: object) -> None:
     with pytest.raises(InvalidResource) as refused:
         endpoint(url="wss://x.example/", **{field: value})
 
@@ -182,20 +182,20 @@ def test_each_field_that_cannot_be_used_is_named(field: str, value: object) -> N
 
 
 @pytest.mark.parametrize("value", ["", "a..b", [], [True], {}, 3])
-def test_a_path_that_leads_nowhere_is_refused(value: object) -> None:
+def test_invalid_checkpoint_field_path_is_rejected(value: object) -> None:
     with pytest.raises(InvalidResource) as refused:
         endpoint(url="wss://x.example/", decode="json", checkpoint_field=value)
 
     assert refused.value.field == "checkpoint_field"
 
 
-def test_pings_and_their_answers_can_be_switched_off() -> None:
+def test_pings_and_pong_timeouts_can_be_disabled() -> None:
     options = endpoint(url="ws://x/", ping_interval="off", ping_timeout="off", idle_timeout="off").options
 
     assert (options.ping_interval_s, options.ping_timeout_s, options.idle_timeout_s) == (None, None, None)
 
 
-def test_a_ca_of_its_own_is_for_tls_only() -> None:
+def test_custom_ca_requires_tls() -> None:
     assert endpoint(url="wss://x/", tls_ca="/etc/ca.pem").options.tls_ca == "/etc/ca.pem"
     with pytest.raises(InvalidResource, match="wss"):
         endpoint(url="ws://x/", tls_ca="/etc/ca.pem")
@@ -211,13 +211,13 @@ def test_a_ca_of_its_own_is_for_tls_only() -> None:
         ({"id": 3}, "%7B%22id%22%3A3%7D"),
     ],
 )
-def test_a_checkpoint_stands_in_templates_and_cannot_end_its_part_of_the_url(checkpoint: object, shown: str) -> None:
+def test_checkpoint_placeholder_cannot_escape_its_url_component(checkpoint: object, shown: str) -> None:
     subject = Resource("r1", kind="websocket", url="ws://x/?last={checkpoint}", checkpoint_start="first")
 
     assert Endpoint.of(subject, node="a", token=7, checkpoint=checkpoint).url == f"ws://x/?last={shown}"
 
 
-def test_a_field_called_checkpoint_is_the_resources_own() -> None:
+def test_field_named_checkpoint_takes_precedence() -> None:
     assert endpoint(url="ws://x/?c={checkpoint}", checkpoint="mine").url == "ws://x/?c=mine"
 
 
@@ -236,15 +236,15 @@ def test_a_field_called_checkpoint_is_the_resources_own() -> None:
         ("id", None, None),
     ],
 )
-def test_a_position_is_found_in_a_message_or_is_not(path: object, message: object, found: object) -> None:
+def test_position_is_extracted_from_a_message_if_present(path: object, message: object, found: object) -> None:
     position = endpoint(url="ws://x/", decode="json", checkpoint_field=path).options.position
 
     assert position is not None
     assert position.of(message) == found
 
 
-def test_options_that_are_equal_for_python_and_not_alike_are_told_apart() -> None:
-    """True equals 1, and options that were read for one resource are used for others."""
+def test_equal_option_values_of_different_types_are_distinguished() -> None:
+    """True equals 1, and parsed options are cached across resources."""
     assert endpoint(ping_interval=1).options.ping_interval_s == 1.0
     with pytest.raises(InvalidResource):
         endpoint(ping_interval=True)
@@ -267,7 +267,7 @@ def test_options_that_are_equal_for_python_and_not_alike_are_told_apart() -> Non
         "ws://\u00fc.example/a",
     ],
 )
-def test_a_url_is_taken_apart_as_websockets_does_it(url: str) -> None:
+def test_url_is_parsed_like_websockets_does(url: str) -> None:
     assert endpoint(url=url).uri == parse_uri(url)
 
 

@@ -1,4 +1,4 @@
-"""What third parties want of a connection that lasts for days, against real servers on loopback."""
+"""Keepalives and maximum age of long-lived connections, against real servers on loopback."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.usefixtures("each_transport")
 
 
 async def held_at(behave: Callable[[ServerConnection], Awaitable[None]], scenario: Any, **fields: Any) -> list[Any]:
-    """Hold a websocket to a server that does *behave*, until *scenario* returns; return the messages."""
+    """Hold a websocket to a server that runs *behave* until the scenario returns. Return the messages."""
     callbacks, messages = Callbacks(), []
 
     async def told(message: Message) -> None:
@@ -38,8 +38,8 @@ async def held_at(behave: Callable[[ServerConnection], Awaitable[None]], scenari
     return messages
 
 
-def test_texts_that_keep_a_connection_alive_are_answered_and_are_no_messages() -> None:
-    """Beside messages in JSON, which they are not."""
+def test_text_keepalives_are_answered_and_not_delivered() -> None:
+    """The keepalives are plain text, while the messages are JSON."""
     heard: list[str | bytes] = []
 
     async def behave(connection: ServerConnection) -> None:
@@ -86,7 +86,7 @@ def test_pings_behind_a_burst_are_answered_while_the_callback_is_slow() -> None:
     asyncio.run(scenario())
 
 
-def test_a_third_party_that_sends_without_end_is_slowed_down() -> None:
+def test_flooding_server_gets_backpressure() -> None:
     sent = 0
 
     async def behave(connection: ServerConnection) -> None:
@@ -121,7 +121,7 @@ def test_a_third_party_that_sends_without_end_is_slowed_down() -> None:
     asyncio.run(scenario())
 
 
-def test_a_text_ping_is_sent_again_and_again() -> None:
+def test_text_ping_is_sent_periodically() -> None:
     heard: list[str | bytes] = []
 
     async def behave(connection: ServerConnection) -> None:
@@ -139,7 +139,7 @@ def test_a_text_ping_is_sent_again_and_again() -> None:
     assert messages == []
 
 
-def test_texts_that_keep_a_connection_alive_do_not_hide_that_nothing_else_comes() -> None:
+def test_text_keepalives_do_not_reset_the_idle_timeout() -> None:
     connects: list[int] = []
 
     async def behave(connection: ServerConnection) -> None:
@@ -186,7 +186,7 @@ def test_connections_of_the_same_age_are_not_replaced_at_once() -> None:
     assert 990 < max(ages) <= 1000
 
 
-def test_a_duration_may_be_a_text() -> None:
+def test_duration_can_be_a_string() -> None:
     def max_age_s(value: str | None) -> float | None:
         definition = Resource("r1", kind="websocket", url="ws://feed.example/", max_age=value)
         return Endpoint.of(definition, node="a", token=1).options.max_age_s

@@ -85,7 +85,7 @@ def unused_url() -> str:
         return f"ws://127.0.0.1:{taken.getsockname()[1]}/"
 
 
-def test_it_is_open_once_the_third_party_has_it_connected_with_its_token() -> None:
+def test_opens_once_connected_with_its_token() -> None:
     async def scenario() -> None:
         async with ThirdParty() as third_party:
             held = Held(Inbox().kind, resource(third_party.url), token=17)
@@ -98,7 +98,7 @@ def test_it_is_open_once_the_third_party_has_it_connected_with_its_token() -> No
     run_scenario(scenario)
 
 
-def test_what_arrives_is_delivered_in_order_with_its_resource_and_token() -> None:
+def test_messages_are_delivered_in_order_with_resource_and_token() -> None:
     async def scenario() -> None:
         async def say(connection: ServerConnection) -> None:
             await connection.send("one")
@@ -141,7 +141,7 @@ def test_headers_are_sent_and_it_subscribes_before_it_is_open() -> None:
     run_scenario(scenario)
 
 
-def test_a_header_of_the_definition_replaces_the_one_that_would_be_sent(each_transport: str) -> None:
+def test_definition_header_overrides_the_default(each_transport: str) -> None:
     """A server must refuse a request with two lines of Host (RFC 9112, section 3.2)."""
 
     async def scenario() -> None:
@@ -161,7 +161,7 @@ def test_a_header_of_the_definition_replaces_the_one_that_would_be_sent(each_tra
     run_scenario(scenario)
 
 
-def test_compression_is_not_even_offered() -> None:
+def test_compression_is_not_offered_by_default() -> None:
     async def scenario() -> None:
         offered = []
 
@@ -180,7 +180,7 @@ def test_compression_is_not_even_offered() -> None:
 
 
 def test_messages_without_a_callback_are_read_and_dropped() -> None:
-    """Unread, they would stop the connection's pings too."""
+    """Unread messages would block the connection's pings too."""
 
     async def scenario() -> None:
         done = asyncio.Event()
@@ -221,7 +221,7 @@ def test_a_lost_connection_is_opened_again_under_the_same_token() -> None:
     run_scenario(scenario)
 
 
-def test_a_connection_that_the_third_party_closes_politely_is_opened_again_too() -> None:
+def test_reconnects_after_a_graceful_server_close() -> None:
     async def scenario() -> None:
         connections = 0
 
@@ -340,7 +340,7 @@ async def pour(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
     writer.close()
 
 
-def test_a_silent_third_party_is_given_up_after_open_timeout() -> None:
+def test_silent_server_fails_after_open_timeout() -> None:
     async def scenario() -> None:
         async with silent_server() as (url, diary):
             held = Held(Inbox().kind, resource(url, open_timeout=0.1))
@@ -417,7 +417,7 @@ def test_a_release_closes_with_a_handshake() -> None:
     run_scenario(scenario)
 
 
-def test_a_third_party_that_never_answers_the_close_delays_a_release_by_a_fraction_of_a_second() -> None:
+def test_unanswered_close_delays_a_release_by_under_a_second() -> None:
     async def scenario() -> None:
         over = asyncio.Event()
 
@@ -462,7 +462,7 @@ def test_when_the_lease_ends_the_connection_is_aborted_without_a_handshake() -> 
     run_scenario(scenario)
 
 
-def test_the_fence_alone_cuts_the_connection_even_if_this_loop_does_nothing() -> None:
+def test_fence_closes_the_connection_while_the_loop_is_blocked() -> None:
     """The engine's thread does it while the app's loop is busy."""
 
     async def scenario() -> None:
@@ -480,7 +480,7 @@ def test_the_fence_alone_cuts_the_connection_even_if_this_loop_does_nothing() ->
     run_scenario(scenario)
 
 
-def test_a_message_that_arrives_under_a_lease_that_is_over_is_dropped() -> None:
+def test_message_after_lease_expiry_is_dropped() -> None:
     async def scenario() -> None:
         async with ThirdParty() as third_party:
             inbox = Inbox()
@@ -525,7 +525,7 @@ def test_a_message_that_waits_behind_a_slow_callback_is_dropped_if_the_lease_end
     run_scenario(scenario)
 
 
-def test_no_connection_is_made_under_a_lease_that_is_over() -> None:
+def test_no_connection_is_made_after_lease_expiry() -> None:
     async def scenario() -> None:
         async with ThirdParty() as third_party:
             held = Held(Inbox().kind, resource(third_party.url))
@@ -554,7 +554,7 @@ def test_a_release_while_it_connects_leaves_nothing_behind() -> None:
 # --- callbacks -------------------------------------------------------------------------------------------------------
 
 
-def test_a_callback_that_raises_costs_its_message_and_not_the_connection(caplog: pytest.LogCaptureFixture) -> None:
+def test_callback_error_loses_the_message_but_keeps_the_connection(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         async with ThirdParty() as third_party:
             callbacks, seen = Callbacks(), []
@@ -582,7 +582,7 @@ def test_a_callback_that_raises_costs_its_message_and_not_the_connection(caplog:
     assert [(record.resource, record.token) for record in caplog.records] == [("r1", 17)]
 
 
-def test_a_callback_that_this_node_lacks_is_named_when_the_resource_is_added_here() -> None:
+def test_missing_callback_is_named_on_add() -> None:
     kind = Inbox().kind
 
     with pytest.raises(InvalidResource, match=r"'trades'.*registered: inbox") as refused:
@@ -591,7 +591,7 @@ def test_a_callback_that_this_node_lacks_is_named_when_the_resource_is_added_her
     assert refused.value.field == "on_message"
 
 
-def test_a_callback_that_this_node_lacks_is_shown_when_the_resource_came_from_elsewhere() -> None:
+def test_missing_callback_is_shown_for_a_resource_added_elsewhere() -> None:
     async def scenario() -> None:
         held = Held(Inbox().kind, resource("ws://x.example/", on_message="trades"))
         await until(lambda: held.handle.condition is Condition.RETRYING)

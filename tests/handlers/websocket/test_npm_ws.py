@@ -120,7 +120,7 @@ def resource(url: str, **fields: Any) -> Resource:
 
 
 @pytest.mark.parametrize("compression", ["off", "deflate"])
-def test_text_and_binary_go_there_and_come_back(compression: str) -> None:
+def test_text_and_binary_round_trip(compression: str) -> None:
     async def scenario(counterpart: Counterpart) -> None:
         inbox = Inbox()
         fields = {"headers": {"X-Key": "{token}"}, "subprotocols": ["v9", "v1"], "compression": compression}
@@ -153,7 +153,7 @@ def test_a_message_in_fragments_is_one_message() -> None:
     run_scenario(scenario)
 
 
-def test_it_goes_on_where_it_was_and_shows_the_code_with_which_it_was_sent_away() -> None:
+def test_resumes_at_its_position_and_shows_the_close_code() -> None:
     async def scenario(counterpart: Counterpart) -> None:
         inbox = Inbox()
         subject = resource(f"{counterpart.url}/feed?last_id={{checkpoint}}", decode="json", checkpoint_field="id")
@@ -168,7 +168,7 @@ def test_it_goes_on_where_it_was_and_shows_the_code_with_which_it_was_sent_away(
     run_scenario(scenario)
 
 
-def test_it_is_pinged_and_answers() -> None:
+def test_server_ping_gets_a_pong() -> None:
     async def scenario(counterpart: Counterpart) -> None:
         held = Held(Inbox().kind, resource(f"{counterpart.url}/echo", ping_interval=0.1, ping_timeout=5))
         await until(lambda: counterpart.saw.count({"ping": True}) >= 3)
@@ -179,7 +179,7 @@ def test_it_is_pinged_and_answers() -> None:
     run_scenario(scenario)
 
 
-def test_one_that_is_cut_off_is_opened_again() -> None:
+def test_dropped_connection_is_reopened() -> None:
     async def scenario(counterpart: Counterpart) -> None:
         held = Held(Inbox().kind, resource(f"{counterpart.url}/terminate"))
         await until(lambda: len([event for event in counterpart.saw if "connected" in event]) == 3)
@@ -191,7 +191,7 @@ def test_one_that_is_cut_off_is_opened_again() -> None:
 
 
 def test_a_close_without_a_code_is_answered_without_one() -> None:
-    """The server sees the code 1006, "abnormal closure", if the answer has a code that is none."""
+    """The server sees code 1006, "abnormal closure", if the reply has an invalid code."""
 
     async def scenario(counterpart: Counterpart) -> None:
         held = Held(Inbox().kind, resource(f"{counterpart.url}/leave"))
@@ -217,7 +217,7 @@ def test_a_subprotocol_may_be_named_in_a_header() -> None:
     run_scenario(scenario)
 
 
-def test_its_retry_after_is_heard() -> None:
+def test_retry_after_is_honoured() -> None:
     async def scenario(counterpart: Counterpart) -> None:
         held = Held(Inbox().kind, resource(f"{counterpart.url}/busy"))
         held.task.cancel()

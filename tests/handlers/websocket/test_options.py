@@ -135,7 +135,7 @@ def test_compression_is_negotiated_if_it_is_asked_for(compression: str) -> None:
     run_scenario(scenario)
 
 
-def test_a_ca_of_its_own_is_trusted_and_no_other(tmp_path: Path) -> None:
+def test_only_the_custom_ca_is_trusted(tmp_path: Path) -> None:
     async def scenario() -> None:
         own, other = SelfSigned(tmp_path / "own"), SelfSigned(tmp_path / "other")
         async with server(stay, ssl=own.context()) as url:
@@ -180,7 +180,7 @@ async def failure(status: int, **headers: str) -> Exception:
 
 
 @pytest.mark.parametrize("status", [429, 503])
-def test_retry_after_is_waited_for_and_not_by_all_to_the_same_instant(status: int) -> None:
+def test_retry_after_is_honoured_with_jitter(status: int) -> None:
     async def scenario() -> None:
         delays = set()
         for _ in range(5):
@@ -206,7 +206,7 @@ def test_retry_after_may_be_a_date() -> None:
 
 
 @pytest.mark.parametrize("status", [400, 401, 403, 404, 429, 500, 503])
-def test_what_may_pass_is_tried_again_after_a_backoff(status: int) -> None:
+def test_transient_failure_is_retried_with_backoff(status: int) -> None:
     async def scenario() -> None:
         error = await failure(status)
 
@@ -224,7 +224,7 @@ def test_what_may_pass_is_tried_again_after_a_backoff(status: int) -> None:
     ],
     ids=["HTTP/1.0", "a body without an end"],
 )
-def test_a_refusal_that_is_no_proper_http_1_1_is_understood(answer: bytes) -> None:
+def test_nonconforming_http_rejection_is_parsed(answer: bytes) -> None:
     """HAProxy sends the first one. The connection is left open."""
 
     async def refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -245,7 +245,7 @@ def test_a_refusal_that_is_no_proper_http_1_1_is_understood(answer: bytes) -> No
     run_scenario(scenario)
 
 
-def test_a_proxy_that_says_not_now_is_understood_too() -> None:
+def test_proxy_rate_limit_is_recognized() -> None:
     async def refuse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(b"HTTP/1.0 429 Too Many Requests\r\nRetry-After: 30\r\n\r\n")
@@ -264,7 +264,7 @@ def test_a_proxy_that_says_not_now_is_understood_too() -> None:
     run_scenario(scenario)
 
 
-def test_what_is_gone_for_good_is_not_tried_again() -> None:
+def test_permanent_failure_is_not_retried() -> None:
     async def scenario() -> None:
         async with server(stay, **refuses(410)) as url:
             held = Held(Inbox().kind, resource(url))
@@ -277,7 +277,9 @@ def test_what_is_gone_for_good_is_not_tried_again() -> None:
 
 
 def test_a_connection_that_flaps_does_not_reset_the_backoff() -> None:
-    """Each is open for an instant. A backoff that began anew would try some hundred times; full jitter, some ten."""
+    """
+    Each connection lasts an instant. A reset backoff would make hundreds of attempts; full jitter makes about ten.
+    """
 
     async def scenario() -> None:
         connections = 0
@@ -298,8 +300,8 @@ def test_a_connection_that_flaps_does_not_reset_the_backoff() -> None:
     run_scenario(scenario)
 
 
-def test_a_connection_is_over_after_a_close_frame_also_if_the_server_leaves_it_open() -> None:
-    """No ping finds that out here. What came before the close frame is delivered."""
+def test_close_frame_ends_the_connection_even_if_tcp_stays_open() -> None:
+    """Pings cannot detect it here. Messages before the close frame are delivered."""
 
     async def scenario() -> None:
         connections = 0
@@ -327,7 +329,7 @@ def test_a_connection_is_over_after_a_close_frame_also_if_the_server_leaves_it_o
 # --- silence ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_connection_without_a_message_for_so_long_is_broken() -> None:
+def test_idle_connection_times_out() -> None:
     async def scenario() -> None:
         async with server(says("hello")) as url:
             inbox = Inbox()
@@ -340,7 +342,7 @@ def test_a_connection_without_a_message_for_so_long_is_broken() -> None:
     run_scenario(scenario)
 
 
-def test_messages_keep_it_alive_and_pings_do_not() -> None:
+def test_messages_reset_the_idle_timeout_and_pings_do_not() -> None:
     async def scenario() -> None:
         async def talk(connection: ServerConnection) -> None:
             for _ in range(8):
@@ -361,7 +363,7 @@ def test_messages_keep_it_alive_and_pings_do_not() -> None:
     run_scenario(scenario)
 
 
-def test_a_callback_at_work_is_not_a_third_partys_silence() -> None:
+def test_running_callback_does_not_count_as_idle_time() -> None:
     async def scenario() -> None:
         async with server(says("one")) as url:
             inbox = Inbox()
@@ -386,7 +388,7 @@ async def upgrade(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) ->
 
 
 async def upgrade_and_say_nothing(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """A server that is connected and answers nothing, pings neither."""
+    """A server that completes the handshake and then responds to nothing, not even pings."""
     await upgrade(reader, writer)
     with contextlib.suppress(ConnectionError):
         while await reader.read(1024):
@@ -395,7 +397,7 @@ async def upgrade_and_say_nothing(reader: asyncio.StreamReader, writer: asyncio.
 
 
 @pytest.mark.parametrize(("fields", "lost"), [({"ping_timeout": 0.1}, True), ({"ping_timeout": "off"}, False)])
-def test_a_ping_without_an_answer_ends_it_unless_that_is_off(fields: dict[str, Any], lost: bool) -> None:
+def test_missing_pong_closes_the_connection_unless_disabled(fields: dict[str, Any], lost: bool) -> None:
     async def scenario() -> None:
         async with await asyncio.start_server(upgrade_and_say_nothing, "127.0.0.1", 0) as silent:
             url = f"ws://127.0.0.1:{silent.sockets[0].getsockname()[1]}/"
@@ -444,7 +446,7 @@ def test_a_slow_callback_is_not_a_missing_pong() -> None:
 # --- what arrives ----------------------------------------------------------------------------------------------------
 
 
-def test_json_is_decoded_and_what_is_none_is_counted_and_costs_nothing_else(caplog: pytest.LogCaptureFixture) -> None:
+def test_json_is_decoded_and_invalid_json_is_counted_and_skipped(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         async with server(says('{"id":1}', "not json", b"[2]", b"\xff", "NaN", "[" * 100_000, "3")) as url:
             inbox = Inbox()
@@ -491,7 +493,7 @@ def test_a_full_queue_waits_by_default_so_nothing_is_lost() -> None:
     run_scenario(scenario)
 
 
-def test_a_full_queue_drops_the_oldest_if_it_is_told_to() -> None:
+def test_full_queue_can_drop_the_oldest_message() -> None:
     async def scenario() -> None:
         async with server(says(*"0123456789")) as url:
             inbox = Inbox()
@@ -508,7 +510,7 @@ def test_a_full_queue_drops_the_oldest_if_it_is_told_to() -> None:
     run_scenario(scenario)
 
 
-def test_a_full_queue_disconnects_if_it_is_told_to_and_delivers_what_it_has() -> None:
+def test_full_queue_can_disconnect_and_deliver_its_backlog() -> None:
     async def scenario() -> None:
         async with server(says(*"01234")) as url:
             inbox = Inbox()
@@ -526,7 +528,7 @@ def test_a_full_queue_disconnects_if_it_is_told_to_and_delivers_what_it_has() ->
     run_scenario(scenario)
 
 
-def test_no_task_is_left_if_a_hold_ends_while_the_last_messages_of_a_lost_connection_wait() -> None:
+def test_no_task_leaks_if_a_hold_ends_with_a_lost_connections_backlog() -> None:
     """asyncio would log it as destroyed, and it would keep the messages."""
 
     async def scenario() -> None:
@@ -546,7 +548,7 @@ def test_no_task_is_left_if_a_hold_ends_while_the_last_messages_of_a_lost_connec
     run_scenario(scenario)
 
 
-def test_what_waits_in_a_queue_is_not_delivered_once_the_lease_is_over() -> None:
+def test_queued_messages_are_dropped_after_lease_expiry() -> None:
     async def scenario() -> None:
         async with server(says(*"0123")) as url:
             inbox = Inbox()
@@ -578,7 +580,7 @@ async def replay(connection: ServerConnection) -> None:
     await connection.wait_closed()
 
 
-def test_the_next_connection_goes_on_after_what_was_delivered() -> None:
+def test_reconnect_resumes_after_the_last_delivered_message() -> None:
     async def scenario() -> None:
         async with server(replay) as url:
             inbox = Inbox()
@@ -595,7 +597,7 @@ def test_the_next_connection_goes_on_after_what_was_delivered() -> None:
     run_scenario(scenario)
 
 
-def test_the_next_holder_goes_on_after_what_the_last_one_saved() -> None:
+def test_next_holder_resumes_from_the_saved_checkpoint() -> None:
     async def scenario() -> None:
         async with server(replay) as url:
             inbox = Inbox()
@@ -623,7 +625,7 @@ def test_a_message_whose_callback_raises_does_not_count_as_delivered() -> None:
     run_scenario(scenario)
 
 
-def test_a_callback_may_say_by_itself_how_far_it_is_and_answer() -> None:
+def test_callback_can_set_the_checkpoint_and_reply() -> None:
     async def scenario() -> None:
         heard = []
 
@@ -662,7 +664,7 @@ def test_a_position_of_any_size_is_saved() -> None:
     run_scenario(scenario)
 
 
-def test_a_position_that_cannot_be_saved_costs_nothing_else(caplog: pytest.LogCaptureFixture) -> None:
+def test_unsavable_position_has_no_other_effect(caplog: pytest.LogCaptureFixture) -> None:
     async def scenario() -> None:
         async with server(says(f'{{"id":"{"x" * 5000}"}}', '{"id":2}')) as url:
             inbox = Inbox()
@@ -679,7 +681,7 @@ def test_a_position_that_cannot_be_saved_costs_nothing_else(caplog: pytest.LogCa
 # --- sending and leaving ---------------------------------------------------------------------------------------------
 
 
-def test_what_is_sent_is_text_or_binary_as_it_was_given() -> None:
+def test_send_preserves_text_and_binary_types() -> None:
     async def scenario() -> None:
         heard: list[Any] = []
 
@@ -713,7 +715,7 @@ def test_nothing_is_sent_before_it_is_open_or_after_the_hold() -> None:
     run_scenario(scenario)
 
 
-def test_sending_waits_until_the_operating_system_has_it_all() -> None:
+def test_send_waits_until_the_kernel_has_accepted_all_data() -> None:
     """The third party does not read. Data that the system has not taken is not reported as sent."""
 
     async def scenario() -> None:
@@ -749,7 +751,7 @@ async def _upgrade_and_never_read(reader: asyncio.StreamReader, writer: asyncio.
     writer.close()
 
 
-def test_it_unsubscribes_before_a_polite_close_and_only_then() -> None:
+def test_unsubscribes_only_before_a_graceful_close() -> None:
     async def scenario() -> None:
         heard: list[list[Any]] = []
 

@@ -1,4 +1,4 @@
-"""Another connection, because the app wants one, against real servers on loopback."""
+"""Reconnects requested by the app, against real servers on loopback."""
 
 from __future__ import annotations
 
@@ -61,8 +61,8 @@ def held_with(callback: Any, url: str, **fields: Any) -> Held:
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_a_callback_that_raises_reconnect_has_the_connection_closed_and_another_one_opened(mode: Any) -> None:
-    """Once, although a thousand messages wait. They came over a connection that is of no use."""
+def test_callback_raising_reconnect_replaces_the_connection(mode: Any) -> None:
+    """It reconnects once, although a thousand messages from the obsolete connection are queued."""
 
     async def scenario() -> None:
         feed, told = Feed(burst=1000), []
@@ -89,7 +89,7 @@ def test_a_callback_that_raises_reconnect_has_the_connection_closed_and_another_
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_a_message_may_ask_for_another_connection_and_what_has_arrived_is_still_delivered(mode: Any) -> None:
+def test_requested_reconnect_still_delivers_received_messages(mode: Any) -> None:
     async def scenario() -> None:
         feed, told = Feed(burst=3), []
 
@@ -109,7 +109,7 @@ def test_a_message_may_ask_for_another_connection_and_what_has_arrived_is_still_
     run_scenario(scenario)
 
 
-def test_tasks_that_ask_late_for_an_old_connection_do_not_cost_the_new_one() -> None:
+def test_late_reconnect_requests_do_not_close_the_new_connection() -> None:
     async def scenario() -> None:
         feed, kept = Feed(), []
 
@@ -134,7 +134,7 @@ def test_tasks_that_ask_late_for_an_old_connection_do_not_cost_the_new_one() -> 
     run_scenario(scenario)
 
 
-def test_temporary_from_a_callback_costs_its_message_only() -> None:
+def test_temporary_error_in_a_callback_loses_only_its_message() -> None:
     async def scenario() -> None:
         feed, told = Feed(burst=3), []
 

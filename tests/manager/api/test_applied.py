@@ -33,7 +33,7 @@ def owners(drm: ResourceManager) -> dict[str, str | None]:
     return {row["id"]: row["source"] for row in drm.resources() if row["id"] != APPLIED}
 
 
-def test_only_what_was_applied_and_nobody_has_added_since_is_removed() -> None:
+def test_prune_removes_only_applied_resources_not_added_since() -> None:
     """A resource that changes its owner stays open."""
     drm, opened = manager()
 
@@ -53,7 +53,7 @@ def test_only_what_was_applied_and_nobody_has_added_since_is_removed() -> None:
     asyncio.run(main())
 
 
-def test_a_list_that_was_applied_brings_its_resources_and_takes_them_along(tmp_path) -> None:
+def test_applied_source_adds_its_resources_and_removes_them_with_itself(tmp_path) -> None:
     drm, _ = manager()
     path = tmp_path / "feeds.json"
     path.write_text('[{"id": "r1", "kind": "feed"}]')
@@ -68,7 +68,7 @@ def test_a_list_that_was_applied_brings_its_resources_and_takes_them_along(tmp_p
     asyncio.run(main())
 
 
-def test_a_source_that_cannot_own_anything_now_names_the_way_out() -> None:
+def test_source_that_cannot_own_resources_yet_gives_a_remedy() -> None:
     drm, _ = manager()
 
     async def main() -> None:

@@ -60,7 +60,7 @@ def test_configured_budgets_do_not_replace_those_that_the_app_has_set() -> None:
     "name", ["LOCALHOST", "localhost:26100", "ws://localhost:26100/feed", "localhost.", " localhost"]
 )
 @pytest.mark.parametrize("first", ["budget", "resources"])
-def test_a_budget_limits_the_host_in_its_name_however_it_is_written(name: str, first: str) -> None:
+def test_budget_matches_its_host_in_any_spelling(name: str, first: str) -> None:
     """A budget is there to prevent a ban."""
 
     async def main() -> None:

@@ -16,7 +16,7 @@ RESOURCES = [f"r{number}" for number in range(40)]
 
 
 class Diary:
-    """What the functions of all nodes were called with, in order. They take a moment, as a database does."""
+    """Records the hook calls of all nodes in order. Each call takes a moment, like a database query."""
 
     def __init__(self) -> None:
         self.lines: dict[str, list[tuple[str, int]]] = {id: [] for id in RESOURCES}
@@ -85,7 +85,7 @@ def test_in_a_deploy_each_resource_is_flushed_by_one_node_before_the_next_one_lo
     asyncio.run(scenario())
 
 
-def test_what_is_no_async_function_is_refused() -> None:
+def test_non_async_hook_is_rejected() -> None:
     drm = ResourceManager(cluster="orders", node="a")
 
     with pytest.raises(ConfigurationError, match="must be an async function"):

@@ -124,7 +124,7 @@ def test_every_node_reaches_every_holder_including_workers(tmp_path: Path) -> No
     run_scenario(scenario)
 
 
-def test_text_is_text_binary_is_binary_and_large_is_whole(tmp_path: Path) -> None:
+def test_text_binary_and_large_messages_arrive_intact(tmp_path: Path) -> None:
     async def scenario() -> None:
         senders = Senders()
         async with cluster(tmp_path, senders) as drms:
@@ -158,7 +158,7 @@ def test_data_from_one_node_is_sent_in_order(tmp_path: Path) -> None:
     run_scenario(scenario)
 
 
-def test_a_refusal_has_a_reason_and_means_that_nothing_was_sent(tmp_path: Path) -> None:
+def test_rejection_has_a_reason_and_sends_nothing(tmp_path: Path) -> None:
     async def scenario() -> None:
         senders = Senders()
         async with cluster(tmp_path, senders) as drms:
@@ -220,7 +220,7 @@ def unanswered(drm: ResourceManager) -> int:
 
 
 def test_every_request_to_send_is_answered(tmp_path: Path) -> None:
-    """A node accepts a bounded number of requests: one without an answer would take a place for good."""
+    """A node accepts a bounded number of requests, and an unanswered one would occupy a slot permanently."""
 
     async def scenario() -> None:
         senders = Senders()

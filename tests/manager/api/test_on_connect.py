@@ -1,4 +1,4 @@
-"""`on_connect` on a node: when the function runs, and what becomes of a ticket that it gets."""
+"""`on_connect` on a node: when the hook runs, and how its ticket is used."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Tickets:
 
 
 @pytest.mark.parametrize("transport", ["websockets", "picows"])
-def test_a_ticket_is_fetched_when_the_budget_allows_the_connection_and_so_is_never_stale(transport: Any) -> None:
+def test_ticket_is_fetched_only_after_the_budget_wait(transport: Any) -> None:
     pytest.importorskip(transport)
 
     async def scenario() -> None:
@@ -78,7 +78,7 @@ def test_a_ticket_is_fetched_when_the_budget_allows_the_connection_and_so_is_nev
 
 
 @pytest.mark.parametrize("transport", ["websockets", "picows"])
-def test_a_third_party_that_is_held_back_costs_no_ticket(transport: Any) -> None:
+def test_no_ticket_is_fetched_during_a_cooldown(transport: Any) -> None:
     pytest.importorskip(transport)
 
     def refuse(connection: ServerConnection, request: Request) -> Response:

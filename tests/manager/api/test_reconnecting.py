@@ -56,7 +56,7 @@ def test_a_thousand_calls_on_every_node_replace_a_connection_once_under_the_same
     asyncio.run(scenario())
 
 
-def test_what_has_no_connection_to_replace_is_refused_with_the_reason() -> None:
+def test_reconnect_without_a_connection_is_rejected_with_the_reason() -> None:
     async def scenario() -> None:
         drm = ResourceManager(cluster="orders", node="a")
 
@@ -77,8 +77,8 @@ def test_what_has_no_connection_to_replace_is_refused_with_the_reason() -> None:
     asyncio.run(scenario())
 
 
-def test_a_node_of_the_first_version_sends_nothing_when_it_is_asked_to_reconnect() -> None:
-    """It takes each order for one to send data. It holds nothing under the token 0, and says so."""
+def test_first_release_node_sends_nothing_on_a_reconnect_request() -> None:
+    """It treats every request as a send. It holds nothing under token 0, and replies accordingly."""
 
     class OldOrder(msgspec.Struct, frozen=True, array_like=True):
         resource: str

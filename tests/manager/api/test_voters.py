@@ -49,7 +49,7 @@ def voters(cluster: SimulatedCluster, name: str) -> list[str]:
     return manager.voters.names()
 
 
-def test_a_vote_is_taken_and_given_back(cluster: SimulatedCluster):
+def test_voter_is_removed_and_added_back(cluster: SimulatedCluster):
     assert ask(cluster, "a", lambda drm: drm.voters.remove("c")) == "done"
     assert voters(cluster, "b") == ["a", "b"]
 
@@ -93,7 +93,7 @@ def test_a_worker_that_has_left_is_forgotten_rather_than_removed(cluster: Simula
     assert answer.endswith("To drop a worker that has left: pydrm nodes forget w1")
 
 
-def test_the_last_vote_cannot_be_taken():
+def test_last_voter_cannot_be_removed():
     with SimulatedCluster(5, nodes=1) as cluster:
         cluster.run(2.0)
 
@@ -102,7 +102,7 @@ def test_the_last_vote_cannot_be_taken():
     assert answer == "invalid: the cluster rejected the request: a is the last voter"
 
 
-def test_without_a_majority_nothing_is_changed(cluster: SimulatedCluster):
+def test_nothing_changes_without_quorum(cluster: SimulatedCluster):
     cluster.kill("b")
     cluster.kill("c")
 
@@ -184,7 +184,7 @@ def test_a_node_does_not_replace_its_own_vote(cluster: SimulatedCluster):
 
 @pytest.mark.parametrize("name", ["bb", "w1"])
 def test_a_name_that_never_was_a_voter_is_not_replaced(cluster: SimulatedCluster, name: str):
-    """A typing error is answered at once, and not after a minute of waiting for that node."""
+    """A typo fails immediately, not after a minute of waiting for that node."""
     cluster.kill("w1")
     cluster.run(5.0)
 
@@ -193,7 +193,7 @@ def test_a_name_that_never_was_a_voter_is_not_replaced(cluster: SimulatedCluster
     assert refused.startswith(f"not-found: {name} never was a voter; the voters are a, b, c. ")
 
 
-def test_a_replacement_that_was_interrupted_goes_on(cluster: SimulatedCluster):
+def test_interrupted_replacement_resumes(cluster: SimulatedCluster):
     """The old vote is gone, and the node is not back yet."""
     cluster.kill("c")
     assert ask(cluster, "a", lambda drm: drm.voters.remove("c")) == "done"

@@ -43,7 +43,7 @@ def notices_of(setting: object, kinds: Kinds):
 
 
 @pytest.mark.parametrize("setting", [None, False, "false"])
-def test_it_is_off_by_default(setting: object):
+def test_fast_takeover_is_off_by_default(setting: object):
     assert notices_of(setting, Kinds()) is None
 
 

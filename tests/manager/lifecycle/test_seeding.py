@@ -1,4 +1,4 @@
-"""Adding what the configuration has, while the node comes and goes."""
+"""Adding the configured resources while the node starts and stops."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Leaving:
         return self
 
 
-def test_a_node_that_stops_while_it_adds_what_its_configuration_has_can_end() -> None:
+def test_node_can_stop_while_adding_configured_resources() -> None:
     """The engine stops first, and then refuses each request at once."""
 
     async def scenario() -> None:

@@ -32,7 +32,7 @@ def _restored() -> Iterator[None]:
 
 
 @pytest.mark.parametrize("number", HEEDED, ids=lambda number: number.name)
-def test_the_first_signal_ends_what_runs_and_the_program_goes_on(number: signal.Signals):
+def test_first_signal_ends_the_block_and_the_program_continues(number: signal.Signals):
     async def program() -> list[str]:
         events: list[str] = []
         async with until_signal():
@@ -48,7 +48,7 @@ def test_the_first_signal_ends_what_runs_and_the_program_goes_on(number: signal.
 
 
 def test_a_signal_that_was_ignored_stays_ignored():
-    """As under `nohup`, which is to outlive the login."""
+    """As under `nohup`, where the process must outlive the login session."""
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
 
     async def program() -> None:
@@ -71,7 +71,7 @@ def test_a_timeout_of_the_app_is_not_taken_for_a_signal():
         asyncio.run(program())
 
 
-def test_another_thread_than_the_main_one_is_refused_with_the_way_out():
+def test_non_main_thread_is_rejected_with_a_remedy():
     refused: list[BaseException] = []
 
     async def program() -> None:
@@ -91,7 +91,7 @@ def test_another_thread_than_the_main_one_is_refused_with_the_way_out():
     assert "async with" in str(refused[0])
 
 
-def test_a_manager_that_runs_starts_its_node_and_has_stopped_it_when_a_signal_came():
+def test_run_starts_the_node_and_stops_it_on_a_signal():
     async def program() -> None:
         drm = ResourceManager(cluster="orders", node="a")
 
@@ -135,7 +135,7 @@ async def held_until_left(events: list[str], *, then: Callable[[ResourceManager]
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP], ids=lambda number: number.name)
-def test_a_signal_that_comes_before_run_has_the_node_hand_over_and_ends_the_process(number: signal.Signals):
+def test_signal_before_run_hands_over_and_exits(number: signal.Signals):
     events: list[str] = []
 
     async def signalled(drm: ResourceManager) -> None:
@@ -152,7 +152,7 @@ def test_a_signal_that_comes_before_run_has_the_node_hand_over_and_ends_the_proc
     assert signal.getsignal(number) is signal.SIG_DFL
 
 
-def test_a_signal_that_comes_while_the_node_waits_for_a_majority_ends_the_process(tmp_path: Path):
+def test_signal_while_waiting_for_quorum_exits(tmp_path: Path):
     async def program() -> None:
         asyncio.get_running_loop().call_later(0.2, os.kill, os.getpid(), signal.SIGTERM)
         peers = {"b": "127.0.0.1:1", "c": "127.0.0.1:2"}
@@ -165,7 +165,7 @@ def test_a_signal_that_comes_while_the_node_waits_for_a_majority_ends_the_proces
         asyncio.run(program())
 
 
-def test_a_handler_of_the_app_stays_the_only_one():
+def test_app_signal_handler_is_not_replaced():
     """As in a web server."""
     events: list[str] = []
     signal.signal(signal.SIGTERM, lambda number, frame: events.append("the app's"))
@@ -182,7 +182,7 @@ def test_a_handler_of_the_app_stays_the_only_one():
 
 @pytest.mark.parametrize("runs", [True, False], ids=["run", "async with"])
 def test_a_signal_for_a_forked_child_ends_the_child_alone(*, runs: bool):
-    """A process pool ends its workers so. They share the sockets by which an event loop learns of signals."""
+    """A process pool stops its workers this way. They share the event loop's signal wakeup sockets."""
     events: list[str] = []
 
     async def end_a_child(drm: ResourceManager) -> None:

@@ -1,4 +1,4 @@
-"""What has happened to a resource and why, in words; and why it is not open."""
+"""Readable explanations of a resource's history, and of why it is not open."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_a_failover_and_a_deploy_can_be_read():
     assert moved == ["moving from a, because c joined the cluster"]
 
 
-def test_a_new_connection_of_the_same_holder_is_told_apart_from_the_first():
+def test_reconnect_by_the_same_holder_is_distinguished_from_the_first_open():
     timed_cluster = cluster("a", resources=["r1"])
     for condition in (Condition.OPEN, Condition.OPENING, Condition.OPEN):
         report(timed_cluster, "r1", condition)
@@ -63,7 +63,7 @@ def test_a_new_connection_of_the_same_holder_is_told_apart_from_the_first():
     assert history_of(timed_cluster.state, after=first["number"]) == [second]
 
 
-def test_a_reader_goes_on_at_another_node_with_nothing_missing_and_nothing_twice(monkeypatch: pytest.MonkeyPatch):
+def test_reader_resumes_on_another_node_without_gaps_or_duplicates(monkeypatch: pytest.MonkeyPatch):
     timed_cluster = cluster("a", resources=["r1"])
     timed_cluster.apply(remove("r1"))
     timed_cluster.release("r1")
@@ -85,7 +85,7 @@ def test_a_reader_goes_on_at_another_node_with_nothing_missing_and_nothing_twice
     assert asyncio.run(read(1, 3)) == [(newest - 2, "missing"), (newest - 1, "added"), (newest, "added")]
 
 
-def test_why_a_resource_is_where_it_is_may_be_forgotten(monkeypatch: pytest.MonkeyPatch):
+def test_placement_reason_can_age_out_of_the_history(monkeypatch: pytest.MonkeyPatch):
     """As after an upgrade from a version without a history."""
     monkeypatch.setattr(state, "HISTORY_SINCE", 2)
 
@@ -94,7 +94,7 @@ def test_why_a_resource_is_where_it_is_may_be_forgotten(monkeypatch: pytest.Monk
     assert here == "it was assigned before the oldest history entry"
 
 
-def test_why_a_resource_is_not_open_and_what_would_change_that():
+def test_why_explains_an_unopened_resource_and_the_remedy():
     timed_cluster = cluster("a", resources=["r"])
     report(timed_cluster, "r", Condition.OPEN)
     assert why_of(timed_cluster.state, "r")["because"] == ""
@@ -126,7 +126,7 @@ def test_why_a_resource_is_not_open_and_what_would_change_that():
         why_of(timed_cluster.state, "x")
 
 
-def test_what_helps_a_resource_that_waits_for_its_budget():
+def test_why_gives_a_remedy_for_a_budget_wait():
     built = timed_cluster(1)
     built.apply(add("r1", "r2", group="g"))
     assert built.do(SetBudget("g", connections_per_node=1)) == Done(updated=1)

@@ -1,4 +1,4 @@
-"""What a node would hand over, and whether stopping it is safe; and what is left at a drained node."""
+"""Stop plans: what a node would hand over, whether stopping is safe, and what remains on a drained node."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_the_real_move_does_what_the_plan_says(nodes: int, resources: int, way: 
     assert plan["is_safe"]
 
 
-def test_it_is_not_safe_without_a_majority():
+def test_stop_is_unsafe_without_quorum():
     built = timed_cluster(resources=9)
     assert planned(built, "w1" if "w1" in built.state.nodes else "a")["is_safe"]
     built.crash("c")
@@ -64,14 +64,14 @@ def test_it_is_not_safe_without_a_majority():
     assert planned(built, "b", ["a"])["is_safe"]
 
 
-def test_it_is_not_safe_while_another_voter_stops():
+def test_stop_is_unsafe_while_another_voter_stops():
     built = timed_cluster(resources=9)
     built.drain("c")
 
     assert planned(built)["problems"] == ["quorum would be lost: 2 of 3 voters must be running, and c is stopping"]
 
 
-def test_it_is_not_safe_if_no_other_node_may_hold_something():
+def test_stop_is_unsafe_if_a_resource_has_no_other_eligible_node():
     built = timed_cluster(2, resources=4)
     stuck = next(id for id, node in built.held().items() if node == "a")
     built.force(stuck)
@@ -83,7 +83,7 @@ def test_it_is_not_safe_if_no_other_node_may_hold_something():
     assert plan["problems"] == [f"{stuck} would have no holder: no other node may hold it {reason}"]
 
 
-def test_what_only_one_node_has_the_label_for_stays_there():
+def test_resource_stays_on_the_only_node_with_its_label():
     built = timed_cluster(3)
     describe(built, "a", "c", labels={"region": "us"})
     describe(built, "b", labels={"region": "eu"})
@@ -97,14 +97,14 @@ def test_what_only_one_node_has_the_label_for_stays_there():
     assert left_at(built.state, "b") == [{"id": id, "goes_on": False, "why": why} for id in ("r1", "r2")]
 
 
-def test_it_is_not_safe_if_a_cordoned_node_would_have_to_take_over():
+def test_stop_is_unsafe_if_a_cordoned_node_must_take_over():
     built = timed_cluster(2, resources=4)
     built.apply(Cordon("a"))
 
     assert planned(built, "b", ["a"])["problems"] == ["a is cordoned, and would get 2 of them"]
 
 
-def test_it_takes_as_long_as_the_budgets_say():
+def test_duration_estimate_follows_the_budgets():
     built = timed_cluster(resources=0)
     built.limit("api.example.com", connects_per_s=2.0, sessions_per_day=40)
     built.apply(add(*(f"r{number}" for number in range(90)), group="api.example.com"))
@@ -150,7 +150,7 @@ def test_a_node_that_is_down_hands_over_nothing():
         planned(built, "x")
 
 
-def test_what_is_left_at_a_drained_node_is_named_with_the_reason():
+def test_resources_left_on_a_drained_node_are_listed_with_reasons():
     built = timed_cluster(3, resources=9)
     here = [id for id, node in built.held().items() if node == "b"]
     for name in ("a", "c"):
@@ -164,7 +164,7 @@ def test_what_is_left_at_a_drained_node_is_named_with_the_reason():
     assert left_at(built.state, "x") == []
 
 
-def test_what_moves_is_left_until_it_is_closed():
+def test_moving_resource_counts_as_remaining_until_closed():
     built = timed_cluster(3, resources=9)
     here = [id for id, node in built.held().items() if node == "b"]
 
@@ -175,7 +175,7 @@ def test_what_moves_is_left_until_it_is_closed():
     assert left_at(built.state, "b") == []
 
 
-def test_a_drain_looks_for_what_is_left_beside_the_event_loop(monkeypatch: pytest.MonkeyPatch):
+def test_drain_scans_for_remaining_resources_off_the_event_loop(monkeypatch: pytest.MonkeyPatch):
     """With very many resources that takes so long that the node would give up its lease."""
     threads: list[threading.Thread] = []
 

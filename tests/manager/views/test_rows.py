@@ -201,7 +201,7 @@ def test_a_retried_resource_shows_the_error_and_the_next_try() -> None:
     assert (view.state, view.detail, view.next_try) == ("retrying", "refused", 1_700_000_000.5)
 
 
-def test_what_a_node_without_a_lease_has_closed_is_not_open() -> None:
+def test_resources_of_a_node_without_a_lease_are_not_open() -> None:
     """The state is older than the end of the lease."""
     for condition, state in ((Condition.OPEN, "unknown"), (Condition.RETRYING, "retrying")):
         built = cluster("a", resources=["r1"])

@@ -8,7 +8,7 @@ from tests.core.decide.test_traits import add, describe
 from tests.core.timed_cluster import timed_cluster
 
 
-def test_resources_that_are_together_are_named_with_their_node() -> None:
+def test_anti_affinity_violations_are_listed_with_their_node() -> None:
     built = timed_cluster(2)
     add(built, "r1", "r2", apart="btc")
     assert unmet_constraints(built.state) == ""

@@ -48,9 +48,7 @@ def holder(**settings: object) -> tuple[ResourceManager, list[str]]:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=lambda number: number.name)
-def test_a_signal_to_the_server_has_the_node_hand_over_and_reaches_the_server(
-    server_signals: list[int], number: signal.Signals
-):
+def test_server_signal_triggers_the_handover_and_reaches_the_server(server_signals: list[int], number: signal.Signals):
     async def program() -> None:
         drm, events = holder()
         async with drm.lifespan():
@@ -64,7 +62,7 @@ def test_a_signal_to_the_server_has_the_node_hand_over_and_reaches_the_server(
     asyncio.run(program())
 
 
-def test_the_signal_handlers_of_the_server_are_there_again_afterwards(server_signals: list[int]):
+def test_server_signal_handlers_are_restored(server_signals: list[int]):
     before = signal.getsignal(signal.SIGTERM)
 
     async def program() -> None:
@@ -128,7 +126,7 @@ def test_a_setting_that_cannot_be_used_fails_the_start_of_the_server():
 
 
 class Failing:
-    """A manager whose node ends by itself when `fail` is set, before or after it has *joined*."""
+    """A manager whose node fails when `fail` is set, before or after it has *joined*."""
 
     def __init__(self, *, joined: bool = True) -> None:
         self.fail = asyncio.Event()
@@ -146,13 +144,13 @@ class Failing:
 
 
 @pytest.mark.parametrize("joined", [True, False])
-def test_a_node_that_ends_by_itself_stops_the_server_and_says_so_once_without_logging(
+def test_failed_node_stops_the_server_and_reports_once_without_logging(
     joined: bool, server_signals: list[int], capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ):
     """
-    A process that answers its health checks without its node would never be started anew.
+    A process that passes its health checks without its node would never be restarted.
 
-    The node of a real manager says by itself why it ends once it has joined: see test_probes.py.
+    A real manager's node reports its own failure once it has joined; see test_probes.py.
     """
     monkeypatch.setattr("logging.root.handlers", [])
 

@@ -1,4 +1,4 @@
-"""The directory in which the workers of a web server meet, and its socket."""
+"""The directory and socket that a server's web workers share."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def test_it_is_shared_and_goes_with_the_last_of_its_users():
+def test_directory_is_shared_and_removed_with_its_last_user():
     first, second = SharedTempDir("x"), SharedTempDir("x")
     (first.path / "note").write_text("hello")
 
@@ -30,7 +30,7 @@ def test_it_is_shared_and_goes_with_the_last_of_its_users():
     assert not second.path.exists()
 
 
-def test_what_a_crash_has_left_there_is_gone(place: Path):
+def test_crash_leftovers_are_removed(place: Path):
     """A container that starts again has the same process ids as before."""
     left = place / f"pydrm-{os.geteuid()}-x"
     (left / "data").mkdir(parents=True)
@@ -39,8 +39,8 @@ def test_what_a_crash_has_left_there_is_gone(place: Path):
     assert [path.name for path in SharedTempDir("x").path.iterdir()] == ["users"]
 
 
-def test_a_directory_of_somebody_else_is_refused(place: Path):
-    """The directory for temporary files is everybody's."""
+def test_directory_of_another_user_is_rejected(place: Path):
+    """The temp directory is writable by all users."""
     (place / f"pydrm-{os.geteuid()}-x").symlink_to(place)
 
     with pytest.raises(ConfigurationError, match="belongs to another user"):

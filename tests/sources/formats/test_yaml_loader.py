@@ -1,4 +1,4 @@
-"""Lists in YAML: ids and texts are taken as they are written, and what is held stays as it is."""
+"""YAML lists: ids and strings are read verbatim, and existing resources stay unchanged."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ pytest.importorskip("yaml", reason="PyYAML is not installed (pip install pydrm[y
 
 
 def define(resource: Resource) -> Definition:
-    """As a kind does that has a text and a number of its own."""
+    """Validate like a kind with one string field and one number field."""
     read = FieldReader(resource)
     read.field("topic", text("any"))
     read.field("port", whole_number(1, 1, 65535))
@@ -55,7 +55,7 @@ def test_an_id_is_taken_as_written(id: str) -> None:
     assert list(read(f"- id: {id}").definitions) == [id]
 
 
-def test_texts_are_taken_as_written_and_other_fields_as_numbers_and_switches() -> None:
+def test_string_fields_stay_verbatim_and_others_parse_as_numbers_or_booleans() -> None:
     made = read("- {id: r1, topic: NO, port: 0x10, market: NO, since: 2024-03-05, weight: 010, overlap: yes}")
 
     assert fields(made)["r1"] == {
@@ -80,13 +80,13 @@ def test_a_field_in_a_template_is_text() -> None:
     }
 
 
-def test_a_field_that_no_reading_makes_right_is_refused_as_it_was_read() -> None:
+def test_field_invalid_under_any_parsing_is_rejected_as_parsed() -> None:
     made = read("- {id: r1, port: 070000000, topic: 5}")
 
     assert made.rejected == ["resource 'r1', field 'port': must be a whole number from 1 to 65535, not 14680064"]
 
 
-def test_an_entry_that_is_held_under_its_old_reading_keeps_it() -> None:
+def test_existing_entry_keeps_its_legacy_parsing() -> None:
     old = Resource("83", kind="idle")
 
     assert list(read("- id: 00123", old).definitions) == ["83"]
@@ -96,7 +96,7 @@ def test_an_entry_that_is_held_under_its_old_reading_keeps_it() -> None:
     assert list(read("- id: 00123\n- id: 83", old).definitions) == ["00123", "83"]
 
 
-def test_a_text_that_is_held_under_its_old_reading_keeps_it() -> None:
+def test_existing_string_keeps_its_legacy_parsing() -> None:
     line = '- {id: r1, url: "ws://127.0.0.1/{market}", market: NO}'
 
     made = read(line, Resource("r1", kind="idle", url="ws://127.0.0.1/{market}", market=False))
@@ -105,7 +105,7 @@ def test_a_text_that_is_held_under_its_old_reading_keeps_it() -> None:
     assert made.readings.kept == ["market NO of 'r1' is held as false"]
 
 
-def test_a_source_logs_the_ids_that_keep_their_old_reading(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_source_logs_ids_that_keep_their_legacy_parsing(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     path = tmp_path / "list.yaml"
     path.write_text("- {id: 83, kind: idle}\n")
 
@@ -124,8 +124,8 @@ def test_a_source_logs_the_ids_that_keep_their_old_reading(tmp_path: Path, caplo
     assert "quote the value to use it as written" in caplog.text
 
 
-def test_a_plain_list_is_read_as_the_loader_for_any_document_reads_it() -> None:
-    """A shorter way reads lists without anchors and tags. It must find the same values, texts and errors."""
+def test_plain_list_fast_path_matches_the_general_loader() -> None:
+    """A fast path reads lists without anchors and tags. It must give the same values, strings and errors."""
     yaml = pytest.importorskip("yaml")
     starts = ["- ", "- a: ", "  b: ", "a: ", "1: ", "NO: ", "'x': ", "<<: ", "? ", "--- "]
     scalars = [

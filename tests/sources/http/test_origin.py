@@ -19,7 +19,7 @@ def source(nginx: Nginx, path: str = "list.json", **fields: Any) -> Resource:
     return Resource("feed", kind="source.http", url=nginx.url(path), **{"poll": 0.05, **fields})
 
 
-def test_what_the_list_has_is_added_and_what_it_has_no_more_is_removed() -> None:
+def test_listed_entries_are_added_and_missing_ones_removed() -> None:
     async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry("r1"), entry("r2"), entry("r3")]})
@@ -56,7 +56,7 @@ def test_an_entry_that_did_not_change_keeps_its_holder_and_token() -> None:
     run_scenario(scenario)
 
 
-def test_a_list_is_asked_for_on_the_condition_that_it_changed() -> None:
+def test_list_is_fetched_with_a_conditional_request() -> None:
     """The validators are sent back as they were received, and the server does not send the list again."""
 
     async def scenario() -> None:
@@ -75,7 +75,7 @@ def test_a_list_is_asked_for_on_the_condition_that_it_changed() -> None:
     run_scenario(scenario)
 
 
-def test_a_list_that_changed_in_this_very_second_is_asked_for_without_condition() -> None:
+def test_list_modified_this_second_is_fetched_unconditionally() -> None:
     """Its validators have whole seconds, so the next change may have the same ones (RFC 9110, section 8.8.2.2)."""
 
     async def scenario() -> None:
@@ -92,7 +92,7 @@ def test_a_list_that_changed_in_this_very_second_is_asked_for_without_condition(
     run_scenario(scenario)
 
 
-def test_the_next_holder_asks_on_the_same_condition(tmp_path: Path) -> None:
+def test_next_holder_reuses_the_validators(tmp_path: Path) -> None:
     """The validators are in the checkpoint, so after a restart the list is not sent again."""
 
     async def scenario() -> None:
@@ -111,8 +111,8 @@ def test_the_next_holder_asks_on_the_same_condition(tmp_path: Path) -> None:
     run_scenario(scenario)
 
 
-def test_what_the_app_removed_by_call_comes_back_although_the_list_did_not_change() -> None:
-    """As long as it is in the list it is wanted; an answer that nothing changed is not asked for then."""
+def test_resource_removed_by_the_app_returns_even_if_the_list_is_unchanged() -> None:
+    """A listed resource is still wanted, so the next request is unconditional."""
 
     async def scenario() -> None:
         with Nginx() as nginx:
@@ -152,7 +152,7 @@ def test_resources_of_the_app_are_never_touched() -> None:
 
 
 def test_an_empty_list_changes_nothing_and_is_reported() -> None:
-    """The original dropped everything once, and every connection with it."""
+    """The Node.js original once dropped every resource and connection this way."""
 
     async def scenario() -> None:
         with Nginx() as nginx:
@@ -173,7 +173,7 @@ def test_an_empty_list_changes_nothing_and_is_reported() -> None:
     run_scenario(scenario)
 
 
-def test_an_empty_list_is_believed_where_it_is_allowed() -> None:
+def test_empty_list_is_accepted_when_allowed() -> None:
     async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry("r1"), entry("r2")]})
@@ -212,7 +212,7 @@ def test_a_list_that_shrinks_by_more_than_allowed_changes_nothing(max_shrink: fl
     run_scenario(scenario)
 
 
-def test_what_is_missing_is_kept_where_that_is_wanted() -> None:
+def test_missing_entries_are_kept_when_configured() -> None:
     async def scenario() -> None:
         with Nginx() as nginx:
             nginx.put({"data": [entry("r1"), entry("r2")]})
@@ -251,7 +251,7 @@ def test_a_server_that_is_down_changes_nothing_and_is_asked_again() -> None:
     run_scenario(scenario)
 
 
-def test_a_source_that_was_never_there_shows_why_and_is_given_up_after_max_retry() -> None:
+def test_unreachable_source_shows_the_error_and_is_given_up_after_max_retry() -> None:
     """Then another node may try; with none left it is quarantined, and comes back by itself."""
 
     async def scenario() -> None:
@@ -278,8 +278,8 @@ def test_a_source_that_was_never_there_shows_why_and_is_given_up_after_max_retry
         ({"data": [entry("r1")] * 20_000}, "more than 100000 (max_bytes)"),
     ],
 )
-def test_an_answer_that_is_no_list_changes_nothing(content: Any, problem: str) -> None:
-    """A half is never taken for the whole."""
+def test_non_list_response_changes_nothing(content: Any, problem: str) -> None:
+    """A partial list is never treated as complete."""
 
     async def scenario() -> None:
         with Nginx() as nginx:
@@ -296,8 +296,8 @@ def test_an_answer_that_is_no_list_changes_nothing(content: Any, problem: str) -
     run_scenario(scenario)
 
 
-def test_the_list_is_found_where_it_is_said_to_be_and_gets_defaults() -> None:
-    """An entry's own fields go before them; a number for an id is a string here."""
+def test_list_is_read_from_the_configured_path_and_gets_defaults() -> None:
+    """An entry's own fields override the defaults, and a numeric id becomes a string."""
 
     async def scenario() -> None:
         with Nginx() as nginx:
@@ -313,7 +313,7 @@ def test_the_list_is_found_where_it_is_said_to_be_and_gets_defaults() -> None:
     run_scenario(scenario)
 
 
-def test_an_entry_that_cannot_be_used_costs_itself_only() -> None:
+def test_invalid_entry_affects_only_itself() -> None:
     """The resource under its id stays as it was, and the source shows the reason."""
 
     async def scenario() -> None:
@@ -334,7 +334,7 @@ def test_an_entry_that_cannot_be_used_costs_itself_only() -> None:
     run_scenario(scenario)
 
 
-def test_a_list_can_be_asked_for_by_post() -> None:
+def test_list_can_be_fetched_with_post() -> None:
     """With a body as JSON or as a string, and never conditionally, which POST does not support."""
     locations = """
         location = /query { proxy_pass http://127.0.0.1:PORT/answer; proxy_set_header X-Key $content_type; }
@@ -388,7 +388,7 @@ def test_headers_are_sent_and_secrets_are_read_on_the_holder(
     assert "s3cret" not in caplog.text
 
 
-def test_a_secret_in_a_path_and_one_that_the_server_repeats_are_not_said(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_secrets_in_a_path_or_echoed_by_the_server_are_redacted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FEED_KEY", "s3cret-in-env")
 
     async def scenario() -> None:
@@ -403,7 +403,7 @@ def test_a_secret_in_a_path_and_one_that_the_server_repeats_are_not_said(monkeyp
     run_scenario(scenario)
 
 
-def test_a_secret_that_is_not_there_is_named() -> None:
+def test_missing_secret_is_named() -> None:
     async def scenario() -> None:
         with Nginx() as nginx:
             async with manager() as drm:
@@ -416,7 +416,7 @@ def test_a_secret_that_is_not_there_is_named() -> None:
     run_scenario(scenario)
 
 
-def test_an_entry_must_not_name_secrets_of_the_holder_unless_it_may() -> None:
+def test_entry_needs_permission_to_reference_secrets() -> None:
     """Otherwise the author of the list could have them sent to a server of their own."""
 
     async def scenario() -> None:
@@ -433,7 +433,7 @@ def test_an_entry_must_not_name_secrets_of_the_holder_unless_it_may() -> None:
     run_scenario(scenario)
 
 
-def test_pages_are_followed_by_the_header_link() -> None:
+def test_pagination_follows_the_link_header() -> None:
     """RFC 8288: also without being asked to, because a part of a list would be taken for the whole."""
     locations = """
         location = /page1 { add_header Link '</page2>; rel="next", </page1>; rel="first"'; try_files /page1.json =404; }
@@ -465,7 +465,7 @@ def test_pages_are_followed_by_the_header_link() -> None:
         ("add_header Content-Range 'items 0-0/2';", "returned a partial list"),
     ],
 )
-def test_a_list_that_may_be_a_part_changes_nothing(headers: str, problem: str) -> None:
+def test_possibly_partial_list_changes_nothing(headers: str, problem: str) -> None:
     async def scenario() -> None:
         with Nginx(f"location = /part {{ {headers} try_files /part.json =404; }}") as nginx:
             nginx.put([entry("r1")], "part.json")
@@ -478,7 +478,7 @@ def test_a_list_that_may_be_a_part_changes_nothing(headers: str, problem: str) -
     run_scenario(scenario)
 
 
-def test_pages_are_followed_by_a_cursor_in_the_answer() -> None:
+def test_pagination_follows_a_cursor_in_the_response() -> None:
     locations = """
         location = /list { try_files /page$arg_after.json =404; }
     """
@@ -507,7 +507,7 @@ def test_pages_are_followed_by_a_cursor_in_the_answer() -> None:
         ({"page": 2}, "invalid reference to the next page: {'page': 2}"),
     ],
 )
-def test_pages_that_lead_in_a_circle_or_elsewhere_are_no_list(following: Any, problem: str) -> None:
+def test_cyclic_or_cross_server_pagination_is_rejected(following: Any, problem: str) -> None:
     """The headers of this source are for its own server only."""
 
     async def scenario() -> None:
@@ -522,7 +522,7 @@ def test_pages_that_lead_in_a_circle_or_elsewhere_are_no_list(following: Any, pr
     run_scenario(scenario)
 
 
-def test_redirects_are_not_followed_and_it_is_said_where_they_lead() -> None:
+def test_redirect_is_not_followed_and_its_target_is_reported() -> None:
     locations = "location = /old { return 302 http://127.0.0.2/new?token=s3cret; }"
 
     async def scenario() -> None:
@@ -536,7 +536,7 @@ def test_redirects_are_not_followed_and_it_is_said_where_they_lead() -> None:
     run_scenario(scenario)
 
 
-def test_a_server_that_wants_to_be_left_alone_is() -> None:
+def test_server_rate_limit_is_honoured() -> None:
     """Retry-After, in seconds; a new definition does not wait for it if it is fetched from another server."""
     locations = "location = /busy { add_header Retry-After 600 always; return 429; }"
 
@@ -557,7 +557,7 @@ def test_a_server_that_wants_to_be_left_alone_is() -> None:
 
 @pytest.mark.parametrize("max_retry", [60, 0])
 @pytest.mark.parametrize("refusal", ["return 429", "return 403", "add_header Retry-After 1 always; return 503"])
-def test_a_refusal_is_no_reason_to_fetch_sooner_than_when_all_is_well(refusal: str, max_retry: float) -> None:
+def test_rate_limit_never_shortens_the_fetch_interval(refusal: str, max_retry: float) -> None:
     """Also if the node gives up, and the agent runs the source again."""
     locations = f"location = /busy {{ {refusal}; }}"
 
@@ -607,7 +607,7 @@ def address(server: asyncio.Server) -> str:
 
 
 def test_a_redirect_in_no_known_encoding_is_shown_as_it_came() -> None:
-    """Latin-1 is not rare there. It must not get into the log as text that is none: the node would stop."""
+    """Latin-1 is common there. Invalid Unicode in the Raft log would stop the node."""
     answer = b"HTTP/1.1 302 Found\r\nLocation: /caf\xe9\r\nContent-Length: 0\r\n\r\n"
 
     async def scenario() -> None:
@@ -621,7 +621,7 @@ def test_a_redirect_in_no_known_encoding_is_shown_as_it_came() -> None:
     run_scenario(scenario)
 
 
-def test_a_validator_that_cannot_be_kept_is_done_without() -> None:
+def test_unstorable_validator_is_ignored() -> None:
     """An ETag may contain obs-text (RFC 9110), which is not UTF-8."""
     body = json.dumps([entry("r1")]).encode()
     answer = b'HTTP/1.1 200 OK\r\nETag: "\xe9"\r\nContent-Length: %d\r\n\r\n%b' % (len(body), body)

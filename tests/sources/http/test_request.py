@@ -1,4 +1,4 @@
-"""How the fields of an http source say that its list is fetched; each fault is found when it is added."""
+"""The request fields of an http source. Each mistake is detected when the source is added."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def request(**fields: Any) -> HttpRequest:
         ("file", {"path": "/list.json", "url": URL}, "url", "is unknown"),
     ],
 )
-def test_a_field_that_cannot_be_used_is_refused_when_the_source_is_added(
+def test_invalid_field_is_rejected_when_the_source_is_added(
     kind: str, fields: dict[str, Any], field: str, problem: str
 ) -> None:
     async def scenario() -> None:
@@ -82,7 +82,7 @@ def test_a_field_that_cannot_be_used_is_refused_when_the_source_is_added(
         ({"next": "more", "cursor": "after"}, "", {"more": False}, None),
     ],
 )
-def test_the_next_page_is_where_the_answer_says(
+def test_next_page_url_comes_from_the_response(
     fields: dict[str, Any], link: str, content: Any, following: str | None
 ) -> None:
     assert next_url(request(**fields), URL, URL, link, content) == following
@@ -99,7 +99,7 @@ def test_the_next_page_is_on_the_same_server(link: str) -> None:
 
 
 @pytest.mark.parametrize("link", ["?page=2", "/list?page=2", "https://API.example:443/list?page=2"])
-def test_the_next_page_is_asked_for_as_the_same_user(link: str) -> None:
+def test_next_page_uses_the_same_credentials(link: str) -> None:
     first = "https://user:p%40ss@api.example/list"
     following = next_url(request(), first, first, link, [])
 
@@ -108,13 +108,13 @@ def test_the_next_page_is_asked_for_as_the_same_user(link: str) -> None:
     assert following.endswith("/list?page=2")
 
 
-def test_a_cursor_takes_the_place_of_the_one_before_and_keeps_the_rest_as_it_is() -> None:
+def test_cursor_replaces_the_previous_one_and_keeps_the_rest_of_the_url() -> None:
     first = f"{URL}?size=10&after=1&q=a%20b"
 
     assert next_url(request(next="n", cursor="after"), first, first, "", {"n": 2}) == f"{URL}?size=10&q=a%20b&after=2"
 
 
-def test_people_are_shown_no_query_and_no_password() -> None:
+def test_displayed_url_has_no_query_or_password() -> None:
     assert without_query("https://me:pw@api.example:8443/list?key=1#x") == "https://api.example:8443/list"
     assert without_query("https://[::1]/list") == "https://[::1]/list"
 
@@ -143,20 +143,20 @@ PAGE = "https://api.example/list?page=1"
     ],
 )
 def test_a_next_page_is_found_in_any_form(header: str) -> None:
-    """RFC 8288, section 3; and what some servers send although it has no place there."""
+    """Covers RFC 8288, section 3, and invalid forms that some servers send."""
     assert next_link(header, PAGE) == "?page=2"
 
 
 @pytest.mark.parametrize(
     "header", ["", "</1>; rel=prev", '</1>; rel="prev"; title="; rel=next"', "</1>; rel=next-archive"]
 )
-def test_another_relation_is_no_next_page(header: str) -> None:
+def test_other_link_relations_are_ignored(header: str) -> None:
     assert next_link(header, PAGE) == ""
 
 
 @pytest.mark.parametrize(
     "header", ["/2; rel=next", "</2; rel=next", '</2>; rel="next', "</2> rel=next", '</1>; rel="prev", x']
 )
-def test_a_malformed_header_may_have_named_one(header: str) -> None:
+def test_malformed_link_header_may_hide_a_next_page(header: str) -> None:
     with pytest.raises(ValueError, match="malformed Link header at"):
         next_link(header, PAGE)

@@ -18,8 +18,8 @@ def test_secrets_are_read_from_the_environment_and_from_files(tmp_path: Path) ->
     assert revealed(template, {}, {"KEY": "k"}) == {"a": ["k-k", "Bearer from a file"], "b": 7}
 
 
-def test_the_assignment_is_filled_in_and_other_braces_are_what_they_are() -> None:
-    """A body in JSON has many."""
+def test_assignment_placeholders_are_filled_and_other_braces_are_literal() -> None:
+    """A JSON body has many braces."""
     assert revealed("{node} {token} {other} {} {{id}}", {"node": "a", "token": "7", "id": "x"}) == "a 7 {other} {} {x}"
     assert revealed('{"node": "{node}"}', {}) == '{"node": "{node}"}'
 
@@ -44,12 +44,12 @@ def test_a_secret_that_is_the_value_of_a_parameter_is_encoded(url: str, filled_i
         ("{file:/no/such}", r"\{file:/no/such\} cannot be read: No such file or directory"),
     ],
 )
-def test_what_is_not_there_is_named(template: str, problem: str) -> None:
+def test_missing_secret_is_named(template: str, problem: str) -> None:
     with pytest.raises(SecretMissing, match=problem):
         revealed(template, {}, {})
 
 
-def test_what_begins_like_a_reference_counts_as_one() -> None:
-    """Where entries must have none, it is better to refuse one too many."""
+def test_anything_starting_like_a_reference_counts_as_one() -> None:
+    """Where entries must not have references, a false positive is the safer error."""
     assert names_secret({"a": [{"b": "x{env:"}]})
     assert not names_secret({"a": ["env:X", "{id}", 7, None]})

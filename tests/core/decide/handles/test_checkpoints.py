@@ -9,8 +9,8 @@ from pydrm.core.state.records.checkpoints import CHECKPOINT_BYTES_MAX
 from tests.core.build import add, cluster
 
 
-def test_a_checkpoint_is_there_for_the_next_holder() -> None:
-    """Whatever becomes of the one that saved it."""
+def test_next_holder_receives_the_checkpoint() -> None:
+    """Regardless of what happens to the node that saved it."""
     c = cluster("a", "b", resources=["r"])
     assert c.save("r", b"42") == Done()
     c.expire(c.holder("r"))
@@ -18,8 +18,8 @@ def test_a_checkpoint_is_there_for_the_next_holder() -> None:
     assert c.saved("r") == b"42"
 
 
-def test_a_former_holder_saves_nothing() -> None:
-    """A thawed node must not set its successor back."""
+def test_former_holder_cannot_save_a_checkpoint() -> None:
+    """A node that resumes after a freeze must not roll back its successor's checkpoint."""
     c = cluster("a", "b", resources=["r"])
     old = c.claim("r")
     c.drain(old.node)
@@ -31,7 +31,7 @@ def test_a_former_holder_saves_nothing() -> None:
 
 
 def test_an_ended_incarnation_is_refused() -> None:
-    """With all that it saves."""
+    """All checkpoints in the command are rejected."""
     c = cluster("a", "b", resources=["r"])
     old = c.claim("r")
     c.expire(old.node)
@@ -41,7 +41,7 @@ def test_an_ended_incarnation_is_refused() -> None:
     assert c.saved("r") is None
 
 
-def test_a_holder_that_is_to_release_may_still_save() -> None:
+def test_releasing_holder_can_still_save() -> None:
     """Its last checkpoint is the one that counts."""
     c = cluster("a", "b", resources=["r"])
     c.drain(c.holder("r"))
@@ -49,7 +49,7 @@ def test_a_holder_that_is_to_release_may_still_save() -> None:
     assert c.save("r", b"last") == Done()
 
 
-def test_a_release_brings_the_last_checkpoint_with_it() -> None:
+def test_release_carries_the_final_checkpoint() -> None:
     """So the next holder gets it together with the assignment."""
     c = cluster("a", "b", resources=["r"])
     claim = c.claim("r")
@@ -60,8 +60,8 @@ def test_a_release_brings_the_last_checkpoint_with_it() -> None:
     assert c.saved("r") == b"last"
 
 
-def test_with_overlap_the_newer_token_has_the_last_word() -> None:
-    """The old holder still works for a moment, and knows less."""
+def test_with_overlap_the_newer_token_wins() -> None:
+    """The old holder keeps running briefly, with an older position."""
     c = cluster("a", resources=["r", "s", "t"], overlap=True)
     c.join("b")
     moving = next(name for name in ("r", "s", "t") if c.assignment(name).target is not None)
@@ -72,7 +72,7 @@ def test_with_overlap_the_newer_token_has_the_last_word() -> None:
 
 
 def test_with_overlap_the_old_holder_may_save_again_once_the_target_is_gone() -> None:
-    """The target may have saved without ever opening. The old holder goes on, and must be able to save."""
+    """The target may have saved without ever opening. The old holder continues and must be able to save."""
     c = cluster("a", resources=["r", "s", "t"], overlap=True)
     c.join("b")
     moving = next(name for name in ("r", "s", "t") if c.assignment(name).target is not None)
@@ -84,7 +84,7 @@ def test_with_overlap_the_old_holder_may_save_again_once_the_target_is_gone() ->
     assert c.saved(moving) == b"old goes on"
 
 
-def test_a_checkpoint_goes_with_its_resource() -> None:
+def test_checkpoint_is_removed_with_its_resource() -> None:
     """A resource that is added later under the same id begins without one."""
     c = cluster("a", resources=["r"])
     c.save("r", b"42")
@@ -96,7 +96,7 @@ def test_a_checkpoint_goes_with_its_resource() -> None:
 
 
 def test_a_new_definition_keeps_the_checkpoint() -> None:
-    """It is the same resource. A kind that needs to know saves in it which definition it belongs to."""
+    """It is the same resource. A kind can record the definition in the checkpoint if it needs to."""
     c = cluster("a", resources=["r"])
     c.save("r", b"42")
     c.apply(add("r", url="other"))
@@ -105,8 +105,8 @@ def test_a_new_definition_keeps_the_checkpoint() -> None:
     assert c.saved("r") == b"42"
 
 
-def test_a_checkpoint_that_is_too_long_is_refused_and_none_is_saved() -> None:
-    """Its sender looks first; this is for the others."""
+def test_oversized_checkpoint_rejects_the_whole_batch() -> None:
+    """The proposer validates first; this check covers other senders."""
     c = cluster("a", resources=["r", "s"])
     saves = [Save(name, 0, c.token(name), bytes(size)) for name, size in (("r", 1), ("s", CHECKPOINT_BYTES_MAX + 1))]
     refused = c.do(SaveCheckpoints("a", c.incarnation("a"), tuple(saves)))

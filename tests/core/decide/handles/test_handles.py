@@ -1,4 +1,4 @@
-"""The reports of nodes about their handles, Release and Report: accepted, refused, repeated."""
+"""Release and Report commands: accepted, rejected and repeated."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ def report(node: str, incarnation: int, resource: str, token: int, condition: Co
 # --- Release ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_release_by_the_holder_lets_the_next_one_have_it_in_the_same_step():
-    """The gap of a planned move is one command long."""
+def test_release_assigns_the_next_holder_in_the_same_step():
+    """A planned move leaves a gap of only one command."""
     machine = cluster("a", resources=["r1", "r2"])
     machine.join("b")
     token = machine.token("r2")
@@ -35,7 +35,7 @@ def test_a_release_by_the_holder_lets_the_next_one_have_it_in_the_same_step():
 
 
 def test_many_handles_are_released_in_one_command():
-    """They are batched, and each counts on its own."""
+    """Each release in the batch is handled independently."""
     machine = cluster("a", "b", resources=["r1", "r2", "r3", "r4"])
     machine.drain("a")
     handles = [(name, machine.token(name)) for name in ("r1", "r3")]
@@ -46,7 +46,7 @@ def test_many_handles_are_released_in_one_command():
 
 
 @pytest.mark.parametrize("times", [2, 3])
-def test_a_release_that_is_repeated_changes_nothing_more(times: int):
+def test_release_is_idempotent(times: int):
     """A node proposes it until the state shows it, and sometimes once more."""
     machine = cluster("a", resources=["r1", "r2"])
     machine.join("b")
@@ -60,7 +60,7 @@ def test_a_release_that_is_repeated_changes_nothing_more(times: int):
 
 
 def test_a_handle_that_is_named_twice_in_one_release_counts_once():
-    """The second one is out of date by the time its turn comes."""
+    """The second one is stale by the time it is applied."""
     machine = cluster("a", "b", resources=["r1"])
     machine.drain("a")
     token = machine.token("r1")
@@ -85,8 +85,8 @@ def test_a_release_under_a_former_token_does_not_touch_the_present_holder():
     assert machine.digest == before
 
 
-def test_a_release_by_a_node_that_does_not_hold_it_is_passed_over():
-    """Knowing the token is not holding it."""
+def test_release_by_a_non_holder_is_ignored():
+    """Knowing the token is not enough."""
     machine = cluster("a", "b", resources=["r1", "r2"])
     machine.drain("a")
     before = machine.digest
@@ -95,8 +95,8 @@ def test_a_release_by_a_node_that_does_not_hold_it_is_passed_over():
     assert machine.digest == before
 
 
-def test_a_release_of_a_held_resource_is_believed_and_it_gets_a_new_holder():
-    """A node never opens again under a token that it released. So nobody would ever open it under that token."""
+def test_unrequested_release_is_accepted_and_the_resource_is_reassigned():
+    """A node never reopens under a token it has released, so the resource would otherwise stay closed."""
     machine = cluster("a", "b", resources=["r1"])
     token = machine.token("r1")
 
@@ -106,7 +106,7 @@ def test_a_release_of_a_held_resource_is_believed_and_it_gets_a_new_holder():
     assert machine.token("r1") > token
 
 
-def test_a_release_of_another_slot_is_passed_over():
+def test_release_of_another_slot_is_ignored():
     """Assignments are keyed by resource and slot."""
     machine = cluster("a", "b", resources=["r1"])
     machine.drain("a")
@@ -130,7 +130,7 @@ def test_a_release_by_a_dead_incarnation_is_refused():
     assert machine.digest == before
 
 
-def test_a_target_that_gives_up_leaves_it_with_the_holder():
+def test_holder_keeps_the_resource_when_the_target_gives_up():
     """With overlap nothing is lost if the new holder cannot open it."""
     machine = opening_at_b()
     held = machine.claim("r2")
@@ -157,7 +157,7 @@ def test_a_report_is_kept_with_the_holder_and_moves_nothing(condition: Condition
     assert machine.assignment("r1") == reported
 
 
-def test_a_report_does_not_make_the_nodes_read_the_definition():
+def test_report_does_not_make_nodes_reload_the_definition():
     """Each node applies a report for each resource that opens, so this is a large part of a start."""
     machine = cluster("a", resources=["r1"], checked=False)
 
@@ -169,7 +169,7 @@ def test_a_report_does_not_make_the_nodes_read_the_definition():
 
 
 def test_the_same_report_again_changes_nothing():
-    """Only news is written."""
+    """Only changes are written."""
     machine = cluster("a", resources=["r1"])
     opened = report("a", 1, "r1", machine.token("r1"), Condition.OPEN)
     machine.apply(opened)
@@ -181,7 +181,7 @@ def test_the_same_report_again_changes_nothing():
 
 @pytest.mark.parametrize("token", [0, 1, 10_000])
 def test_a_report_under_another_token_is_ignored(token: int):
-    """It is about a handle that no longer counts, or never did."""
+    """The report is about a stale or unknown handle."""
     machine = cluster("a", resources=["r1"])
     before = machine.digest
 
@@ -191,7 +191,7 @@ def test_a_report_under_another_token_is_ignored(token: int):
 
 
 def test_a_report_by_a_dead_incarnation_is_refused():
-    """A node that was expired knows nothing of the present."""
+    """An expired node's view is out of date."""
     machine = cluster("a", "b", resources=["r1"])
     token = machine.token("r1")
     machine.expire("a")
@@ -223,8 +223,8 @@ def test_with_overlap_the_holder_has_to_close_when_the_target_has_it_open():
 
 
 @pytest.mark.parametrize("condition", [Condition.RETRYING, Condition.FAILED])
-def test_with_overlap_a_target_that_cannot_open_it_takes_it_from_nobody(condition: Condition):
-    """The holder keeps it for as long as that takes."""
+def test_with_overlap_the_holder_keeps_the_resource_if_the_target_fails_to_open_it(condition: Condition):
+    """The holder keeps it until the target succeeds."""
     machine = opening_at_b()
 
     machine.apply(report("b", 2, "r2", machine.target("r2").token, condition, "refused"))

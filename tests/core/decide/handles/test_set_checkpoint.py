@@ -64,7 +64,7 @@ def test_the_last_checkpoint_is_still_saved_after_a_new_definition() -> None:
     assert (built.save("r", b"last"), built.saved("r")) == (Done(), b"last")
 
 
-def test_it_ends_a_quarantine_and_keeps_a_pause() -> None:
+def test_set_checkpoint_ends_a_quarantine_and_keeps_a_pause() -> None:
     built = holding(nodes=1)
     built.give_up("r")
     built.release("r")

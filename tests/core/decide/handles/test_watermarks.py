@@ -9,7 +9,7 @@ from tests.core.build import add, cluster
 
 
 def test_the_next_holder_gets_the_watermark_of_a_dead_node() -> None:
-    """It gets it beside the last checkpoint. Without a checkpoint there is none."""
+    """It comes with the last checkpoint. Without a checkpoint there is no watermark."""
     c = cluster("a", "b", resources=["r", "s"])
     node = c.holder("r")
     c.save("r", b"42")
@@ -46,7 +46,7 @@ def test_a_new_checkpoint_replaces_the_former_watermark() -> None:
     assert (c.saved("r"), c.watermark("r")) == (b"43", 0)
 
 
-def test_a_watermark_never_goes_back() -> None:
+def test_watermark_never_decreases() -> None:
     """The node may have acted up to the highest one, whatever its clock shows."""
     c = cluster("a", "b", resources=["r"])
     node = c.holder("r")
@@ -58,8 +58,8 @@ def test_a_watermark_never_goes_back() -> None:
     assert c.watermark("r") == 1000
 
 
-def test_an_ended_incarnation_raises_nothing() -> None:
-    """A thawed node may not act any more."""
+def test_ended_incarnation_cannot_raise_its_watermark() -> None:
+    """A node that resumes after a freeze must not act."""
     c = cluster("a", "b", resources=["r"])
     node, incarnation = c.holder("r"), c.incarnation(c.holder("r"))
     c.save("r", b"42")
@@ -70,8 +70,8 @@ def test_an_ended_incarnation_raises_nothing() -> None:
     assert c.watermark("r") == 1000
 
 
-def test_a_node_that_it_was_taken_from_by_force_may_have_acted_up_to_its_watermark() -> None:
-    """That node lives, and has not saved a last checkpoint yet."""
+def test_watermark_of_a_forcibly_released_holder_applies() -> None:
+    """That node is still alive and has not saved its final checkpoint."""
     c = cluster("a", "b", resources=["r"])
     node = c.holder("r")
     c.save("r", b"42")
@@ -83,8 +83,8 @@ def test_a_node_that_it_was_taken_from_by_force_may_have_acted_up_to_its_waterma
     assert c.watermark("r") == 1000
 
 
-def test_a_release_needs_no_watermark_if_its_handler_saved_when_it_was_asked_to_end() -> None:
-    """Otherwise its checkpoint, if there is one, is from some earlier time."""
+def test_release_with_a_final_checkpoint_needs_no_watermark() -> None:
+    """Otherwise its checkpoint, if any, is out of date."""
     for word, expected in (
         ((b"43", True), (b"43", 0)),
         ((b"43", False), (b"43", 1000)),
@@ -112,8 +112,8 @@ def test_with_overlap_the_watermark_of_a_target_that_died_counts_too() -> None:
     assert (c.saved(moving), c.watermark(moving)) == (b"new", 1000)
 
 
-def test_a_watermark_is_kept_until_the_node_joins_anew() -> None:
-    """And for as long as that incarnation has handles, because its resources go to others some at a time."""
+def test_watermark_is_kept_until_the_node_rejoins() -> None:
+    """It is also kept while that incarnation has handles, because its resources are reassigned in batches."""
     c = cluster("a", "b", resources=["r"])
     c.save("r", b"42")
     node, old = c.holder("r"), c.incarnation(c.holder("r"))
@@ -126,7 +126,7 @@ def test_a_watermark_is_kept_until_the_node_joins_anew() -> None:
     assert c.watermark("r") == 1000
 
 
-def test_nothing_is_left_of_a_removed_resource() -> None:
+def test_removed_resource_leaves_no_watermark_state() -> None:
     """A resource that is added later under the same id begins without a checkpoint."""
     c = cluster("a", "b", resources=["r"])
     c.save("r", b"42")

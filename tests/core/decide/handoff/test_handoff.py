@@ -175,7 +175,7 @@ _GIVENS = {"plain": GIVEN, "with-target": TO_B, "followed": FOLLOWED, "parked": 
 
 
 @pytest.mark.parametrize(("before", "trigger", "given", "expected"), CELLS, ids=_named)
-def test_a_cell_of_the_handoff_table(
+def test_handoff_table_transition(
     before: Assignment, trigger: Trigger, given: Context, expected: Assignment | None
 ) -> None:
     """One case of one cell: the whole assignment is as the table says."""
@@ -183,7 +183,7 @@ def test_a_cell_of_the_handoff_table(
 
 
 def test_the_table_has_every_cell_and_every_cell_is_tested() -> None:
-    """No pair of phase and trigger is left to chance."""
+    """Every pair of phase and trigger is covered."""
     every = set(product(Phase, Trigger))
 
     assert set(TABLE) == every
@@ -194,7 +194,7 @@ def test_the_table_has_every_cell_and_every_cell_is_tested() -> None:
 def test_a_trigger_that_changes_nothing_returns_the_same_object(
     before: Assignment, trigger: Trigger, given: Context, expected: Assignment | None
 ) -> None:
-    """Identity is how a decision knows that there is nothing to write."""
+    """Callers use identity to detect that there is nothing to write."""
     new = after(before, trigger, given)
 
     if TABLE[before.phase, trigger] is IGNORED:
@@ -251,7 +251,7 @@ def test_rule_2_a_removal_is_never_cancelled(
 
 
 @pytest.mark.parametrize(("before", "trigger", "given", "expected"), CELLS, ids=_named)
-def test_rule_3_the_table_gives_no_holder_that_was_not_a_target(
+def test_rule_3_only_a_target_can_become_holder(
     before: Assignment, trigger: Trigger, given: Context, expected: Assignment | None
 ) -> None:
     """Placement chooses among nodes. Here the new holder is the old one, the target or none."""
@@ -265,7 +265,7 @@ def test_rule_3_the_table_gives_no_holder_that_was_not_a_target(
 def test_rule_4_no_handle_of_an_old_revision_becomes_held(
     before: Assignment, trigger: Trigger, given: Context, expected: Assignment | None
 ) -> None:
-    """A target that was to open an older definition is released in its turn."""
+    """A target for an older definition is released too."""
     new = after(before, trigger, given)
 
     if new is not None and new.phase is Phase.HELD and new.holder is not None:
@@ -283,18 +283,18 @@ def test_rule_4_a_holder_of_an_old_revision_that_loses_its_target_is_released(tr
 
 
 @pytest.mark.parametrize(("before", "trigger", "given", "expected"), CELLS, ids=_named)
-def test_an_excluded_node_stays_excluded_whatever_happens(
+def test_no_trigger_clears_an_exclusion(
     before: Assignment, trigger: Trigger, given: Context, expected: Assignment | None
 ) -> None:
-    """Only its own report or its death lifts an exclusion, and neither is an trigger of the table."""
+    """Only the node's own report or its death lifts an exclusion, and neither is a trigger in the table."""
     new = after(replace(before, excluded=(C,)), trigger, given)
 
     if expected is not None:
         assert new == replace(expected, excluded=(C, *expected.excluded))
 
 
-def test_a_removal_waits_for_the_nodes_that_it_was_taken_from_by_force() -> None:
-    """Such a node may still have a handle. The record stays until that is known to be gone."""
+def test_removal_waits_for_forcibly_released_holders() -> None:
+    """Such a node may still have a handle. The record stays until the handle is known to be closed."""
     forced = replace(WAITING, excluded=(C,))
 
     removed = after(forced, Trigger.REMOVED, GIVEN)
@@ -305,7 +305,7 @@ def test_a_removal_waits_for_the_nodes_that_it_was_taken_from_by_force() -> None
 
 
 @pytest.mark.parametrize("before", [WAITING_FIRST, RELEASING, REMOVING], ids=_named)
-def test_a_phase_without_a_target_has_a_cell_for_it_all_the_same(before: Assignment) -> None:
+def test_phases_without_a_target_still_handle_target_triggers(before: Assignment) -> None:
     """Events about a target that is not there change nothing."""
     assert after(before, Trigger.TARGET_DIES, GIVEN) == before
     assert after(before, Trigger.TARGET_RELEASED, GIVEN) == before

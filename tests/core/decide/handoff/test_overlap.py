@@ -9,7 +9,7 @@ from tests.core.build import add, begun, cluster, numbered
 
 
 def test_with_overlap_the_target_counts_and_the_holder_does_not():
-    """The load counts as it will be, so a move that takes long is not begun twice."""
+    """Load is counted as it will be after the move, so a slow move is not started twice."""
     machine = cluster("a", resources=numbered(10), overlap=True)
 
     machine.join("b")
@@ -61,8 +61,8 @@ def test_with_overlap_an_update_at_a_draining_node_is_an_ordinary_release():
     assert (machine.phase("r1"), machine.assignment("r1").target) == (Phase.RELEASING, None)
 
 
-def test_with_overlap_a_new_weight_counts_once_its_handle_is_the_only_one():
-    """However the new definition came to be held, its weight is the one that counts."""
+def test_with_overlap_a_new_weight_applies_once_the_old_handle_is_gone():
+    """The weight of the held definition counts, however it came to be held."""
     machine = cluster("a", "b", resources=["r1", "r2"], overlap=True)
 
     machine.apply(add("r1", overlap=True, weight=5))
@@ -72,7 +72,7 @@ def test_with_overlap_a_new_weight_counts_once_its_handle_is_the_only_one():
     assert machine.loads() == {"a": 5, "b": 1}
 
 
-def test_with_overlap_a_new_handle_that_is_given_up_does_not_leave_the_old_definition_held():
+def test_with_overlap_abandoning_the_new_handle_also_releases_the_old_definition():
     """The resource is released and opened anew, at the present revision."""
     machine = cluster("a", resources=["r1"], url="ws://one", overlap=True, checked=False)
     machine.apply(add("r1", url="ws://two", overlap=True))

@@ -1,4 +1,4 @@
-"""Cordoned and drained nodes: what they get, what they keep, and when they have their share again."""
+"""Cordoned and drained nodes: placement, retained resources and rebalancing."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def cordoned(*names: str, nodes: int = 3, resources: int = 9, drains: bool = Fal
     return built
 
 
-def test_a_cordoned_node_keeps_what_it_has_and_gets_nothing_new():
+def test_cordoned_node_keeps_its_resources_and_gets_no_new_ones():
     built = cordoned("b")
 
     built.apply(add(*numbered(30, "new")))
@@ -38,7 +38,7 @@ def test_a_cordoned_node_keeps_what_it_has_and_gets_nothing_new():
 
 
 def test_a_cordon_outlives_a_restart_of_the_node():
-    """The node comes back empty, and what a dead node had goes to the others."""
+    """The node comes back empty, and a dead node's resources go to the others."""
     built = cordoned("b")
 
     built.restart("b")
@@ -49,7 +49,7 @@ def test_a_cordon_outlives_a_restart_of_the_node():
     assert built.loads() == {"a": 39, "b": 0}
 
 
-def test_a_node_waits_for_its_share_when_its_cordon_has_ended():
+def test_rebalancing_is_delayed_after_uncordon():
     built = cordoned("b")
     built.restart("b")
     built.even()
@@ -62,7 +62,7 @@ def test_a_node_waits_for_its_share_when_its_cordon_has_ended():
     assert built.counts() == [3, 3, 3]
 
 
-def test_the_others_are_even_without_the_cordoned_node():
+def test_load_is_balanced_across_uncordoned_nodes():
     built = cordoned("b")
     built.restart("c")
 
@@ -71,8 +71,8 @@ def test_the_others_are_even_without_the_cordoned_node():
     assert sorted(built.loads().items()) == [("a", 3), ("b", 3), ("c", 3)]
 
 
-def test_a_drained_node_that_is_killed_counts_as_one_that_has_handed_over():
-    """Otherwise it would be passed over after the third time in ten minutes."""
+def test_killed_drained_node_counts_as_a_graceful_departure():
+    """Otherwise it would be marked as flapping after the third time in ten minutes."""
     built = cordoned("b", drains=True)
     built.settle()
     for _ in range(3):
@@ -86,8 +86,8 @@ def test_a_drained_node_that_is_killed_counts_as_one_that_has_handed_over():
 
 
 @pytest.mark.parametrize("drains", [False, True])
-def test_what_no_other_node_may_hold_goes_to_a_cordoned_one(drains: bool):
-    """A resource without a holder is worse."""
+def test_cordoned_node_is_used_if_no_other_node_is_eligible(drains: bool):
+    """That is better than leaving the resource unassigned."""
     built = cordoned("b", drains=drains)
 
     for name in ("a", "c"):
@@ -100,7 +100,7 @@ def test_what_no_other_node_may_hold_goes_to_a_cordoned_one(drains: bool):
     assert built.loads()["b"] == (0 if drains else 9)
 
 
-def test_a_node_that_stops_hands_over_to_a_cordoned_one_rather_than_to_nobody():
+def test_stopping_node_hands_over_to_a_cordoned_node_as_a_last_resort():
     built = cordoned("b", nodes=2, resources=4)
 
     built.drain("a")
@@ -109,7 +109,7 @@ def test_a_node_that_stops_hands_over_to_a_cordoned_one_rather_than_to_nobody():
     assert built.loads() == {"a": 0, "b": 4}
 
 
-def test_a_drained_node_hands_over_what_it_has_and_stays():
+def test_drained_node_hands_over_its_resources_and_stays_a_member():
     built = cordoned("b", drains=True)
 
     built.settle()
@@ -119,7 +119,7 @@ def test_a_drained_node_hands_over_what_it_has_and_stays():
     assert [(row.happened, row.node) for row in rows] == [(Happened.MOVES, "b")] * 3
 
 
-def test_a_drained_node_keeps_what_only_other_cordoned_nodes_may_hold():
+def test_drained_node_keeps_resources_if_only_cordoned_nodes_are_eligible():
     built = cordoned("a", "c")
     built.apply(Cordon("b", drains=True))
 
@@ -127,7 +127,7 @@ def test_a_drained_node_keeps_what_only_other_cordoned_nodes_may_hold():
     assert built.loads() == {"a": 3, "b": 3, "c": 3}
 
 
-def test_a_cordoned_node_takes_what_has_no_holder_before_a_drained_one():
+def test_unassigned_resource_prefers_a_cordoned_node_to_a_drained_one():
     built = cordoned("a", drains=True)
     built.settle()
     built.apply(Cordon("c"))
@@ -149,8 +149,8 @@ def test_a_cordon_ends_a_drain_that_is_under_way(monkeypatch: pytest.MonkeyPatch
     assert 0 < built.state.index.load["b"] == began < 20
 
 
-def test_a_resource_that_fails_elsewhere_does_not_come_to_a_cordoned_node():
-    """While a third party is away, everything of it would come there."""
+def test_failing_resource_does_not_move_to_a_cordoned_node():
+    """During a third-party outage, all its resources would otherwise move there."""
     built = cordoned("b", resources=1)
     for _ in range(2):
         built.give_up("r0000")
@@ -168,7 +168,7 @@ def test_only_known_nodes_are_cordoned():
     assert built.do(Uncordon("b")) == Done(unchanged=1)
 
 
-def test_cordons_came_with_protocol_2():
+def test_cordons_require_protocol_2():
     old = timed_cluster(protocol=1)
 
     assert refused(old.apply(Cordon("b"))) is Reason.UNSUPPORTED
@@ -184,8 +184,8 @@ def test_cordons_survive_in_snapshots_and_count_in_the_digest():
     assert again.digest == built.state.digest != timed_cluster(resources=9).digest
 
 
-def test_a_resource_that_is_removed_meanwhile_is_no_part_of_a_departure(monkeypatch: pytest.MonkeyPatch):
-    """A thread that answers a request reads the state while the engine goes on."""
+def test_removed_resource_is_not_counted_in_a_departure(monkeypatch: pytest.MonkeyPatch):
+    """A request thread reads the state while the engine modifies it."""
     built = timed_cluster(3, resources=9)
     mine = [resource for resource, node in built.held().items() if node == "a"]
     held = departure._held
@@ -203,8 +203,8 @@ def test_a_resource_that_is_removed_meanwhile_is_no_part_of_a_departure(monkeypa
     assert sorted(one.assignment.resource for one in leaving) == mine[1:]
 
 
-def test_a_cordon_may_end_while_another_thread_looks_for_a_node():
-    """The agent does, to find room for connections. An error there would end the node."""
+def test_uncordon_is_safe_while_another_thread_selects_a_node():
+    """The agent does this to find free connection slots. An error there would stop the node."""
 
     class EndsMeanwhile(dict[str, object]):
         def __iter__(self) -> Iterator[str]:

@@ -59,7 +59,7 @@ def test_a_forgotten_process_cannot_act_any_more():
     assert refused(built.apply(Resign("w1", incarnation))) is Reason.SUPERSEDED
 
 
-def test_a_node_that_lives_has_a_vote_or_is_unknown_is_not_forgotten():
+def test_live_voting_or_unknown_node_is_not_forgotten():
     built = with_workers("w1")
     built.resign("a")
 
@@ -77,8 +77,8 @@ def test_a_node_that_has_come_back_meanwhile_is_not_forgotten():
     assert refused(built.apply(asked)) is Reason.STALE
 
 
-def test_a_node_is_kept_until_all_that_it_held_is_taken_from_it():
-    """That takes several entries of the log if it was much."""
+def test_node_is_kept_until_all_its_resources_are_reassigned():
+    """Reassigning many resources takes several log entries."""
     built = with_workers("w1")
     for voter in VOTERS:
         built.resign(voter.name)
@@ -94,7 +94,7 @@ def test_a_node_is_kept_until_all_that_it_held_is_taken_from_it():
 
 
 @pytest.mark.parametrize("protocol", [1, PROTOCOL])
-def test_of_the_workers_that_left_the_newest_are_kept(protocol: int):
+def test_most_recently_departed_workers_are_kept(protocol: int):
     """Workers in containers have a new name at each start. Older versions of pydrm keep them all."""
     names = [f"w{number}" for number in range(LEFT_KEPT + 5)]
     built = with_workers(protocol=protocol)

@@ -1,4 +1,4 @@
-"""Form, Join, Renew, Expire, Drain and Resign: accepted, refused, repeated."""
+"""Form, Join, Renew, Expire, Drain and Resign: accepted, rejected and repeated."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_a_cluster_is_formed_once_with_its_voters_and_settings():
     assert new.state.settings == Settings("orders", VOTERS, LEASE_TTL_MS)
 
 
-def test_forming_again_with_the_same_values_is_done_and_changes_nothing():
+def test_forming_with_the_same_values_is_idempotent():
     """Every voter may propose it; the first one counts and the others agree."""
     formed = cluster("a")
     before = formed.digest
@@ -88,13 +88,13 @@ def test_a_join_assigns_the_next_incarnation_and_begins_a_lease_with_renewal_0()
     assert machine.state.nodes["b"] == node
 
 
-def test_nobody_joins_a_cluster_that_is_not_formed():
+def test_join_is_rejected_before_the_cluster_is_formed():
     """There are no settings to agree on yet."""
     assert refused(Cluster().apply(join("a"))) is Reason.NOT_FORMED
 
 
-def test_a_node_without_a_vote_joins_like_any_other():
-    """Set up as a worker, or as a voter that has no vote yet: who may speak to the cluster is for the links to say."""
+def test_non_voting_node_joins_normally():
+    """It may be a worker or a voter without a vote yet. Admission is the transport's job."""
     machine = cluster("a")
 
     for role in Role:
@@ -104,8 +104,8 @@ def test_a_node_without_a_vote_joins_like_any_other():
     assert machine.state.nodes["new-worker"].role is Role.WORKER
 
 
-def test_a_node_with_another_lease_ttl_does_not_join_and_is_told_both():
-    """Both sides of a lease must count the same time."""
+def test_join_with_a_different_lease_ttl_is_rejected_with_both_values():
+    """Both sides of a lease must use the same TTL."""
     outcome = cluster("a").apply(join("b", lease_ttl_ms=5000))
 
     assert refused(outcome) is Reason.SETTINGS_DIFFER
@@ -134,7 +134,7 @@ def test_a_join_that_arrives_again_after_its_lease_ended_is_stale():
 
 
 @pytest.mark.parametrize("replaces", [0, 1, 3])
-def test_a_join_that_saw_another_incarnation_is_stale(replaces: int):
+def test_join_based_on_an_outdated_incarnation_is_stale(replaces: int):
     """
     Two processes start at once under one name. The second to be applied names an incarnation that is no longer the
     newest.
@@ -151,7 +151,7 @@ def test_the_first_join_of_a_name_replaces_nothing():
 
 
 @pytest.mark.parametrize("directory", ["", "disk-elsewhere"])
-def test_while_a_lease_runs_a_process_on_another_directory_waits(directory: str):
+def test_process_with_another_data_dir_waits_for_the_lease_to_end(directory: str):
     """The former process may be alive behind a partition; only its lease's end proves otherwise."""
     machine = cluster("a", "b", resources=["r1", "r2"])
 
@@ -161,7 +161,7 @@ def test_while_a_lease_runs_a_process_on_another_directory_waits(directory: str)
     assert machine.held() == {"r1": "a", "r2": "b"}
 
 
-def test_a_node_that_names_no_directory_is_not_taken_over_by_one_that_names_none():
+def test_no_takeover_when_neither_process_has_a_data_dir():
     """Two empty names are not the same directory: nothing proves that the former process is gone."""
     machine = cluster("a")
     machine.join("b")
@@ -196,7 +196,7 @@ def test_a_takeover_ends_the_former_lease_before_the_new_one_begins():
 
 
 def test_incarnations_are_never_used_twice_by_any_node():
-    """One counter for all nodes, and it does not go back when a node leaves."""
+    """All nodes share one counter, which never decreases."""
     machine = cluster("a", "b")
 
     seen = []
@@ -211,8 +211,8 @@ def test_incarnations_are_never_used_twice_by_any_node():
 # --- Renew -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_renewal_is_remembered_with_its_own_time_to_live():
-    """Both sides use the ttl of that renewal, so it travels in it."""
+def test_renewal_is_stored_with_its_own_ttl():
+    """Both sides use the TTL of that renewal, so the renewal carries it."""
     machine = cluster("a", resources=["r1"])
     node = machine.state.nodes["a"]
 
@@ -245,7 +245,7 @@ def test_a_renewal_under_an_old_incarnation_is_refused_and_changes_nothing():
 
 
 def test_an_expired_lease_cannot_be_renewed():
-    """Dead for ever: its resources are with others by now."""
+    """Expiry is final: its resources have been reassigned."""
     machine = cluster("a", "b", resources=["r1"])
     machine.expire("a")
     before = machine.digest
@@ -255,7 +255,7 @@ def test_an_expired_lease_cannot_be_renewed():
 
 
 def test_a_node_that_never_joined_cannot_renew():
-    """There is nothing to renew, and the answer is the one that makes a process stop."""
+    """The rejection is the one that makes a process stop."""
     assert refused(cluster("a").apply(renew("b", incarnation=0))) is Reason.SUPERSEDED
 
 
@@ -271,7 +271,7 @@ def test_a_draining_node_still_renews_its_lease():
 # --- Expire ----------------------------------------------------------------------------------------------------------
 
 
-def test_expiring_the_newest_renewal_ends_the_lease_and_gives_all_away_in_the_same_step():
+def test_expiry_ends_the_lease_and_reassigns_resources_in_one_step():
     """No resource has to wait for another command to get a holder."""
     machine = cluster("a", "b", "c", resources=["r1", "r2", "r3", "r4", "r5", "r6"])
     machine.renew("a")
@@ -286,8 +286,8 @@ def test_expiring_the_newest_renewal_ends_the_lease_and_gives_all_away_in_the_sa
 
 
 @pytest.mark.parametrize("count", [0, 1, 3])
-def test_expiring_another_renewal_than_the_newest_is_stale_and_changes_nothing(count: int):
-    """Compare and set: if the lease was renewed first, the log's order saves it, and no clock is asked."""
+def test_expiry_of_an_outdated_renewal_is_stale(count: int):
+    """Compare-and-set: log order decides whether the renewal came first, without consulting a clock."""
     machine = cluster("a", "b", resources=["r1", "r2"])
     machine.apply(renew("a", count=2))
     before = machine.digest
@@ -316,8 +316,7 @@ def test_an_expiry_of_a_former_incarnation_does_not_touch_its_successor():
     assert machine.digest == before
 
 
-def test_when_the_last_node_expires_everything_waits_and_the_next_to_join_gets_it():
-    """Nothing is lost with the last holder."""
+def test_resources_wait_for_the_next_join_after_the_last_node_expires():
     machine = cluster("a", resources=["r1", "r2"])
     machine.expire("a")
     assert {machine.phase("r1"), machine.phase("r2")} == {Phase.WAITING}
@@ -330,7 +329,7 @@ def test_when_the_last_node_expires_everything_waits_and_the_next_to_join_gets_i
 # --- Drain -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_draining_node_is_asked_to_close_everything_and_gets_nothing_new():
+def test_draining_node_releases_everything_and_gets_no_new_resources():
     """It keeps each resource until it reports that it is closed."""
     machine = cluster("a", "b", resources=["r1", "r2", "r3", "r4"])
 
@@ -348,7 +347,7 @@ def test_a_draining_node_is_asked_to_close_everything_and_gets_nothing_new():
     }
 
 
-def test_draining_twice_is_done_and_changes_nothing():
+def test_drain_is_idempotent():
     """A second SIGTERM is not a second handover."""
     machine = cluster("a", "b", resources=["r1", "r2"])
     machine.drain("a")
@@ -358,7 +357,7 @@ def test_draining_twice_is_done_and_changes_nothing():
     assert machine.digest == before
 
 
-def test_only_the_current_and_living_incarnation_is_drained():
+def test_drain_requires_the_current_live_incarnation():
     """A late Drain does not drain the process that came after."""
     machine = cluster("a", "b", resources=["r1", "r2"])
     machine.restart("a")
@@ -373,7 +372,7 @@ def test_only_the_current_and_living_incarnation_is_drained():
 
 
 def test_a_node_that_resigns_ends_its_own_lease_at_once():
-    """A clean stop needs no expiry; whatever it still had goes to others in the same step."""
+    """A graceful stop needs no expiry. Remaining resources are reassigned in the same step."""
     machine = cluster("a", "b", resources=["r1", "r2"])
 
     answer = machine.resign("a").answer
@@ -384,7 +383,7 @@ def test_a_node_that_resigns_ends_its_own_lease_at_once():
 
 
 def test_resigning_twice_is_refused_and_changes_nothing():
-    """The incarnation is dead; its second word does not count."""
+    """The incarnation is already dead."""
     machine = cluster("a", "b", resources=["r1"])
     machine.resign("a")
     before = machine.digest
@@ -402,7 +401,7 @@ def test_a_former_process_cannot_resign_its_successors_lease():
 
 
 def test_a_resign_leaves_no_session_behind():
-    """The answers to a dead incarnation are of no use."""
+    """Cached results of a dead incarnation are useless."""
     machine = cluster("a", "b")
     machine.do(add("r1"), RequestId("a", 1, sequence=1, floor=1))
 

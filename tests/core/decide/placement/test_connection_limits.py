@@ -1,4 +1,4 @@
-"""A limit of connections for each node: third parties such as exchanges count them by address."""
+"""Per-node connection limits: third parties such as exchanges count connections by address."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def at(built: TimedCluster, ids: list[str]) -> list[int]:
     return [held.count(name) for name in "abc"]
 
 
-def test_a_resource_goes_to_a_node_with_room_though_another_has_less_load():
+def test_placement_prefers_free_connection_slots_to_lower_load():
     built = limited(2, per_node=1)
     built.apply(add("r1", group="g"))
     built.apply(add(*numbered(5, "x")))
@@ -43,7 +43,7 @@ def test_a_resource_goes_to_a_node_with_room_though_another_has_less_load():
     assert built.holder("r2") == "b"
 
 
-def test_a_node_gets_no_more_permits_than_each_may_have():
+def test_permits_are_capped_by_the_per_node_limit():
     built = limited(1, per_node=2)
     built.apply(add("r1", "r2", "r3", group="g"))
 
@@ -52,7 +52,7 @@ def test_a_node_gets_no_more_permits_than_each_may_have():
     assert built.holder("r3") == "a", "no other node could take it"
 
 
-def test_what_finds_no_room_goes_to_a_node_that_has_some():
+def test_resource_on_a_full_node_moves_to_one_with_free_slots():
     built = limited(1, per_node=2)
     built.apply(add("r1", "r2", "r3", group="g"))
     for id in ("r1", "r2"):
@@ -66,7 +66,7 @@ def test_what_finds_no_room_goes_to_a_node_that_has_some():
     assert built.take("r3", group="g") == ["r3"]
 
 
-def test_evening_out_fills_no_node_beyond_its_limit():
+def test_rebalancing_respects_the_per_node_limit():
     built = limited(3, per_node=2)
     ids = numbered(6)
     built.apply(add(*ids, group="g"))
@@ -76,8 +76,8 @@ def test_evening_out_fills_no_node_beyond_its_limit():
     assert at(built, ids) == [2, 2, 2]
 
 
-def test_what_is_to_be_apart_does_not_go_to_and_fro_if_the_other_node_is_full():
-    """It left its node for the sake of `apart`, and came back because only that node had room: again and again."""
+def test_anti_affinity_does_not_oscillate_when_the_other_node_is_full():
+    """It would leave its node because of `apart` and return because only that node has room, indefinitely."""
     built = limited(1, per_node=2)
     pair = [Resource(id, kind="websocket", url="ws://x", apart="x") for id in ("r1", "r2")]
     built.apply(AddResources(tuple(definition_of(resource, group="g") for resource in pair)))
@@ -89,8 +89,8 @@ def test_what_is_to_be_apart_does_not_go_to_and_fro_if_the_other_node_is_full():
     assert built.held() == {"r1": "a", "r2": "a", "y1": "b", "y2": "b"}
 
 
-def test_a_node_that_is_passed_over_gets_what_the_others_have_no_room_for():
-    """Otherwise the resource would go to and fro between the full nodes, each of which sends it to that one."""
+def test_flapping_node_is_used_when_all_others_are_full():
+    """Otherwise the resource would oscillate between the full nodes, each expecting the flapping node to take it."""
     built = limited(3, per_node=1)
     for _ in range(3):
         built.crash("c")
@@ -102,7 +102,7 @@ def test_a_node_that_is_passed_over_gets_what_the_others_have_no_room_for():
     assert built.held() == {"r1": "a", "r2": "b", "r3": "c"}
 
 
-def test_what_no_other_node_has_room_for_is_not_looked_through_after_each_command(monkeypatch: pytest.MonkeyPatch):
+def test_resources_blocked_by_full_nodes_are_not_rescanned_on_each_command(monkeypatch: pytest.MonkeyPatch):
     built = limited(3, per_node=20)
     built.apply(add(*numbered(60), group="g"))
     looked_at: list[str] = []
@@ -125,7 +125,7 @@ def test_what_no_other_node_has_room_for_is_not_looked_through_after_each_comman
     assert built.loads() == {"a": 25, "b": 25, "c": 10}
 
 
-def test_the_limit_is_in_a_snapshot_and_ends_with_the_budget():
+def test_limit_survives_a_snapshot_and_is_removed_with_the_budget():
     built = limited(1, per_node=2)
     restored = through_bytes(built.state)
     assert (restored.per_node, restored.digest) == ({"g": 2}, built.digest)
@@ -135,7 +135,7 @@ def test_the_limit_is_in_a_snapshot_and_ends_with_the_budget():
     assert built.state.per_node == {}
 
 
-def test_before_protocol_2_it_is_passed_over_as_older_nodes_do():
+def test_limit_is_ignored_before_protocol_2():
     built = timed_cluster(1, protocol=1)
 
     assert built.do(SetBudget("g", connections=5, connections_per_node=2)) == Done(updated=1)

@@ -1,4 +1,4 @@
-"""A node that cannot open resources gets none that work elsewhere."""
+"""A node that cannot open resources receives none that work elsewhere."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ def with_b_impaired() -> TimedCluster:
 
 
 def fail_for(built: TimedCluster, resource: str, seconds: int) -> str:
-    """The holder gives *resource* up because it has been failing for so long; returns the next holder."""
+    """Have the holder give up *resource* after failing for the given time. Return the next holder."""
     claim = built.claim(resource)
     built.do(GiveUp(claim.node, claim.incarnation, (Failure(resource, 0, claim.token, "down", seconds),), 60_000))
     built.settle()
     return built.holder(resource)
 
 
-def test_nothing_is_moved_to_a_node_that_gave_resources_up_until_it_reports_that_it_is_healthy() -> None:
+def test_impaired_node_gets_no_resources_until_it_reports_healthy() -> None:
     built = timed_cluster(resources=9)
 
     give_up_all(built, "b")
@@ -48,7 +48,7 @@ def test_nothing_is_moved_to_a_node_that_gave_resources_up_until_it_reports_that
     assert built.counts() == [3, 3, 3]
 
 
-def test_under_protocol_2_nothing_changes() -> None:
+def test_impairment_is_ignored_under_protocol_2() -> None:
     built = timed_cluster(resources=9, protocol=2)
 
     give_up_all(built, "b")
@@ -72,7 +72,7 @@ def test_an_impaired_node_gets_resources_only_if_no_other_node_is_left() -> None
     assert built.loads() == {"b": 10}
 
 
-def test_a_trial_moves_one_resource_and_a_failed_one_goes_back() -> None:
+def test_trial_moves_one_resource_and_reverts_on_failure() -> None:
     built = with_b_impaired()
 
     built.do(assess(built, "b", "no route", trial="r0001"))
@@ -103,7 +103,7 @@ def test_an_impaired_node_neither_quarantines_a_resource_nor_gets_it_after_a_qua
     assert "b" not in holders[3:]
 
 
-def test_a_resource_that_fails_for_long_stays_with_the_last_node_until_the_next_round() -> None:
+def test_long_failing_resource_stays_on_the_last_node_until_the_next_round() -> None:
     built = timed_cluster()
     built.apply(add("hook"))
 

@@ -1,4 +1,4 @@
-"""Where a resource goes that may have ended its holders."""
+"""Placement of a resource that is suspected of crashing its holders."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.core.timed_cluster import TimedCluster, timed_cluster
 
 
 def crash_holders(built: TimedCluster, resource: str, times: int, *, after_ms: int = 1000) -> list[str]:
-    """End the holder of *resource* again and again, and start it anew. Return their names."""
+    """Repeatedly crash and restart the holder of *resource*. Return the holders' names."""
     ended = []
     for _ in range(times):
         ended.append(built.holder(resource))
@@ -46,7 +46,7 @@ def test_a_node_that_holds_a_suspected_resource_gets_nothing_else():
     assert built.state.index.load[built.holder("deadly")] == 1
 
 
-def test_it_is_tried_on_another_node_before_it_is_feared():
+def test_suspect_is_retried_on_another_node_before_isolation():
     """The first node may be at fault."""
     built = long_held()
     built.apply(add("deadly"))
@@ -56,7 +56,7 @@ def test_it_is_tried_on_another_node_before_it_is_feared():
     assert len(set(ended)) == 2
 
 
-def test_what_was_held_for_long_when_its_node_ended_is_not_suspected():
+def test_long_held_resource_is_not_suspected_when_its_node_dies():
     built = long_held()
 
     crash_holders(built, "r0000", 4, after_ms=20_000)
@@ -64,7 +64,7 @@ def test_what_was_held_for_long_when_its_node_ended_is_not_suspected():
     assert suspected(built.state) == ()
 
 
-def test_a_feared_resource_waits_while_a_majority_depends_on_its_holder():
+def test_repeat_suspect_waits_while_quorum_depends_on_its_holder():
     built = long_held()
     built.apply(add("deadly"))
     crash_holders(built, "deadly", 4)
@@ -82,8 +82,8 @@ def test_a_feared_resource_waits_while_a_majority_depends_on_its_holder():
     assert built.holder("deadly")
 
 
-def test_it_does_not_wait_for_ever():
-    """A healthy resource may be feared, too, and a voter may be down for days."""
+def test_wait_for_spare_quorum_is_bounded():
+    """A healthy resource can be suspected too, and a voter can be down for days."""
     built = long_held()
     built.apply(add("deadly"))
     crash_holders(built, "deadly", 3)
@@ -100,7 +100,7 @@ def test_it_does_not_wait_for_ever():
 
 
 @pytest.mark.parametrize("nodes", [1, 2])
-def test_it_does_not_wait_where_a_majority_depends_on_each_node_anyway(nodes: int):
+def test_suspect_does_not_wait_if_quorum_always_needs_every_node(nodes: int):
     built = long_held(nodes)
     built.apply(add("deadly"))
 
@@ -109,7 +109,7 @@ def test_it_does_not_wait_where_a_majority_depends_on_each_node_anyway(nodes: in
     assert built.holder("deadly")
 
 
-def test_it_is_forgotten_when_its_holder_has_lived_for_a_while():
+def test_suspicion_is_cleared_once_the_holder_survives():
     built = long_held()
     built.apply(add("deadly"))
     crash_holders(built, "deadly", 2)
@@ -137,7 +137,7 @@ def test_a_later_move_does_not_bring_a_suspicion_back():
     assert (suspected(built.state), passed_over(built.state)) == ((), ())
 
 
-def test_protocol_1_knows_nothing_of_it():
+def test_isolation_is_disabled_under_protocol_1():
     built = timed_cluster(resources=9, protocol=1)
     built.apply(add("deadly"))
 

@@ -1,4 +1,4 @@
-"""A new resource has its holder from its first change on: the same one as if it had waited for placement."""
+"""A new resource is created with its holder, the same one that normal placement would choose."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.core.random_log import STEP_MAX, RandomLog
 
 
 def way(outcome: Outcome, resource: str) -> list[tuple[Phase, Cause]]:
-    """All that *outcome* did to the assignment of *resource*."""
+    """Return the changes that *outcome* made to the assignment of *resource*."""
     changes = [change for change in outcome.changes if isinstance(change, AssignmentChanged)]
     return [(change.assignment.phase, change.cause) for change in changes if change.assignment.resource == resource]
 
@@ -32,7 +32,7 @@ WAITS = [(Phase.WAITING, Cause.ADDED)]
 # --- when it is held at once -----------------------------------------------------------------------------------------
 
 
-def test_a_new_resource_is_held_from_its_first_change_on():
+def test_new_resource_is_created_already_assigned():
     """Written once, not first as waiting and then as held."""
     machine = cluster("a", "b")
 
@@ -42,7 +42,7 @@ def test_a_new_resource_is_held_from_its_first_change_on():
     assert machine.held() == {"r1": "a", "r2": "b"}
 
 
-def test_a_resource_that_exists_is_no_newcomer():
+def test_existing_resource_is_not_treated_as_new():
     """It keeps its holder, and the new ones in the same command still get theirs at once."""
     machine = cluster("a", "b", resources=["r1"])
     token = machine.token("r1")
@@ -53,7 +53,7 @@ def test_a_resource_that_exists_is_no_newcomer():
     assert machine.token("r1") == token
 
 
-def test_a_resource_that_is_added_during_its_removal_is_held_when_the_old_one_is_gone():
+def test_resource_readded_during_removal_is_assigned_once_the_old_one_is_gone():
     """Its holder has to close the old handle first."""
     machine = cluster("a", resources=["r1"])
     machine.apply(remove("r1"))
@@ -68,7 +68,7 @@ def test_a_resource_that_is_added_during_its_removal_is_held_when_the_old_one_is
 
 
 def test_a_newcomer_does_not_overtake_waiting_resources(monkeypatch: pytest.MonkeyPatch):
-    """The first to wait is the first to get a holder, however many steps that takes."""
+    """Resources are placed in FIFO order, however many steps that takes."""
     monkeypatch.setattr(placement, "STEP_ASSIGNMENTS_MAX", 2)
     machine = cluster("a", "b", resources=["r1", "r2", "r3", "r4", "r5"])
 
@@ -78,7 +78,7 @@ def test_a_newcomer_does_not_overtake_waiting_resources(monkeypatch: pytest.Monk
     assert sorted(machine.held()) == ["r1", "r2", "r3", "r4"]
 
 
-def test_behind_what_fits_nowhere_it_is_created_waiting_and_placed_in_the_same_step():
+def test_new_resource_behind_unplaceable_ones_is_queued_and_placed_in_one_step():
     """Placement finds out whether the waiting resource has a candidate; adding does not."""
     machine = cluster("a", resources=["r1"])
     machine.force("r1")
@@ -86,8 +86,8 @@ def test_behind_what_fits_nowhere_it_is_created_waiting_and_placed_in_the_same_s
     assert way(machine.apply(add("r2")), "r2") == PLACED_AFTERWARDS
 
 
-def test_more_than_one_step_places_are_all_created_waiting(monkeypatch: pytest.MonkeyPatch):
-    """The limit of a step is one for the whole command."""
+def test_batch_larger_than_one_placement_step_is_created_waiting(monkeypatch: pytest.MonkeyPatch):
+    """The step limit applies to the whole command."""
     monkeypatch.setattr(placement, "STEP_ASSIGNMENTS_MAX", 2)
     machine = cluster("a")
 
@@ -97,7 +97,7 @@ def test_more_than_one_step_places_are_all_created_waiting(monkeypatch: pytest.M
 
 
 def test_a_newcomer_waits_if_no_node_is_alive():
-    """And has a holder as soon as one joins."""
+    """It gets a holder as soon as a node joins."""
     machine = cluster("a")
     machine.drain("a")
 
@@ -107,7 +107,7 @@ def test_a_newcomer_waits_if_no_node_is_alive():
 
 
 def test_a_newcomer_waits_while_the_resources_of_a_dead_node_are_being_placed(monkeypatch: pytest.MonkeyPatch):
-    """Taking over is the first thing that a step does; only then is it known how much everybody has."""
+    """A step handles takeovers first; only then are the loads known."""
     machine = cluster("a", "b", resources=["r1", "r2", "r3", "r4", "r5", "r6"])
     monkeypatch.setattr(placement, "STEP_ASSIGNMENTS_MAX", 1)
     machine.expire("a")
@@ -116,7 +116,7 @@ def test_a_newcomer_waits_while_the_resources_of_a_dead_node_are_being_placed(mo
     assert way(machine.apply(add("r7")), "r7") == PLACED_AFTERWARDS
 
 
-def test_a_resource_that_the_same_command_updates_is_placed_before_newcomers():
+def test_updated_resource_is_placed_before_new_ones_in_the_same_command():
     """Node a is about to close r1; so it has less than b, and takes the new one."""
     machine = cluster("a", "b", resources=["r1", "r2"], url="ws://one")
     command = AddResources((define("r3"), define("r1", "ws://two")))
@@ -142,14 +142,12 @@ def apply_in_two_steps(state: State, request: Request) -> Outcome:
 
 @pytest.mark.parametrize("newest", [False, True])
 @pytest.mark.parametrize("step_max", [STEP_MAX, placement.STEP_ASSIGNMENTS_MAX])
-def test_replicas_that_admit_and_replicas_that_leave_it_to_placement_have_equal_states(
-    step_max: int, monkeypatch: pytest.MonkeyPatch, *, newest: bool
-):
+def test_admission_fast_path_matches_normal_placement(step_max: int, monkeypatch: pytest.MonkeyPatch, *, newest: bool):
     """
     Holders, tokens and counters are equal.
 
-    Under protocol 1 all is, so versions that differ in this may follow the same log. Later protocols have a history, in
-    which the rows of one command may stand in another order.
+    Under protocol 1 the whole state is equal, so versions with and without the fast path can follow the same log. Later
+    protocols have a history, in which the rows of one command may be ordered differently.
     """
     monkeypatch.setattr(placement, "STEP_ASSIGNMENTS_MAX", step_max)
     ways = []

@@ -1,4 +1,4 @@
-"""Placement: the least loaded, as few moves as can be, and none without a cause."""
+"""Placement: least loaded node first, minimal moves, and no move without a cause."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.core.random_log import RandomLog
 # --- who gets it -----------------------------------------------------------------------------------------------------
 
 
-def test_a_resource_without_a_holder_goes_to_the_least_loaded_node_and_of_equals_to_the_first_by_name():
+def test_least_loaded_node_is_chosen_with_ties_broken_by_name():
     """The same on every node, whatever order the nodes joined in."""
     machine = cluster("c", "a", "b")
 
@@ -38,8 +38,8 @@ def test_a_resource_without_a_holder_goes_to_the_least_loaded_node_and_of_equals
     assert machine.held() == {"r1": "a", "r2": "b", "r3": "c", "r4": "a"}
 
 
-def test_of_equals_the_one_that_held_it_last_gets_it_back():
-    """A connection that has to be opened anew is opened where its neighbours are."""
+def test_previous_holder_wins_a_tie():
+    """A reopened connection stays with its neighbours."""
     machine = cluster("a", "b", "c", resources=["r1", "r2", "r3"], url="ws://one")
 
     machine.apply(add("r3", url="ws://two"))
@@ -48,8 +48,8 @@ def test_of_equals_the_one_that_held_it_last_gets_it_back():
     assert machine.holder("r3") == "c"
 
 
-def test_the_one_that_held_it_last_does_not_get_it_if_it_is_more_loaded():
-    """Even load comes first. Otherwise an update would undo earlier placement."""
+def test_previous_holder_loses_to_a_less_loaded_node():
+    """Balance comes first. Otherwise an update would undo earlier placement."""
     machine = cluster("a", resources=["r1", "r2", "r3"], url="ws://one")
     machine.apply(add("r3", url="ws://two"))
 
@@ -61,8 +61,8 @@ def test_the_one_that_held_it_last_does_not_get_it_if_it_is_more_loaded():
 
 @pytest.mark.parametrize("count", [0, 1, 2, 3, 7, 100, 101])
 @pytest.mark.parametrize("names", ["a", "abc", "abcde"])
-def test_an_add_leaves_the_load_even_at_once(names: str, count: int):
-    """Most and least loaded are one apart at the most, without a move."""
+def test_add_keeps_the_load_balanced(names: str, count: int):
+    """Loads differ by at most one, without any move."""
     machine = cluster(*names)
 
     machine.apply(add(*numbered(count)))
@@ -73,8 +73,8 @@ def test_an_add_leaves_the_load_even_at_once(names: str, count: int):
     assert begun(machine) == []
 
 
-def test_removals_are_evened_out():
-    """The load is even again after the least number of moves."""
+def test_removals_trigger_rebalancing():
+    """The load is balanced again with minimal moves."""
     machine = cluster("a", "b", "c", resources=numbered(9))
     gone = [name for name, node in machine.held().items() if node == "a"]
 
@@ -90,7 +90,7 @@ def test_removals_are_evened_out():
 
 @pytest.mark.parametrize("count", [0, 1, 2, 3, 5, 12, 30, 31, 32, 33, 100])
 @pytest.mark.parametrize("names", ["a", "ab", "abc", "abcd"])
-def test_a_node_that_joins_gets_its_share_by_the_least_number_of_moves(names: str, count: int):
+def test_join_rebalances_with_minimal_moves(names: str, count: int):
     """Its share, rounded down, has to move. Nothing moves between the others."""
     machine = cluster(*names, resources=numbered(count))
     before = machine.held()
@@ -107,8 +107,8 @@ def test_a_node_that_joins_gets_its_share_by_the_least_number_of_moves(names: st
 
 @pytest.mark.parametrize("count", [0, 1, 2, 3, 5, 12, 30, 31, 32, 33, 100])
 @pytest.mark.parametrize("names", ["ab", "abc", "abcd"])
-def test_when_a_node_dies_only_what_it_held_changes_hands(names: str, count: int):
-    """The other nodes' connections are not touched, and the load is even in the same step."""
+def test_node_death_moves_only_its_own_resources(names: str, count: int):
+    """Connections on other nodes are untouched, and the load is balanced in the same step."""
     machine = cluster(*names, resources=numbered(count))
     before = machine.held()
     tokens = {name: machine.token(name) for name in before}
@@ -124,8 +124,8 @@ def test_when_a_node_dies_only_what_it_held_changes_hands(names: str, count: int
     assert machine.counts()[0] - machine.counts()[-1] <= 1
 
 
-def test_a_node_that_comes_back_takes_its_share_and_no_more():
-    """Gone and back again: as many moves as its share, twice, and everything else stays."""
+def test_returning_node_gets_only_its_fair_share():
+    """Leaving and returning each move the node's share, and nothing else moves."""
     machine = cluster("a", "b", "c", "d", resources=numbered(40))
     machine.expire("d")
 
@@ -136,7 +136,7 @@ def test_a_node_that_comes_back_takes_its_share_and_no_more():
     assert machine.counts() == [10, 10, 10, 10]
 
 
-def test_two_nodes_that_join_at_once_get_their_shares_by_the_least_number_of_moves():
+def test_two_simultaneous_joins_rebalance_with_minimal_moves():
     """Moves that are under way count already, so the second join begins only the missing ones."""
     machine = cluster("a", "b", resources=numbered(40))
 
@@ -148,8 +148,8 @@ def test_two_nodes_that_join_at_once_get_their_shares_by_the_least_number_of_mov
     assert len(moved) == 20
 
 
-def test_a_join_in_the_middle_of_the_moves_of_another_counts_what_is_on_its_way():
-    """Half of it has arrived, the rest has not, and the sum is still the least."""
+def test_join_during_rebalancing_counts_moves_in_flight():
+    """The total stays minimal when only half of the first node's moves have completed."""
     machine = cluster("a", "b", resources=numbered(30))
     machine.join("c")
     first = begun(machine)
@@ -162,7 +162,7 @@ def test_a_join_in_the_middle_of_the_moves_of_another_counts_what_is_on_its_way(
     assert len(first[:5]) + len(moved) <= 17
 
 
-def test_a_node_that_leaves_in_the_middle_of_its_moves_leaves_the_load_even():
+def test_load_is_balanced_after_a_node_leaves_during_rebalancing():
     """Resources that were on their way to it go to the least loaded node."""
     machine = cluster("a", "b", resources=numbered(30))
     machine.join("c")
@@ -174,7 +174,7 @@ def test_a_node_that_leaves_in_the_middle_of_its_moves_leaves_the_load_even():
     assert machine.counts() == [15, 15]
 
 
-def test_a_resource_that_is_being_released_counts_as_placed_so_an_add_begins_no_further_moves():
+def test_add_during_a_release_starts_no_extra_moves():
     """Commands that come during a move do not make it larger."""
     machine = cluster("a", "b", resources=numbered(20))
     machine.join("c")
@@ -190,8 +190,8 @@ def test_a_resource_that_is_being_released_counts_as_placed_so_an_add_begins_no_
 # --- nothing moves without a cause -----------------------------------------------------------------------------------
 
 
-def test_nothing_moves_in_a_settled_cluster_whatever_is_said():
-    """Renewals, reports, repetitions, refusals and `Place` itself leave every assignment as it is."""
+def test_balanced_cluster_moves_nothing_on_unrelated_commands():
+    """Renewals, reports, repeated or rejected commands and `Place` leave every assignment unchanged."""
     machine = cluster("a", "b", "c", resources=numbered(10))
     token = machine.token("r0000")
     commands = [
@@ -225,7 +225,7 @@ def test_every_change_of_an_assignment_names_its_cause():
 
 
 def test_the_newest_is_moved_first():
-    """It has been there the shortest."""
+    """It has been held for the shortest time."""
     machine = cluster("a", resources=numbered(9))
 
     assert changed_by(machine.join("b")) == ["r0008", "r0007", "r0006", "r0005"]
@@ -244,7 +244,7 @@ def test_the_load_is_the_sum_of_weights():
     assert machine.loads() == {"a": 10, "b": 10}
 
 
-def test_a_move_is_begun_only_if_it_makes_the_load_more_even():
+def test_move_starts_only_if_it_improves_balance():
     """A single heavy resource stays where it is, however empty the other node."""
     machine = cluster("a", resources=["heavy"], weight=10)
 
@@ -253,8 +253,8 @@ def test_a_move_is_begun_only_if_it_makes_the_load_more_even():
     assert begun(machine) == []
 
 
-def test_a_heavy_resource_moves_if_that_is_less_uneven():
-    """Eight and five on one node: five goes to the other, for eight is nearer to five than thirteen to none."""
+def test_heavy_resource_moves_if_that_improves_balance():
+    """With weights 8 and 5 on one node, 5 moves: 8 to 5 is more balanced than 13 to 0."""
     machine = cluster("a")
     machine.apply(add("eight", weight=8))
     machine.apply(add("five", weight=5))
@@ -265,8 +265,8 @@ def test_a_heavy_resource_moves_if_that_is_less_uneven():
     assert machine.held() == {"eight": "a", "five": "b"}
 
 
-def test_a_move_that_takes_long_makes_no_other_resource_come_and_go():
-    """A heavy resource takes its time to close; a light one may not be moved out of its future place and back."""
+def test_slow_move_does_not_make_other_resources_oscillate():
+    """While a heavy resource closes slowly, a light one must not be moved off its future node and back."""
     machine = cluster("a", "b")
     machine.apply(add("heavy", url="ws://one", weight=10))
     machine.apply(add("light", "lighter"))
@@ -289,8 +289,8 @@ def test_a_move_that_takes_long_makes_no_other_resource_come_and_go():
     joining=st.lists(st.sampled_from("bcdef"), unique=True, min_size=1),
     leaving=st.sampled_from("abcdef"),
 )
-def test_when_all_has_settled_no_single_move_would_make_the_load_more_even(weights, joining, leaving):
-    """With any weights, joins and leaves: rule 2 has nothing more to do."""
+def test_no_single_move_improves_the_final_balance(weights, joining, leaving):
+    """For any weights, joins and departures, rule 2 finds no further move."""
     machine = cluster("a")
     for number, weight in enumerate(weights):
         machine.apply(add(f"r{number}", weight=weight))
@@ -310,7 +310,7 @@ def test_when_all_has_settled_no_single_move_would_make_the_load_more_even(weigh
     weight=st.integers(1, 9),
     count=st.integers(0, 60),
 )
-def test_distributing_many_at_once_is_placing_them_one_by_one(loads, weight, count):
+def test_bulk_placement_matches_placing_one_by_one(loads, weight, count):
     """The shortcut for moves in flight gives the same loads as rule 1."""
     one_by_one = dict(sorted(loads.items()))
     for _ in range(count):
@@ -326,7 +326,7 @@ def test_distributing_many_at_once_is_placing_them_one_by_one(loads, weight, cou
 # --- draining --------------------------------------------------------------------------------------------------------
 
 
-def test_a_draining_node_gives_everything_away_and_the_others_give_nothing():
+def test_drain_moves_only_the_draining_nodes_resources():
     """As many moves as it holds, and the load of those that stay is even."""
     machine = cluster("a", "b", "c", resources=numbered(30))
     mine = {name for name, node in machine.held().items() if node == "b"}
@@ -339,8 +339,8 @@ def test_a_draining_node_gives_everything_away_and_the_others_give_nothing():
     assert machine.loads() == {"a": 15, "b": 0, "c": 15}
 
 
-def test_a_node_that_joins_while_another_drains_takes_what_that_one_gives():
-    """No move between those that stay, if the one that leaves gives enough."""
+def test_node_joining_during_a_drain_receives_the_drained_resources():
+    """Nothing moves between the remaining nodes if the draining one releases enough."""
     machine = cluster("a", "b", "c", resources=numbered(30))
     machine.drain("c")
 
@@ -351,7 +351,7 @@ def test_a_node_that_joins_while_another_drains_takes_what_that_one_gives():
     assert machine.loads() == {"a": 10, "b": 10, "c": 0, "d": 10}
 
 
-def test_two_nodes_that_drain_at_once_give_nothing_to_each_other():
+def test_draining_nodes_do_not_hand_over_to_each_other():
     """Each resource is handed over only once."""
     machine = cluster("a", "b", "c", resources=numbered(30))
 
@@ -378,8 +378,8 @@ def test_a_restart_ends_the_draining():
 # --- what no other node can hold -------------------------------------------------------------------------------------
 
 
-def test_a_command_does_not_look_through_what_cannot_move(monkeypatch: pytest.MonkeyPatch):
-    """A node gave up everything that is held, and another has nothing. Each command would look at all of it."""
+def test_command_does_not_rescan_unmovable_resources(monkeypatch: pytest.MonkeyPatch):
+    """One node has given up every held resource and another has nothing. Each command would otherwise scan them all."""
     machine = cluster("c", resources=numbered(100))
     for resource in numbered(100):
         machine.give_up(resource)
@@ -402,7 +402,7 @@ def test_a_command_does_not_look_through_what_cannot_move(monkeypatch: pytest.Mo
 
 
 class LooksThroughAll(evening_out._Movable):
-    """In place of `_Movable`: it finds out by looking that nothing of a weight can move, as older versions do."""
+    """A replacement for `_Movable` that scans for movable resources of each weight, as older versions do."""
 
     def __init__(self, state: State, draft: Draft, node: str, candidates: Candidates) -> None:
         super().__init__(state, draft, node, candidates)
@@ -428,8 +428,8 @@ class LooksThroughAll(evening_out._Movable):
             del self._queues[weight]
 
 
-def test_replicas_that_look_through_everything_move_the_same_resources(monkeypatch: pytest.MonkeyPatch):
-    """So versions that differ in this may follow the same log, under protocol 1: no node says what it can hold."""
+def test_cached_scan_moves_the_same_resources_as_a_full_scan(monkeypatch: pytest.MonkeyPatch):
+    """Versions with and without the cache can follow the same log under protocol 1, where nodes report no traits."""
     monkeypatch.setattr(RandomLog, "_describe", RandomLog._renew)
     monkeypatch.setattr("tests.core.random_log.FIELDS", [b"one", b"two"])
     moves = given_up = 0

@@ -1,4 +1,4 @@
-"""When a node gets its share: after a deploy, after an outage, and when it crashes again and again."""
+"""Rebalancing after a deploy, after an outage and during a crash loop."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ MINUTE_MS = 60_000
 
 
 @pytest.mark.parametrize(("nodes", "protocol"), [(3, PROTOCOL), (5, PROTOCOL), (3, 1)])
-def test_a_rolling_restart_moves_as_little_as_can_be(nodes: int, protocol: int):
-    """R (1 + 2/N) moves, and none more than two: there is no better way. Before protocol 2 each moves twice."""
+def test_rolling_restart_causes_minimal_moves(nodes: int, protocol: int):
+    """R (1 + 2/N) moves, at most two per resource, which is optimal. Before protocol 2 every resource moves twice."""
     built = timed_cluster(nodes, resources=60 * nodes, protocol=protocol)
     moves = dict.fromkeys(numbered(60 * nodes), 0)
     tokens = {name: built.token(name) for name in moves}
@@ -54,7 +54,7 @@ def test_a_rolling_restart_moves_as_little_as_can_be(nodes: int, protocol: int):
     assert max(moves.values()) == 2
 
 
-def test_what_has_no_holder_does_not_wait():
+def test_unassigned_resources_are_placed_without_delay():
     built = timed_cluster(resources=9)
     built.restart("c")
 
@@ -64,7 +64,7 @@ def test_what_has_no_holder_does_not_wait():
     assert built.counts() == [5, 4, 1]
 
 
-def test_it_is_too_early_if_a_node_has_joined_since():
+def test_rebalance_is_stale_if_a_node_has_joined_since():
     built = timed_cluster(resources=9)
     asked = Even(built.state.next_incarnation - 1)
     built.restart("c")
@@ -73,8 +73,8 @@ def test_it_is_too_early_if_a_node_has_joined_since():
     assert built.counts() == [5, 4, 0]
 
 
-def test_after_an_outage_nobody_waits():
-    """All are down; each gets its share when it comes back."""
+def test_rebalancing_is_not_delayed_after_an_outage():
+    """After a full outage, each node is rebalanced as soon as it returns."""
     built = timed_cluster(resources=9)
     for name in "abc":
         built.expire(name)
@@ -91,7 +91,7 @@ def test_after_an_outage_nobody_waits():
 # --- crash loops -----------------------------------------------------------------------------------------------------
 
 
-def test_a_node_that_crashes_for_the_third_time_gets_nothing_that_others_can_hold():
+def test_third_crash_marks_a_node_as_flapping():
     built = timed_cluster(resources=9)
     shares = []
     for _ in range(3):
@@ -109,7 +109,7 @@ def test_a_node_that_crashes_for_the_third_time_gets_nothing_that_others_can_hol
     assert built.counts() == [4, 3, 3]
 
 
-def test_a_crash_that_is_over_within_the_lease_counts_too():
+def test_crash_and_restart_within_the_lease_counts_as_a_loss():
     """The next process takes the place of the old one, and no lease expires."""
     built = timed_cluster(resources=9)
 
@@ -119,7 +119,7 @@ def test_a_crash_that_is_over_within_the_lease_counts_too():
     assert passed_over(built.state) == ("c",)
 
 
-def test_three_losses_in_more_than_ten_minutes_are_none_too_many():
+def test_three_losses_over_more_than_ten_minutes_are_not_flapping():
     built = timed_cluster(resources=9)
 
     for _ in range(3):
@@ -129,7 +129,7 @@ def test_three_losses_in_more_than_ten_minutes_are_none_too_many():
     assert passed_over(built.state) == ()
 
 
-def test_a_node_that_stops_in_good_order_is_never_passed_over():
+def test_graceful_stops_never_count_as_flapping():
     built = timed_cluster(resources=9)
 
     for _ in range(5):
@@ -138,8 +138,8 @@ def test_a_node_that_stops_in_good_order_is_never_passed_over():
     assert built.state.evenness.unstable == ()
 
 
-def test_nobody_is_passed_over_for_what_happens_to_all():
-    """Three power cuts, or three deploys of an app that does not heed SIGTERM."""
+def test_cluster_wide_outage_does_not_count_as_flapping():
+    """For example three power failures, or three deploys of an app that ignores SIGTERM."""
     built = timed_cluster(resources=9)
 
     for _ in range(4):
@@ -153,8 +153,8 @@ def test_nobody_is_passed_over_for_what_happens_to_all():
 @pytest.mark.parametrize(
     ("nodes", "crashing", "expected"), [(3, "a", "a"), (3, "ab", ""), (5, "ab", "ab"), (5, "abc", ""), (2, "a", "")]
 )
-def test_less_than_half_of_the_nodes_are_passed_over(nodes: int, crashing: str, expected: str):
-    """Otherwise the rest would have to hold everything, and might crash for that."""
+def test_fewer_than_half_of_the_nodes_are_marked_as_flapping(nodes: int, crashing: str, expected: str):
+    """Otherwise the rest would have to hold everything and might crash under the load."""
     built = timed_cluster(nodes, resources=9)
 
     for _ in range(4):
@@ -166,7 +166,7 @@ def test_less_than_half_of_the_nodes_are_passed_over(nodes: int, crashing: str, 
 
 
 def test_a_third_loss_does_not_count_if_most_others_had_two():
-    """As in a storm of power cuts."""
+    """For example during repeated power failures."""
     built = timed_cluster(5, resources=10)
 
     built.start(*"abcde", *"abcde", *"de")
@@ -174,7 +174,7 @@ def test_a_third_loss_does_not_count_if_most_others_had_two():
     assert passed_over(built.state) == ()
 
 
-def test_nobody_is_passed_over_once_so_many_others_are_gone_that_it_would_be_half():
+def test_flapping_marks_are_cleared_if_they_would_cover_half_of_the_live_nodes():
     built = timed_cluster(5, resources=10)
     built.start(*"de", *"de", *"de")
     before = passed_over(built.state)
@@ -185,7 +185,7 @@ def test_nobody_is_passed_over_once_so_many_others_are_gone_that_it_would_be_hal
     assert (before, passed_over(built.state)) == (("d", "e"), ())
 
 
-def test_a_node_that_is_passed_over_holds_what_no_other_node_can_hold():
+def test_flapping_node_is_used_if_no_other_node_is_eligible():
     built = timed_cluster(resources=9)
     for _ in range(3):
         built.start("c")
@@ -195,7 +195,7 @@ def test_a_node_that_is_passed_over_holds_what_no_other_node_can_hold():
     assert built.counts() == [9]
 
 
-def test_trust_comes_too_late_if_the_node_has_crashed_again():
+def test_trust_command_is_stale_if_the_node_crashed_again():
     built = timed_cluster(resources=9)
     for _ in range(3):
         built.start("c")
@@ -210,10 +210,10 @@ def test_trust_comes_too_late_if_the_node_has_crashed_again():
 
 
 @pytest.mark.parametrize("ask", [waits, passed_over, lambda state: Candidates(state).full_groups])
-def test_the_app_may_ask_while_a_node_joins_and_a_limit_is_set(
+def test_queries_are_safe_during_a_join_and_a_limit_change(
     ask: Callable[[State], object], monkeypatch: pytest.MonkeyPatch
 ):
-    """Another thread writes the state then, here in the middle of the answer."""
+    """Another thread modifies the state in the middle of the query."""
     state = timed_cluster(3).state
     state.evenness = replace(state.evenness, unstable=(Unstable("a", (), passed_over=True, number=1),))
     state.per_node.update({"g1": 1, "g2": 1})

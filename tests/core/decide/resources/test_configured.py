@@ -30,7 +30,7 @@ def test_a_configuration_applies_once_and_can_be_repeated() -> None:
     assert answers == [Done(created=1), Done(unchanged=1)]
 
 
-def test_it_is_rejected_while_a_node_has_another_or_has_not_reported() -> None:
+def test_rejected_until_all_nodes_report_the_same_configuration() -> None:
     for machine in (running("new", "new", "old"), running("new", "new")):
         for command in (AddConfigured("new", (define("r1"),)), RemoveConfigured("new", ("r1",))):
             assert machine.do(command) == Refused(Reason.STALE, "c has another configuration")

@@ -13,8 +13,8 @@ from pydrm.core.state.state import AUDIT_ENTRIES_MAX
 from tests.core.build import add, changed_by, cluster, opening_at_b, refused, release, remove
 
 
-def test_force_takes_it_from_the_holder_at_once_and_leaves_an_audit_entry():
-    """The exception has to be asked for by name, and the reason can be read afterwards."""
+def test_force_revokes_the_holder_immediately_and_is_audited():
+    """The exception must be requested explicitly, and its reason is recorded."""
     machine = cluster("a", "b", resources=["r1", "r2"])
     claim = machine.claim("r1")
 
@@ -29,8 +29,8 @@ def test_force_takes_it_from_the_holder_at_once_and_leaves_an_audit_entry():
     assert machine.assignment("r1").excluded == (claim,)
 
 
-def test_force_that_names_another_token_is_stale():
-    """The app saw another holder. So a repeated command does not hit the next one."""
+def test_force_with_another_token_is_stale():
+    """The app saw another holder. This keeps a repeated command from affecting the next one."""
     machine = cluster("a", "b", "c", resources=["r1"])
     token = machine.token("r1")
     machine.force("r1")
@@ -50,7 +50,7 @@ def test_force_on_a_resource_that_is_missing_or_not_held_is_refused():
     assert refused(machine.apply(ForceRelease("r1", 0, 0, "why"))) is Reason.STALE
 
 
-def test_the_node_it_was_taken_from_is_excluded_until_it_reports_the_handle_gone():
+def test_forced_node_is_excluded_until_it_reports_the_handle_closed():
     """It is the only node, and the resource waits all the same: the node may still have the old handle."""
     machine = cluster("a", resources=["r1"])
     claim = machine.claim("r1")
@@ -76,7 +76,7 @@ def test_the_end_of_the_incarnation_ends_the_exclusion():
     assert (machine.holder("r1"), machine.claim("r1").incarnation) == ("a", 2)
 
 
-def test_the_expiry_of_the_excluded_incarnation_ends_the_exclusion_where_it_is_now():
+def test_expiry_of_the_excluded_incarnation_clears_the_exclusion_after_a_move():
     """Another node holds the resource, and keeps it."""
     machine = cluster("a", "b", resources=["r1"])
     machine.force("r1")
@@ -124,8 +124,8 @@ def test_a_resource_is_never_moved_to_a_node_that_is_excluded_for_it(excluded: s
     assert machine.digest == before
 
 
-def test_nothing_moves_if_all_that_could_even_the_load_is_excluded():
-    """The load stays uneven for as long as the exclusion lasts, and evens out afterwards."""
+def test_rebalancing_moves_nothing_if_all_candidates_are_excluded():
+    """The load stays unbalanced until the exclusion ends."""
     machine = cluster("a", "b", resources=["r0", "r1"])
     token = machine.token("r1")
     machine.force("r1")
@@ -142,7 +142,7 @@ def test_nothing_moves_if_all_that_could_even_the_load_is_excluded():
     assert machine.counts() == [1, 1]
 
 
-def test_a_resource_that_is_being_removed_can_be_taken_by_force_and_is_gone():
+def test_force_completes_a_pending_removal():
     """The app does not want to wait for a handle that cannot be closed."""
     machine = cluster("a", resources=["r1"])
     machine.apply(remove("r1"))
@@ -164,8 +164,8 @@ def test_with_overlap_force_makes_the_target_the_holder():
     assert machine.assignment("r2") == Assignment("r2", 0, Phase.HELD, holder=target, excluded=(holder,))
 
 
-def test_the_audit_keeps_the_newest_entries_and_goes_on_counting():
-    """The audit is in the state of every node, so it has a bound."""
+def test_audit_log_keeps_the_newest_entries_and_the_total_count():
+    """The audit log is part of every node's state, so it is bounded."""
     machine = cluster("a", "b", resources=["r1"], checked=False)
 
     for _ in range(AUDIT_ENTRIES_MAX + 5):
@@ -177,7 +177,6 @@ def test_the_audit_keeps_the_newest_entries_and_goes_on_counting():
 
 
 def test_force_touches_nothing_else():
-    """One resource, one change of hands."""
     machine = cluster("a", "b", "c", resources=["r1", "r2", "r3", "r4", "r5", "r6", "r7"])
 
     assert changed_by(machine.force("r1")) == ["r1"]

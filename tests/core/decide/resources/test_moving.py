@@ -1,4 +1,4 @@
-"""An operator moves a resource to a node of choice."""
+"""Manual moves to a chosen node."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.core.timed_cluster import TimedCluster, timed_cluster
 
 
 def moved(resource: str = "r0000", node: str = "b", *, resources: int = 9) -> TimedCluster:
-    """r0000 is at a before."""
+    """r0000 starts on node a."""
     built = timed_cluster(resources=resources)
     assert built.holder("r0000") == "a"
     assert built.do(Move(resource, node)) == Done(updated=1)
@@ -29,7 +29,7 @@ def why_not(built: TimedCluster, resource: str, node: str) -> tuple[Reason, str]
     return answer.reason, answer.detail
 
 
-def test_the_holder_keeps_it_until_the_named_node_is_ready():
+def test_holder_keeps_the_resource_until_the_target_is_ready():
     built = moved()
 
     assert (built.phase("r0000"), built.holder("r0000"), built.target("r0000").node) == (Phase.OPENING, "a", "b")
@@ -42,7 +42,7 @@ def test_the_holder_keeps_it_until_the_named_node_is_ready():
     assert (Happened.MOVES, Cause.MOVED) in rows
 
 
-def test_evening_out_leaves_it_there_and_moves_another_one():
+def test_rebalancing_skips_a_manually_moved_resource():
     built = moved()
 
     also_moved = built.settle()
@@ -54,7 +54,7 @@ def test_evening_out_leaves_it_there_and_moves_another_one():
     assert built.holder("r0000") == "b"
 
 
-def test_a_resource_with_overlap_is_moved_like_any_other_once_it_has_had_another_holder():
+def test_manually_moved_overlap_resource_is_unpinned_after_a_holder_change():
     built = timed_cluster()
     built.apply(add("r1", overlap=True))
     built.apply(Move("r1", "b"))
@@ -67,7 +67,7 @@ def test_a_resource_with_overlap_is_moved_like_any_other_once_it_has_had_another
     assert (built.holder("r1"), is_movable(built.assignment("r1"))) == ("a", True)
 
 
-def test_a_node_may_have_more_than_its_share_by_hand():
+def test_manual_moves_can_exceed_a_nodes_fair_share():
     built = timed_cluster(resources=6)
     for resource in list(built.held()):
         built.apply(Move(resource, "b"))
@@ -78,7 +78,7 @@ def test_a_node_may_have_more_than_its_share_by_hand():
     assert again.digest == built.state.digest
 
 
-def test_it_is_one_like_the_others_once_it_has_had_another_holder():
+def test_manually_moved_resource_is_unpinned_after_a_holder_change():
     built = moved(resources=1)
     built.settle()
 
@@ -89,7 +89,7 @@ def test_it_is_one_like_the_others_once_it_has_had_another_holder():
     assert not built.assignment("r0000").previous
 
 
-def test_it_stays_where_it_is_if_the_named_node_dies():
+def test_move_is_cancelled_if_the_target_dies():
     built = moved()
 
     built.crash("b")
@@ -99,7 +99,7 @@ def test_it_stays_where_it_is_if_the_named_node_dies():
     assert not built.assignment("r0000").previous
 
 
-def test_the_refusal_says_why_not():
+def test_rejected_move_gives_the_reason():
     built = timed_cluster(nodes=3, resources=9)
     built.apply(Cordon("c"))
     built.apply(PauseResources(("r0001",)))
@@ -116,7 +116,7 @@ def test_the_refusal_says_why_not():
 
 
 @pytest.mark.parametrize("phase", ["opening", "releasing"])
-def test_a_resource_on_its_way_cannot_be_moved_again(phase: str):
+def test_resource_cannot_be_moved_during_a_move(phase: str):
     built = moved()
     if phase == "releasing":
         built.open_target("r0000")
@@ -124,7 +124,7 @@ def test_a_resource_on_its_way_cannot_be_moved_again(phase: str):
     assert why_not(built, "r0000", "c") == (Reason.STALE, "r0000 is on its way from a to another node already")
 
 
-def test_what_is_there_already_stays_there_too():
+def test_move_to_the_current_holder_pins_the_resource():
     built = timed_cluster(resources=3)
     mine = built.holder("r0000")
 

@@ -1,4 +1,4 @@
-"""AddResources and RemoveResources: accepted, refused, repeated, and in the middle of a handoff."""
+"""AddResources and RemoveResources: accepted, rejected, repeated, and during a handoff."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.core.build import Cluster, add, changed_by, cluster, define, refused,
 
 
 def test_an_added_resource_has_a_holder_in_the_same_step():
-    """One command, one entry of the log: defined, placed, under a token of its own."""
+    """One log entry defines the resource, places it and gives it a token."""
     machine = cluster("a")
 
     answer = machine.do(add("r1", url="ws://one"))
@@ -47,13 +47,12 @@ def test_each_resource_of_a_command_gets_a_token_of_its_own():
     assert len({machine.token(name) for name in ("r1", "r2", "r3")}) == 3
 
 
-def test_adding_nothing_is_done():
-    """An empty set is a set."""
+def test_empty_add_succeeds():
     assert cluster("a").apply(AddResources(())) == Outcome(Done(), ())
 
 
 def test_adding_the_same_definition_again_changes_nothing():
-    """Add is safe to repeat, with or without a request id."""
+    """Add is idempotent, with or without a request id."""
     machine = cluster("a", "b", resources=["r1", "r2"])
     before = machine.digest
 
@@ -65,7 +64,7 @@ def test_adding_the_same_definition_again_changes_nothing():
 
 @pytest.mark.parametrize("if_absent", [False, True])
 def test_a_resource_named_twice_in_one_command_is_refused_and_none_is_added(if_absent: bool):
-    """All or none: it is unknown which of the two definitions was meant."""
+    """The command is atomic, and it is unclear which definition was meant."""
     machine = cluster("a")
     before = machine.digest
     twice = (define("r1"), define("r2", "ws://one"), define("r2", "ws://two"))
@@ -77,8 +76,8 @@ def test_a_resource_named_twice_in_one_command_is_refused_and_none_is_added(if_a
 
 
 @pytest.mark.parametrize("weight", [0, -1, 1_000_001])
-def test_a_weight_that_cannot_be_counted_is_refused_and_none_is_added(weight: int):
-    """A proposer should have checked it. If not, the command is refused, not written."""
+def test_invalid_weight_rejects_the_whole_batch(weight: int):
+    """The proposer should have validated it. If it did not, the command is rejected."""
     machine = cluster("a", checked=False)
     before = machine.digest
 
@@ -88,8 +87,8 @@ def test_a_weight_that_cannot_be_counted_is_refused_and_none_is_added(weight: in
     assert machine.digest == before
 
 
-def test_a_command_that_cannot_even_be_read_becomes_a_refusal_and_changes_nothing():
-    """A bug of ours in deciding is the same refusal on every node, and no node stops."""
+def test_malformed_command_is_rejected_and_changes_nothing():
+    """A bug in a decider becomes the same rejection on every node, and no node stops."""
     machine = cluster("a", resources=["r1"])
     before = machine.digest
 
@@ -100,13 +99,13 @@ def test_a_command_that_cannot_even_be_read_becomes_a_refusal_and_changes_nothin
 
 
 def test_a_command_of_an_unknown_class_is_refused():
-    """The codec cannot make one. `apply` answers it all the same."""
+    """The codec cannot produce one, but `apply` still handles it."""
     outcome = cluster("a").apply("add everything")  # type: ignore[arg-type]
 
     assert outcome == Outcome(Refused(Reason.INVALID, "unknown command str"), ())
 
 
-def test_if_absent_leaves_another_definition_as_it_is():
+def test_if_absent_keeps_an_existing_definition():
     """The resources in a configuration file are added at each start, and must not undo later changes."""
     machine = cluster("a", resources=["r1"], url="ws://changed-since")
     before = machine.digest
@@ -128,7 +127,7 @@ def test_if_absent_adds_resources_that_do_not_exist():
 # --- updating --------------------------------------------------------------------------------------------------------
 
 
-def test_another_definition_goes_through_a_release_and_stays_where_it_is():
+def test_update_reopens_the_resource_on_the_same_node():
     """The holder closes the old handle before any node opens the new one. In a tie the last holder gets it."""
     machine = cluster("a", "b", resources=["r1", "r2"], url="ws://one")
     former = machine.claim("r2")
@@ -170,7 +169,7 @@ def test_an_update_of_a_waiting_resource_takes_effect_when_it_is_placed():
 
 
 def test_going_back_to_the_former_definition_is_an_update_too():
-    """The handle may be open for the one in between by now."""
+    """The handle may already be open for the intermediate definition."""
     machine = cluster("a", resources=["r1"], url="ws://one")
     machine.apply(add("r1", url="ws://two"))
 
@@ -179,7 +178,7 @@ def test_going_back_to_the_former_definition_is_an_update_too():
     assert machine.record("r1").definition == define("r1", "ws://one")
 
 
-def test_a_weight_that_comes_with_a_new_definition_counts_once_that_is_placed():
+def test_weight_of_a_new_definition_applies_once_it_is_placed():
     """The old weight counts until the holder has released it."""
     machine = cluster("a", "b", resources=["r1"])
 
@@ -191,8 +190,8 @@ def test_a_weight_that_comes_with_a_new_definition_counts_once_that_is_placed():
     assert machine.loads() == {"a": 5, "b": 0}
 
 
-def test_a_new_weight_alone_counts_at_once_and_no_handle_is_touched():
-    """No handler reads it: under the same token and revision it stays open."""
+def test_weight_only_update_applies_immediately_without_reopening():
+    """No handler reads the weight, so the resource stays open under the same token and revision."""
     machine = cluster("a", "b", resources=["r1"])
     claim, revision = machine.claim("r1"), machine.record("r1").revision
 
@@ -203,7 +202,7 @@ def test_a_new_weight_alone_counts_at_once_and_no_handle_is_touched():
     assert machine.loads() == {"a": 5, "b": 0}
 
 
-def test_a_new_weight_may_make_the_load_uneven_and_then_others_move():
+def test_weight_update_can_trigger_rebalancing():
     """The heavy resource stays, and the ones beside it move."""
     machine = cluster("a", "b", resources=["r1", "r2", "r3", "r4"])
 
@@ -213,7 +212,7 @@ def test_a_new_weight_may_make_the_load_uneven_and_then_others_move():
     assert machine.loads() == {"a": 3, "b": 3}
 
 
-def test_whether_it_may_overlap_is_changed_without_touching_the_handle():
+def test_overlap_flag_changes_without_reopening():
     """It matters only at the next move."""
     machine = cluster("a", resources=["r1"])
     claim = machine.claim("r1")
@@ -249,15 +248,13 @@ def test_a_removed_resource_without_a_holder_is_gone_at_once():
     assert (dict(machine.state.records), dict(machine.state.assignments)) == ({}, {})
 
 
-def test_removing_what_is_not_there_is_done_and_says_so():
-    """The caller wanted it not to be there; it is not."""
+def test_removing_a_missing_resource_succeeds_and_reports_it():
     machine = cluster("a", resources=["r1"])
 
     assert machine.do(remove("nothing", "r1", "nil")) == Done(removed=1, missing=("nothing", "nil"))
 
 
 def test_a_name_that_comes_twice_in_one_removal_counts_once():
-    """It is one resource."""
     machine = cluster("a", resources=["r1"])
 
     assert machine.do(remove("r1", "r1", "nil", "nil")) == Done(removed=1, missing=("nil",))
@@ -274,7 +271,7 @@ def test_removing_again_while_it_is_being_removed_changes_nothing():
 
 
 def test_a_resource_that_is_being_released_can_be_removed():
-    """The release goes on, and then the resource is gone."""
+    """The release continues, and then the resource is deleted."""
     machine = cluster("a", "b", resources=["r1", "r2"])
     machine.drain("a")
     assert machine.phase("r1") is Phase.RELEASING
@@ -306,7 +303,7 @@ def removing() -> Cluster:
 
 
 def test_an_add_during_the_removal_becomes_the_next_definition():
-    """The old holder goes on closing. Only then does the next one open."""
+    """The new holder opens only after the old one has closed."""
     machine = removing()
     former = machine.claim("r1")
 
@@ -323,7 +320,7 @@ def test_an_add_during_the_removal_becomes_the_next_definition():
 
 
 @pytest.mark.parametrize("if_absent", [False, True])
-def test_the_very_definition_that_is_being_removed_can_be_added_again(if_absent: bool):
+def test_same_definition_can_be_readded_during_removal(if_absent: bool):
     """For the app the resource is absent already, and a new handle is opened for it."""
     machine = removing()
     former = machine.claim("r1")
@@ -336,7 +333,7 @@ def test_the_very_definition_that_is_being_removed_can_be_added_again(if_absent:
 
 
 def test_a_second_add_during_the_removal_replaces_the_first():
-    """The newest definition wins, as it does anywhere else."""
+    """The newest definition wins."""
     machine = removing()
     machine.apply(add("r1", url="ws://two"))
 
@@ -345,7 +342,7 @@ def test_a_second_add_during_the_removal_replaces_the_first():
 
 
 def test_the_same_add_during_the_removal_changes_nothing():
-    """Safe to repeat here too."""
+    """Add is idempotent here too."""
     machine = removing()
     machine.apply(add("r1", url="ws://two"))
     before = machine.digest
@@ -355,8 +352,7 @@ def test_the_same_add_during_the_removal_changes_nothing():
     assert machine.digest == before
 
 
-def test_a_removal_during_the_removal_takes_the_next_definition_away_again():
-    """The last word was remove."""
+def test_second_removal_discards_the_pending_definition():
     machine = removing()
     machine.apply(add("r1", url="ws://two"))
 
@@ -366,8 +362,8 @@ def test_a_removal_during_the_removal_takes_the_next_definition_away_again():
     assert "r1" not in machine.state.records
 
 
-def test_the_death_of_the_holder_brings_the_next_definition():
-    """The release and the death end a removal alike."""
+def test_holder_death_activates_the_pending_definition():
+    """A release and a death complete a removal in the same way."""
     machine = removing()
     machine.apply(add("r1", url="ws://two"))
 
@@ -385,7 +381,7 @@ def test_a_command_touches_no_resource_that_it_does_not_name():
     assert changed_by(machine.apply(remove("new"))) == ["new"]
 
 
-def test_a_record_that_is_read_is_never_changed_behind_the_readers_back():
+def test_records_are_never_mutated_after_being_read():
     """Records are frozen, so a reader on another thread keeps the record as it was."""
     machine = cluster("a", resources=["r1"])
     seen = machine.assignment("r1")

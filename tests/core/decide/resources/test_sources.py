@@ -1,4 +1,4 @@
-"""The resources of sources: which source owns them, who may change them, and that they go with their source."""
+"""Resources owned by sources: ownership, who may change them, and removal with the source."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_a_source_owns_the_resources_that_it_adds():
     assert machine.state.ownership.owned_by("feed") == ["r1"]
 
 
-def test_the_app_cannot_add_in_the_name_of_a_source():
+def test_app_cannot_add_on_behalf_of_a_source():
     """Only the holder of the source can."""
     machine = with_feed()
 
@@ -61,7 +61,7 @@ def test_the_app_cannot_add_in_the_name_of_a_source():
     assert owner(machine, "r1") == ""
 
 
-def test_under_a_token_that_is_over_nothing_is_written():
+def test_source_write_with_a_stale_token_is_rejected():
     """The old holder was frozen while the source went to another node. Its list is old."""
     machine = with_feed()
     bring(machine, "r1")
@@ -77,7 +77,7 @@ def test_under_a_token_that_is_over_nothing_is_written():
     assert machine.state.ownership.owned_by("feed") == ["r1"]
 
 
-def test_under_the_token_of_a_dead_holder_nothing_is_written():
+def test_source_write_from_a_dead_holder_is_rejected():
     """That holds even before another node has taken the source over."""
     machine = with_feed("a")
     old = handle(machine)
@@ -105,7 +105,7 @@ def test_only_a_source_can_own_resources():
     assert machine.do(RemoveResources(("r2",), token)) == Refused(Reason.INVALID, "r1 is no source")
 
 
-def test_resources_of_the_app_are_left_alone_and_named():
+def test_app_resources_are_skipped_and_reported():
     """Neither replaced nor removed; the rest of the command takes effect."""
     machine = with_feed()
     machine.do(add("mine", url="ws://mine"))
@@ -117,8 +117,8 @@ def test_resources_of_the_app_are_left_alone_and_named():
     assert machine.record("mine").definition == define("mine", "ws://mine")
 
 
-def test_resources_of_another_source_are_left_alone_and_named():
-    """The first that brings an id has it."""
+def test_resources_of_another_source_are_skipped_and_reported():
+    """The first source to add an id owns it."""
     machine = with_feed()
     machine.do(AddResources((replace(FEED, id="other"),)))
     bring(machine, "r1")
@@ -128,7 +128,7 @@ def test_resources_of_another_source_are_left_alone_and_named():
 
 
 def test_the_app_owns_a_resource_of_a_source_once_it_has_added_it():
-    """The definition of the app counts. The answer to the source names the resource as foreign."""
+    """The app's definition wins. The result reports the resource to the source as foreign."""
     machine = with_feed()
     bring(machine, "r1")
     claim = machine.claim("r1")
@@ -148,7 +148,7 @@ def test_an_add_if_absent_leaves_the_resource_of_a_source_as_it_is():
 
 
 def test_the_app_removes_a_resource_of_a_source_and_the_source_may_add_it_again():
-    """Also while its holder has not let go yet."""
+    """Even before the holder has released it."""
     machine = with_feed()
     bring(machine, "r1")
     machine.do(remove("r1"))
@@ -159,7 +159,7 @@ def test_the_app_removes_a_resource_of_a_source_and_the_source_may_add_it_again(
     assert machine.record("r1").definition == replace(define("r1", "ws://two"), source="feed")
 
 
-def test_a_source_may_add_a_resource_that_the_app_has_removed_for_good():
+def test_source_can_add_a_resource_after_the_app_has_fully_removed_it():
     """It has no owner any more, though it is not gone yet."""
     machine = with_feed()
     machine.do(add("r1"))
@@ -183,7 +183,7 @@ def test_the_app_owns_a_resource_that_it_added_again_during_its_removal():
 
 
 def test_an_entry_that_did_not_change_is_not_touched():
-    """Nothing of it is written."""
+    """Nothing is written for it."""
     machine = with_feed()
     bring(machine, "r1")
     outcome = machine.apply(AddResources((define("r1"),), source=handle(machine)))
@@ -202,7 +202,7 @@ def test_an_entry_whose_weight_changed_keeps_its_handle():
 
 
 def test_an_entry_whose_fields_changed_is_handed_over():
-    """By the way of every new definition."""
+    """Like any other new definition."""
     machine = with_feed("a")
     bring(machine, "r1")
 
@@ -213,7 +213,7 @@ def test_an_entry_whose_fields_changed_is_handed_over():
 # --- when the source goes --------------------------------------------------------------------------------------------
 
 
-def test_when_a_source_is_gone_what_it_brought_goes_and_nothing_else():
+def test_removing_a_source_removes_only_its_own_resources():
     machine = with_feed()
     bring(machine, "r1", "r2")
     machine.do(add("mine"))
@@ -237,7 +237,7 @@ def test_the_resources_of_a_source_stay_until_its_holder_has_released_the_source
     assert machine.phase("r1") is Phase.REMOVING
 
 
-def test_a_source_that_is_added_again_before_it_is_gone_keeps_what_it_brought():
+def test_source_readded_during_removal_keeps_its_resources():
     """Removing it and adding it is how an app gives it another definition."""
     machine = with_feed()
     bring(machine, "r1")
@@ -250,7 +250,7 @@ def test_a_source_that_is_added_again_before_it_is_gone_keeps_what_it_brought():
     assert machine.phase("r1") is Phase.HELD
 
 
-def test_a_source_that_becomes_something_else_owns_nothing_any_more():
+def test_source_redefined_as_another_kind_loses_its_resources():
     """The kind of its definition changed to one that fetches nothing."""
     machine = with_feed()
     bring(machine, "r1")
@@ -261,7 +261,7 @@ def test_a_source_that_becomes_something_else_owns_nothing_any_more():
     assert sorted(machine.state.records) == ["feed"]
 
 
-def test_a_resource_that_is_to_follow_its_removal_does_not_if_its_source_is_gone():
+def test_pending_definition_is_dropped_if_its_source_is_gone():
     """It is being removed already, and its following definition is dropped."""
     machine = with_feed()
     machine.do(add("r1"))
@@ -276,8 +276,8 @@ def test_a_resource_that_is_to_follow_its_removal_does_not_if_its_source_is_gone
     assert dict(machine.state.records.items()) == {}
 
 
-def test_ten_thousand_go_some_hundred_at_a_time_and_place_goes_on():
-    """One step of the log stays short; until the last of them is gone the leader has something to propose."""
+def test_ten_thousand_owned_resources_are_removed_in_batches():
+    """Each step stays short. The leader keeps proposing until all are removed."""
     machine = with_feed(checked=False)
     for start in range(0, 10_000, 500):
         bring(machine, *numbered(10_000)[start : start + 500])
@@ -295,7 +295,7 @@ def test_ten_thousand_go_some_hundred_at_a_time_and_place_goes_on():
     assert check(machine.state) == []
 
 
-def test_a_source_that_comes_back_in_the_middle_owns_the_resources_that_are_left():
+def test_source_readded_during_cleanup_owns_the_remaining_resources():
     """Those that are being removed come back when the source adds them again."""
     machine = with_feed(checked=False)
     names = numbered(600)
@@ -320,8 +320,8 @@ def test_a_source_that_comes_back_in_the_middle_owns_the_resources_that_are_left
 # --- replicas --------------------------------------------------------------------------------------------------------
 
 
-def test_ownership_follows_from_a_picture():
-    """Also of a source that is gone, in the middle of its going; and both go on alike."""
+def test_ownership_is_rebuilt_from_a_snapshot():
+    """Includes a removed source whose cleanup is in progress. Both states then evolve identically."""
     machine = with_feed(checked=False)
     bring(machine, *numbered(400))
     machine.do(remove("feed"))
@@ -337,7 +337,7 @@ def test_ownership_follows_from_a_picture():
     assert other.apply(Place()).changes == machine.apply(Place()).changes
 
 
-def test_random_logs_reach_every_corner_of_sources(monkeypatch: pytest.MonkeyPatch):
+def test_random_logs_cover_all_source_cases(monkeypatch: pytest.MonkeyPatch):
     """Otherwise they would prove nothing about sources on different replicas."""
     monkeypatch.setattr(placement, "STEP_ASSIGNMENTS_MAX", STEP_MAX)
     corners = {"written", "foreign", "stopped half way", Reason.STALE, Reason.INVALID}
@@ -357,7 +357,7 @@ def test_random_logs_reach_every_corner_of_sources(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_the_index_follows_from_the_records_at_every_step(seed: int):
+def test_index_matches_the_records_at_every_step(seed: int):
     log = RandomLog(seed)
     for _ in log.go_on(400):
         assert check(log.state) == []

@@ -1,4 +1,4 @@
-"""Topics: which patterns match, and that the index finds the same as asking each pattern."""
+"""Topic patterns, and the index compared with a linear scan."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pydrm.core.state.indexes.topics import TopicIndex, pattern_problem, topic_p
 
 
 def matches(pattern: list[str], topic: list[str]) -> bool:
-    """AMQP 0-9-1, section 3.1.3.3, as one would write it down."""
+    """Reference implementation of AMQP 0-9-1, section 3.1.3.3."""
     if not pattern:
         return not topic
     if pattern[0] == "#":
@@ -55,8 +55,8 @@ PATTERNS = st.lists(st.sampled_from(["a", "b", "*", "#"]), min_size=1, max_size=
 
 
 @given(st.lists(PATTERNS, max_size=12), st.lists(WORDS, min_size=1, max_size=5), st.sets(st.integers(0, 11)))
-def test_the_index_finds_what_asking_each_pattern_would(patterns: list[list[str]], topic: list[str], gone: set[int]):
-    """Also after some have gone."""
+def test_index_matches_a_linear_scan_of_the_patterns(patterns: list[list[str]], topic: list[str], gone: set[int]):
+    """Also after subscriptions are removed."""
     index = TopicIndex()
     for number, pattern in enumerate(patterns):
         index.put(f"r{number:02}", [".".join(pattern)])
@@ -87,7 +87,7 @@ def test_too_many_matches_are_not_listed(patterns: list[str]):
     assert index.match("a.b", 5) is None
 
 
-def test_nothing_is_left_of_a_subscription_that_went():
+def test_removed_subscription_leaves_nothing_in_the_index():
     """A tree that only grows would be a leak."""
     index = TopicIndex()
     index.put("r", ["a.b.c", "a.*.#", "#"])
@@ -98,8 +98,8 @@ def test_nothing_is_left_of_a_subscription_that_went():
     assert (index.patterns, index._exact, index._root.branches) == ({}, {}, {})
 
 
-def test_many_hashes_cost_no_more_than_the_places_they_lead_to():
-    """A tree of ways, most of which meet again."""
+def test_cost_of_many_hash_wildcards_is_bounded_by_reachable_trie_nodes():
+    """Most paths through the trie converge."""
     index = TopicIndex()
     index.put("r", [".".join(["#", "a"] * 20)])
 
@@ -108,12 +108,12 @@ def test_many_hashes_cost_no_more_than_the_places_they_lead_to():
 
 @pytest.mark.parametrize("topic", ["", "a..b", ".a", "a.", "a b", "a.*", "a.#", "a*b", "x" * 300, "a\nb"])
 def test_an_invalid_topic_is_described(topic: str):
-    """In words that follow the topic."""
+    """The description reads as a continuation of the topic."""
     assert topic_problem(topic) != ""
 
 
 @pytest.mark.parametrize("pattern", ["", "a..b", "a*", "a.#b", "a b"])
 def test_an_invalid_pattern_is_described(pattern: str):
-    """Stars and hashes are words of their own."""
+    """Stars and hashes must be whole words."""
     assert pattern_problem(pattern) != ""
     assert pattern_problem("a.*.b.#") == ""

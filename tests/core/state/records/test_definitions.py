@@ -15,7 +15,7 @@ from tests.core.build import opening_at_b
 
 
 def one_of_each() -> list[Struct]:
-    """A record of each kind, with something in every place that can hold something."""
+    """Return one record of each type, with every field populated."""
     machine = opening_at_b()
     machine.force("r1")
     state = machine.state
@@ -58,13 +58,13 @@ def with_a_field_more(kind: type[Struct]) -> type[Struct]:
 
 
 @EACH
-def test_a_record_is_read_back_equal(record: Struct):
-    """From the bytes that a snapshot keeps."""
+def test_record_round_trip(record: Struct):
+    """Uses the snapshot encoding."""
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(record), type=type(record)) == record
 
 
 @EACH
-def test_a_later_version_with_a_field_more_reads_what_an_earlier_one_wrote(record: Struct):
+def test_newer_version_reads_a_record_without_the_added_field(record: Struct):
     """The new field, which must be the last and have a default, then has its default."""
     later = with_a_field_more(type(record))
 
@@ -75,7 +75,7 @@ def test_a_later_version_with_a_field_more_reads_what_an_earlier_one_wrote(recor
 
 
 @EACH
-def test_an_earlier_version_reads_what_one_with_a_field_more_wrote(record: Struct):
+def test_older_version_reads_a_record_with_an_added_field(record: Struct):
     """It does not know the field. That makes no difference as long as the field is not used."""
     newer = with_a_field_more(type(record))(*msgspec.structs.astuple(record), "west")
 
@@ -83,7 +83,7 @@ def test_an_earlier_version_reads_what_one_with_a_field_more_wrote(record: Struc
 
 
 @EACH
-def test_the_collector_does_not_see_a_record(record: Struct):
+def test_records_are_not_tracked_by_the_gc(record: Struct):
     """There may be a million of each."""
     assert not gc.is_tracked(record)
 

@@ -1,4 +1,4 @@
-"""What a node must have to hold a resource is read from the definition, as every version has written it."""
+"""A resource's requirements are derived from its definition, whichever version wrote it."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ def test_a_poll_needs_both_callbacks():
     assert needs("http_poll", on_response="b", on_change="a", on_message="x") == Requirements("http_poll", ("a", "b"))
 
 
-def test_the_same_names_mean_nothing_in_kinds_of_the_app():
+def test_callback_field_names_are_ignored_in_custom_kinds():
     assert needs("mqtt", on_message="trades", on_connect="login") == Requirements("mqtt")
 
 
-def test_labels_are_needed_by_any_kind():
+def test_label_requirements_apply_to_every_kind():
     assert needs("mqtt", requires={"region": "eu", "disk": "ssd"}).labels == (("disk", "ssd"), ("region", "eu"))
 
 
 @pytest.mark.parametrize("value", ["eu", ["region"], {"region": 1}, {"": "eu"}, {"region": ""}, 7, True, {}])
-def test_another_use_of_the_name_requires_nothing(value: object):
+def test_unrelated_requires_field_adds_no_requirements(value: object):
     """An app may have had a field of this name before it had a meaning."""
     assert needs("mqtt", requires=value) == Requirements("mqtt")
 
 
-def test_fields_that_nobody_can_read_need_nothing():
+def test_undecodable_fields_add_no_requirements():
     assert requirements_of(Definition("r", "websocket", b"\xc1")) == Requirements("websocket")

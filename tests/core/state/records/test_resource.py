@@ -1,4 +1,4 @@
-"""`Resource`: which values are accepted, how others are refused, and that it cannot be changed afterwards."""
+"""`Resource`: validation and immutability."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def nested(levels: int) -> list[Any]:
     return value
 
 
-def test_a_resource_is_an_id_a_kind_and_any_further_fields():
+def test_resource_has_an_id_a_kind_and_extra_fields():
     """Fields that pydrm does not know are kept and passed to the handler."""
     resource = Resource("btc", kind="websocket", url="wss://x/{id}", subscribe=[{"op": "subscribe"}], depth=5)
 
@@ -40,38 +40,38 @@ def test_a_resource_is_an_id_a_kind_and_any_further_fields():
     assert resource.get("nothing", "default") == "default"
 
 
-def test_a_field_that_is_not_there_is_a_key_error():
+def test_missing_field_raises_key_error():
     """As in a dict. Use `get` for a field that may be missing."""
     with pytest.raises(KeyError):
         Resource("r1", kind="websocket")["url"]
 
 
 @pytest.mark.parametrize("id", ["", None, 7, b"r1", "tab\there", "null\0", "line\nfeed", "x" * 257, "é" * 129])
-def test_an_id_that_cannot_be_kept_is_refused(id: Any):
+def test_invalid_id_is_rejected(id: Any):
     """Ids appear in URLs, logs and files, and are the keys of all tables."""
     assert fault(id=id)[1] == "id"
 
 
 @pytest.mark.parametrize("id", ["x", "x" * 256, "é" * 128, "a b", "orders/eu-1:btc_usd", "日本"])
 def test_an_id_is_any_printable_text_of_up_to_256_bytes(id: str):
-    """Bytes of UTF-8, because that is sent and stored."""
+    """The limit is in UTF-8 bytes, because that is what is sent and stored."""
     assert Resource(id, kind="websocket").id == id
 
 
 @pytest.mark.parametrize("kind", ["", None, 7, "line\nfeed", "x" * 65])
-def test_a_kind_that_cannot_be_kept_is_refused(kind: Any):
+def test_invalid_kind_is_rejected(kind: Any):
     """The kind names the handler."""
     assert fault(kind=kind) == ("r1", "kind")
 
 
 @pytest.mark.parametrize("weight", [0, -1, 1_000_001, "1", None, True])
-def test_a_weight_that_cannot_be_counted_is_refused(weight: Any):
+def test_invalid_weight_is_rejected(weight: Any):
     """A whole number, because sums must be the same on every node."""
     assert fault(weight=weight) == ("r1", "weight")
 
 
 @pytest.mark.parametrize("overlap", [0, 1, "yes", None])
-def test_overlap_is_true_or_false_and_nothing_like_it(overlap: Any):
+def test_overlap_must_be_a_boolean(overlap: Any):
     """It is an exception to "one holder", which must not be switched on by mistake."""
     assert fault(overlap=overlap) == ("r1", "overlap")
 
@@ -95,7 +95,7 @@ def test_overlap_is_true_or_false_and_nothing_like_it(overlap: Any):
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_a_field_that_is_no_json_is_refused_by_name(value: Any):
+def test_non_json_field_is_rejected_by_name(value: Any):
     """The error comes where the resource is made, before anything changes."""
     assert fault(options=value) == ("r1", "options")
 
@@ -110,26 +110,26 @@ def test_a_field_may_be_any_json(value: Any):
     assert Resource("r1", kind="websocket", options=value)["options"] == value
 
 
-def test_a_tuple_is_kept_as_the_list_that_it_will_be_on_every_other_node():
+def test_tuple_is_normalized_to_a_list():
     """All nodes see the same value."""
     assert Resource("r1", kind="websocket", ports=(1, 2))["ports"] == [1, 2]
 
 
-def test_a_field_whose_name_cannot_be_kept_is_refused_like_any_other():
-    """Foreign JSON may contain any name; it gets an InvalidResource and not a stranger's error."""
+def test_invalid_field_name_is_rejected():
+    """External JSON can contain any name. It must raise InvalidResource, not an unrelated error."""
     with pytest.raises(InvalidResource) as caught:
         Resource.from_dict({"id": "r1", "kind": "websocket", "\ud800": 1})
     assert caught.value.resource == "r1"
 
 
 @pytest.mark.parametrize("name", ["self", "cls", "fields", "to_dict"])
-def test_a_field_may_have_any_name_that_is_not_taken(name: str):
-    """A name that Python itself uses in passing is none of the user's concern."""
+def test_any_unreserved_field_name_is_allowed(name: str):
+    """Names that the implementation uses internally are allowed too."""
     assert Resource.from_dict({"id": "r1", "kind": "websocket", name: 1})[name] == 1
 
 
-def test_a_field_name_that_is_no_string_is_refused():
-    """A dict of an app's own may have such; JSON cannot."""
+def test_non_string_field_name_is_rejected():
+    """An app's dict can have such keys, although JSON cannot."""
     with pytest.raises(InvalidResource) as caught:
         Resource.from_dict({"id": "r1", "kind": "websocket", 7: 1})
     assert (caught.value.resource, caught.value.field) == ("r1", "7")
@@ -137,7 +137,7 @@ def test_a_field_name_that_is_no_string_is_refused():
 
 @pytest.mark.parametrize("missing", ["id", "kind"])
 def test_a_missing_field_is_named(missing: str):
-    """An id and a kind are all that must be there."""
+    """Only id and kind are required."""
     flat = {"id": "r1", "kind": "websocket"}
     del flat[missing]
 
@@ -147,13 +147,13 @@ def test_a_missing_field_is_named(missing: str):
 
 
 @pytest.mark.parametrize("flat", [None, 7, "r1", ["r1"], [("id", "r1")]])
-def test_a_value_that_is_no_object_is_refused(flat: object):
+def test_non_object_value_is_rejected(flat: object):
     """A line of JSON can be anything."""
     with pytest.raises(InvalidResource, match="must be an object"):
         Resource.from_dict(flat)
 
 
-def test_the_error_is_one_to_fix_the_configuration_by():
+def test_invalid_resource_raises_a_config_error():
     """Its message names resource, field and reason in one sentence."""
     with pytest.raises(ConfigurationError) as caught:
         Resource("r1", kind="websocket", weight=0)
@@ -162,7 +162,7 @@ def test_the_error_is_one_to_fix_the_configuration_by():
 
 
 def test_the_flat_form_leaves_defaults_out():
-    """A person would write it like that."""
+    """This matches what a person would write."""
     assert Resource("r1", kind="websocket", url="ws://x").to_dict() == {
         "id": "r1",
         "kind": "websocket",
@@ -195,7 +195,7 @@ field_names = st.text(min_size=1, max_size=10).filter(
     overlap=st.booleans(),
     fields=st.dictionaries(field_names, json_values, max_size=5),
 )
-def test_the_flat_form_is_read_back_equal_also_through_json(weight: int, overlap: bool, fields: dict[str, Any]):
+def test_flat_form_round_trips_through_json(weight: int, overlap: bool, fields: dict[str, Any]):
     """Files, the admin API and the command line all use it."""
     resource = Resource.from_dict({"id": "r1", "kind": "websocket", "weight": weight, "overlap": overlap} | fields)
 
@@ -213,7 +213,7 @@ def test_equal_resources_are_one_in_a_set():
     assert one != Resource("r1", kind="websocket", options={"a": [2]})
 
 
-def test_a_resource_does_not_change_with_the_values_that_it_was_made_of():
+def test_mutating_input_values_does_not_change_the_resource():
     """It keeps the values that were checked."""
     options = {"symbols": ["btc"]}
     resource = Resource("r1", kind="websocket", options=options)
@@ -223,8 +223,8 @@ def test_a_resource_does_not_change_with_the_values_that_it_was_made_of():
     assert resource["options"] == {"symbols": ["btc"]}
 
 
-def test_a_resource_does_not_change_with_the_values_that_it_returns():
-    """The flat form is the caller's own, all the way down."""
+def test_mutating_returned_values_does_not_change_the_resource():
+    """The flat form is a deep copy."""
     resource = Resource("r1", kind="websocket", options={"symbols": ["btc"]})
 
     flat: Any = resource.to_dict()
@@ -233,7 +233,7 @@ def test_a_resource_does_not_change_with_the_values_that_it_returns():
     assert resource["options"] == {"symbols": ["btc"]}
 
 
-def test_its_fields_cannot_be_replaced():
+def test_fields_are_read_only():
     """Frozen, and the mapping of its fields is read-only."""
     resource: Any = Resource("r1", kind="websocket", url="ws://x")
 
@@ -243,13 +243,13 @@ def test_its_fields_cannot_be_replaced():
         resource.fields["url"] = "ws://y"
 
 
-def test_resources_may_come_one_by_one_or_in_any_iterable() -> None:
+def test_accepts_one_resource_or_any_iterable() -> None:
     one, two, three = (Resource(id, kind="mqtt") for id in ("r1", "r2", "r3"))
 
     assert flatten((one, [two], iter((three,)))) == [one, two, three]
 
 
-def test_strings_and_mappings_are_not_taken_for_lists_of_resources() -> None:
+def test_strings_and_mappings_are_not_treated_as_resource_lists() -> None:
     assert flatten(("r1", {"id": "r1"})) == ["r1", {"id": "r1"}]
 
 
@@ -264,12 +264,12 @@ def test_strings_and_mappings_are_not_taken_for_lists_of_resources() -> None:
         "\U0001fae8",  # an emoji that Python 3.11 does not know
     ],
 )
-def test_an_id_is_any_text_that_people_see_as_one_line(id: str) -> None:
+def test_id_can_be_any_visible_single_line_string(id: str) -> None:
     assert Resource(id, kind="feed").id == id
 
 
 @pytest.mark.parametrize("hidden", ["\n", "\x1b", "\u200b", "\u202e", "\ufeff", "\u2028"])
-def test_what_people_do_not_see_is_no_part_of_an_id(hidden: str) -> None:
+def test_id_with_invisible_characters_is_rejected(hidden: str) -> None:
     with pytest.raises(InvalidResource, match="must be visible text on one line") as refused:
         Resource(f"btc{hidden}", kind="feed")
 

@@ -1,4 +1,4 @@
-"""The interface of a connection, for each library that makes one."""
+"""The connection interface, for each websocket library."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def resource(url: str, **fields: Any) -> Resource:
 
 
 @each_transport
-def test_the_fence_alone_cuts_a_connection_with_tls_too(tmp_path: Path) -> None:
+def test_fence_closes_a_tls_connection(tmp_path: Path) -> None:
     async def scenario() -> None:
         own = SelfSigned(tmp_path / "own")
         async with Server().run(ssl=own.context()) as server:
@@ -97,7 +97,7 @@ def test_the_fence_alone_cuts_a_connection_with_tls_too(tmp_path: Path) -> None:
 
 @each_transport
 @pytest.mark.parametrize("politely", [True, False])
-def test_one_that_is_not_being_read_is_left_all_the_same(politely: bool) -> None:
+def test_connection_closes_while_reading_is_paused(politely: bool) -> None:
     """The callback does not return, so reading has stopped, and the close frame waits behind unread messages."""
 
     async def scenario() -> None:
@@ -154,7 +154,7 @@ def test_messages_are_sent_with_tls_although_the_server_answers_none(tmp_path: P
 @each_transport
 @pytest.mark.parametrize("tls", [False, True])
 def test_bursts_arrive_whole_both_ways_while_each_side_stops_reading(tmp_path: Path, tls: bool) -> None:
-    """They are larger than all buffers. Pings go on meanwhile, and the close is polite."""
+    """The bursts exceed all buffers. Pings continue meanwhile, and the close is graceful."""
 
     async def scenario() -> None:
         own, callbacks, reads = SelfSigned(tmp_path / "own"), Callbacks(), asyncio.Event()
@@ -246,7 +246,7 @@ def test_a_certificate_for_another_name_is_refused(tmp_path: Path) -> None:
 
 
 @each_transport
-def test_one_that_is_lost_before_there_was_an_answer_cannot_be_connected() -> None:
+def test_connection_lost_before_the_handshake_response_fails() -> None:
     async def scenario() -> None:
         async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await reader.readuntil(b"\r\n\r\n")
@@ -265,7 +265,7 @@ def test_one_that_is_lost_before_there_was_an_answer_cannot_be_connected() -> No
 
 @each_transport
 @pytest.mark.parametrize("answer", ["Sec-WebSocket-Protocol: v9", "Sec-WebSocket-Extensions: permessage-deflate"])
-def test_a_server_that_chooses_what_it_was_not_offered_is_refused(answer: str) -> None:
+def test_server_choosing_an_unoffered_option_is_rejected(answer: str) -> None:
     async def scenario() -> None:
         async def choose(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             from websockets.utils import accept_key
@@ -290,7 +290,7 @@ def test_a_server_that_chooses_what_it_was_not_offered_is_refused(answer: str) -
 
 
 @each_transport
-def test_a_name_and_a_password_in_the_url_are_sent_in_a_header_and_a_user_agent_of_its_own_once() -> None:
+def test_url_credentials_and_a_custom_user_agent_are_sent_once_as_headers() -> None:
     async def scenario() -> None:
         async with Server().run() as server:
             url = server.url.replace("ws://", "ws://me:p%40ss@")
@@ -312,9 +312,7 @@ def test_a_name_and_a_password_in_the_url_are_sent_in_a_header_and_a_user_agent_
 @pytest.mark.parametrize(
     ("fields", "made_by"), [({}, "picows/"), ({"compression": "deflate"}, "Python/")], ids=["plain", "compressed"]
 )
-def test_a_node_with_picows_makes_its_connections_with_it_but_for_those_that_it_must_not(
-    fields: dict[str, str], made_by: str
-) -> None:
+def test_picows_is_used_except_for_unsupported_connections(fields: dict[str, str], made_by: str) -> None:
     pytest.importorskip("picows")
 
     async def scenario() -> None:
@@ -330,7 +328,7 @@ def test_a_node_with_picows_makes_its_connections_with_it_but_for_those_that_it_
     run_scenario(scenario)
 
 
-def test_what_is_not_installed_is_named_with_how_to_install_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_library_is_named_with_install_instructions(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "picows", None)
     monkeypatch.delitem(sys.modules, "pydrm.handlers.websocket.transports.by_picows", raising=False)
     monkeypatch.delattr("pydrm.handlers.websocket.transports.by_picows", raising=False)

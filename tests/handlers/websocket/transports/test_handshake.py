@@ -1,4 +1,4 @@
-"""The request of a handshake, and answers to it."""
+"""Handshake requests and responses."""
 
 from __future__ import annotations
 
@@ -34,8 +34,8 @@ GRANT = b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n"
     ],
     ids=["after preliminary ones", "keep-alive", "long header", "no phrase", "LF"],
 )
-def test_an_unusual_answer_is_taken(answer: bytes) -> None:
-    """By picows at the second try."""
+def test_unusual_valid_response_is_accepted(answer: bytes) -> None:
+    """picows accepts it on the second attempt."""
 
     async def grant(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         head = (await reader.readuntil(b"\r\n\r\n")).decode()
@@ -59,7 +59,7 @@ def test_an_unusual_answer_is_taken(answer: bytes) -> None:
 @pytest.mark.parametrize(
     "offer", [{}, {"subprotocols": ["v1", "v2"], "extensions": enable_client_permessage_deflate(None)}]
 )
-def test_the_request_is_that_of_websockets_byte_for_byte(url, offer):
+def test_request_matches_websockets_byte_for_byte(url, offer):
     protocol = ClientProtocol(parse_uri(url), **offer)
     request = protocol.connect()
     request.headers["User-Agent"] = USER_AGENT
@@ -72,7 +72,7 @@ def granted() -> tuple[ClientProtocol, bytes]:
     return protocol, GRANT + f"Connection: Upgrade\r\nSec-WebSocket-Accept: {accept_key(protocol.key)}\r\n\r\n".encode()
 
 
-def test_an_answer_may_arrive_cut_anywhere_and_with_the_first_frames():
+def test_response_can_be_split_anywhere_and_include_the_first_frames():
     protocol, grant = granted()
     answer, frames = HINTS + grant, b"\x81\x04\r\n\r\n"
 
@@ -95,7 +95,7 @@ def test_an_answer_may_arrive_cut_anywhere_and_with_the_first_frames():
         pytest.param(b"\r\n\r\n", b"\r\nServer: " + b"x" * HEAD_BYTES_MAX, "more than 256 KiB", id="endless"),
     ],
 )
-def test_a_grant_with_a_mistake_is_refused_with_the_reason(right, wrong, reason):
+def test_invalid_101_response_is_rejected_with_the_reason(right, wrong, reason):
     protocol, grant = granted()
 
     with pytest.raises(InvalidHandshake, match=reason):
