@@ -78,12 +78,12 @@ def test_a_voter_whose_exit_is_proven_is_replaced_at_once():
     cluster = filled(SimulatedReplicas(1, replicas=4, fast_takeover=True), after_s=15.0)
     cluster.replicas, cluster.operates = None, False
     (spare,), (first, second) = spares(cluster), followers(cluster)
-    cluster.run(8.0)  # the resources are no longer new, and so not suspected
 
     cluster.kill(first)
     cluster.run(2.0)
     assert spare in cluster.voting()
     assert held(cluster) == RESOURCES
+    cluster.run(6.0)  # the resources that moved are no longer new, and so not suspected
     cluster.kill(second)
     cluster.run(1.0)
     assert held(cluster) < RESOURCES

@@ -73,8 +73,14 @@ def live(
     is_fast = "exit_notices" in PROFILES[profile]
     if "rollout" in PROFILES[profile]:
         cluster = SimulatedReplicas(
-            seed, replicas=nodes + workers, voters=min(nodes | 1, 7), set_up=set_up, fast_takeover=is_fast
+            seed,
+            replicas=nodes + workers,
+            voters=min(nodes | 1, 7),
+            set_up=set_up,
+            fast_takeover=is_fast,
+            directories="long_outage" in PROFILES[profile],
         )
+        cluster.zones = ("x", "y", "z")
         cluster.is_calm = "crash" not in PROFILES[profile]
         cluster.run(_SLICE_S)
     else:
@@ -144,13 +150,20 @@ class RandomFaults:
         if "list_changes" in self._rates:
             self._keep_source()
             return
-        if random.random() < 0.15 and len(cluster.acknowledged) < 40:
+        if random.random() < 0.15 and self._has_room():
             self._made += 1
             cluster.add(self._resource(f"r{self._made}"), via=self._any_node())
         if random.random() < 0.05:
             self._update()
         if random.random() < 0.03 and (known := self._known()):
             cluster.remove(random.choice(known), via=self._any_node())
+
+    def _has_room(self) -> bool:
+        cluster = self._cluster
+        if isinstance(cluster, SimulatedReplicas):
+            # Each resource costs CPU time on every pod, and a rollout has up to twice as many pods.
+            return self._made - sum(wanted is None for wanted in cluster.acknowledged.values()) < 9
+        return len(cluster.acknowledged) < 40
 
     def _subscribe(self) -> None:
         if self._made < 6 and self._random.random() < 0.2:

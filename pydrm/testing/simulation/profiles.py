@@ -39,9 +39,13 @@ _REPLICAS = {
     "scale": 0.1,
     "stale_dns": 0.05,
     "init_again": 0.5,
-    "crash": 0.08,
+    "crash": 0.05,
+    "kill_process": 0.08,
+    "lose_machine": 0.01,
+    "block_loops": 0.03,
+    "poison": 0.02,
     "freeze": 0.05,
-    "split": 0.1,
+    "split": 0.06,
 }
 
 PROFILES: Mapping[str, Mapping[str, float]] = {
@@ -121,7 +125,10 @@ PROFILES: Mapping[str, Mapping[str, float]] = {
     # Identical replicas: planned changes alone, and with faults.
     "rollouts": {"rollout": 0.15, "scale": 0.15, "stale_dns": 0.05, "init_again": 0.2},
     "replicas": _REPLICAS,
-    "fast_replicas": {**_REPLICAS, "crash": 0.2, "exit_notices": 1.0},
+    "fast_replicas": {**_REPLICAS, "kill_process": 0.15, "exit_notices": 1.0},
+    # With a `data_dir` in each pod.
+    "directories": {**_REPLICAS, "kill_process": 0.15, "long_outage": 0.02},
+    "fast_directories": {**_REPLICAS, "kill_process": 0.15, "long_outage": 0.02, "exit_notices": 1.0},
     "takeover": {
         "exit_notices": 1.0,
         "kill": 0.1,

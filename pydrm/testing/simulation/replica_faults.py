@@ -17,6 +17,7 @@ class ReplicaFaults:
         self._cluster = cluster
         self._random = random
         cluster.dns_ttl_s = random.choice([0.0, 5.0, 30.0])
+        cluster.restart_after_s = random.choice([0.5, 4.0] if cluster.directories else [None, 0.5, 4.0])
         # Handlers that refuse to close keep old pods running for `drain_timeout`, which makes a run much slower.
         cluster.third_party.moody = random.random() < 0.2
 
@@ -27,15 +28,50 @@ class ReplicaFaults:
 
     def scale(self) -> None:
         if self._cluster.cluster_ids:
-            self._cluster.replicas = self._random.choice([1, 2, 3, 3, 4, 5, 7])
+            self._cluster.replicas = self._random.choice([1, 2, 3, 3, 3, 4, 4, 5, 6])
 
     def stale_dns(self) -> None:
         self._cluster.dns_ttl_s = self._random.choice([0.0, 5.0, 30.0])
 
     def crash(self) -> None:
-        """Kill one pod, or sometimes two."""
+        """Destroy one pod, or sometimes two, with their directories."""
         for name in self._pods(1 if self._random.random() < 0.8 else 2):
             self._random.choice([self._cluster.kill, self._cluster.power_cut])(name)
+            self._cluster.delete(name)
+
+    def kill_process(self) -> None:
+        """Kill the process of one pod, which sometimes loses its directory. With directories, sometimes kill all."""
+        cluster, random = self._cluster, self._random
+        for name in self._pods(len(cluster.nodes) if cluster.directories and random.random() < 0.3 else 1):
+            random.choice([cluster.kill, cluster.power_cut])(name)
+            cluster.restart(name, after_s=4 * random.random() ** 2, keeps_directory=random.random() < 0.9)
+
+    def lose_machine(self) -> None:
+        cluster = self._cluster
+        for machine in [cluster.nodes[name].host.machine for name in self._pods(1)]:
+            for name in [name for name, node in cluster.nodes.items() if node.host.machine == machine]:
+                cluster.power_cut(name)
+                cluster.delete(name)
+
+    def long_outage(self) -> None:
+        """Switch off all voters but one. Their directories usually return after the operator has recovered."""
+        cluster = self._cluster
+        for name in [name for name in self._pods(len(cluster.nodes)) if name in cluster.voting()][1:]:
+            cluster.switch_off(name, self._random.uniform(8.0, 20.0))
+
+    def block_loops(self) -> None:
+        """Block the event loop of one app, or of all. A process with an unguarded handler may exit with code 70."""
+        seconds = 12 * self._random.random()
+        for name in self._pods(1 if self._random.random() < 0.7 else len(self._cluster.nodes)):
+            self._cluster.block_app(name, seconds)
+
+    def poison(self) -> None:
+        """Make one resource crash its holders for a while."""
+        cluster, held = self._cluster, sorted(self._cluster.third_party.held())
+        if held and self._pods(1) and not cluster.crashing:
+            id = self._random.choice(held)
+            cluster.crashing[id] = 0
+            cluster.scheduler.call_later(15 * self._random.random(), cluster.crashing.clear)
 
     def freeze(self) -> None:
         for name in self._pods(1):
@@ -59,8 +95,9 @@ class ReplicaFaults:
             cluster.init(via=via, replicas=self._random.randint(1, len(cluster.nodes)))
 
     def _pods(self, count: int) -> list[str]:
-        """Choose up to *count* pods; none while the operator is at work."""
+        """Choose up to *count* running pods; none while the operator is at work."""
         cluster = self._cluster
         if cluster.scheduler.now < cluster.repairs_until or not cluster.cluster_ids:
             return []
-        return self._random.sample(list(cluster.nodes), min(count, len(cluster.nodes)))
+        running = cluster.running()
+        return self._random.sample(running, min(count, len(running)))

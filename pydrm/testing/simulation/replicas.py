@@ -1,14 +1,22 @@
 """
-A simulated cluster of identical replicas, with the platform that runs them and the operator who looks after them.
+A simulated cluster of identical replicas, with the platform that runs them.
 
-The platform works like a Kubernetes Deployment with a headless service: it replaces pods, heeds readiness, reuses
-addresses, and caches DNS responses. Besides the usual invariants, two clusters must never be able to have quorum.
+The platform works like a Kubernetes Deployment with a headless service: it restarts processes, replaces pods, respects
+readiness, reuses addresses, and caches DNS responses. Besides the usual invariants, two clusters must never be able to
+have quorum, and the cluster must heal without a command. An operator forms it, and returns only if `QuorumJudge` finds
+that the run destroyed a majority of the voters at once, or after `switch_off`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
+import math
+from collections import Counter
+from collections.abc import Callable, Collection, Coroutine
+from itertools import combinations, permutations
+from pathlib import Path
 from typing import Any
+
+import attrs
 
 from pydrm.core.state.records.settings import Settings
 from pydrm.errors import DrmError
@@ -17,6 +25,7 @@ from pydrm.manager.views.status import health_of
 from pydrm.testing.simulation.cluster import SimulatedCluster
 from pydrm.testing.simulation.host import SimHost
 from pydrm.testing.simulation.node import SimulatedNode, Version
+from pydrm.testing.simulation.replica_judge import End, Member, QuorumJudge
 
 __all__ = ["SimulatedReplicas"]
 
@@ -25,18 +34,46 @@ _ADDRESSES = [f"127.0.2.{number}" for number in range(1, 41)]
 _NOWHERE = "nowhere"  # drops all packets
 _STEP_S = 0.1
 _GRACE_S = 30.0
-_OUTAGE_S = 10.0  # until the operator reacts
+_DRAIN_TIMEOUT_S = 20.0
+_OUTAGE_S = 6.0  # until the quorum counts as lost
+_MACHINES_PER_ZONE = 2
+_SUSPECTED_AFTER = 2  # crashes
 _BOTH_VIABLE_S = 1.0  # the survivors of a recovery need a moment to exit
+
+
+@attrs.define
+class _Pod:
+    """
+    Attributes:
+        member: The name of the replica whose state the pod has, in memory or in its directory; "" if there is none.
+        end: Who is responsible if its process ends now; None for the cluster, unless `drain_timeout` has elapsed.
+        restarts_at: When its next process starts; None while one is running.
+        is_off: Whether its machine is switched off.
+    """
+
+    zone: str
+    has_directory: bool
+    member: str = ""
+    started_at: float = 0.0
+    end: End | None = None
+    restarts_at: float | None = None
+    is_off: bool = False
 
 
 class SimulatedReplicas(SimulatedCluster):
     """
-    Pods are named p1, p2 and so on. `nodes` has only those that are running.
+    Pods are named p1, p2 and so on. `nodes` has those that exist, even while their process is down.
 
     Attributes:
         replicas: How many pods the platform keeps running; None if it starts and stops none.
         dns_ttl_s: How long the two name servers cache the list of pods.
-        operates: Whether the operator forms the cluster, and recovers it after a loss of quorum.
+        zones: The zones of new pods, each with two machines. Without any, every pod has a machine of its own.
+        directories: Whether new pods have a `data_dir`, which lasts as long as the pod.
+        version: The version of pydrm in new pods.
+        restart_after_s: How long the platform waits before it restarts a process that has ended; None if it deletes
+            the pod instead.
+        crashing: The resources that crash their holders, and how often each has done so.
+        operates: Whether the operator forms the cluster, and recovers it after a majority was destroyed.
         is_calm: Whether there are only planned changes, so that losing a lease or the cluster is a violation.
         repairs_until: The operator has fixed the network, and it must stay intact until then.
         cluster_ids: The ids of all clusters so far.
@@ -52,16 +89,25 @@ class SimulatedReplicas(SimulatedCluster):
         lease_ttl: float = 2.0,
         set_up: Callable[[ResourceManager, SimHost], None] | None = None,
         fast_takeover: bool = False,
+        directories: bool = False,
     ) -> None:
         super().__init__(seed, nodes=0, lease_ttl=lease_ttl, set_up=set_up, fast_takeover=fast_takeover)
         self.replicas = replicas
         self.dns_ttl_s = 0.0
+        self.zones: tuple[str, ...] = ()
+        self.directories = directories
+        self.version = Version()
+        self.restart_after_s: float | None = None
+        self.crashing: dict[str, int] = {}
         self.operates = True
         self.is_calm = False
         self.repairs_until = 0.0
         self.cluster_ids: list[str] = []
         self.outcomes: list[Any] = []
         self._voters = voters
+        self._pods: dict[str, _Pod] = {}
+        self._quorum_judge = QuorumJudge(lease_ttl)
+        self._needs_operator = False
         self._started = 0
         self._outdated: set[str] = set()
         self._surge = 1
@@ -69,35 +115,80 @@ class SimulatedReplicas(SimulatedCluster):
         self._kill_at: dict[str, float] = {}
         self._caches: dict[int, tuple[float, list[str]]] = {}
         self._newest: dict[str, Settings] = {}
-        self._quorum_at = self._one_viable_at = self._operates_at = 0.0
+        self._quorum_at = self._one_viable_at = self._operates_at = self._disturbed_at = 0.0
 
     # --- the platform ------------------------------------------------------------------------------------------------
 
-    def start_pod(self) -> str:
-        """Start a pod at a random free address, and return its name."""
+    def start_pod(self, *, zone: str = "", machine: str = "") -> str:
+        """Start a pod at a random free address, by default on a random machine in `zones`, and return its name."""
         self._started += 1
         name = f"p{self._started}"
         used = {self._ip(other) for other in self.nodes}
         self._addresses[name] = f"{self.random.choice([ip for ip in _ADDRESSES if ip not in used])}:{_PORT}"
+        if self.zones and not zone and not machine:
+            zone = self.random.choice(self.zones)
+            machine = f"{zone}{self.random.randrange(_MACHINES_PER_ZONE)}"
+        self._pods[name] = _Pod(zone, self.directories)
         self.nodes[name] = node = self._make_node(name)
+        node.version = self.version
+        node.settings |= {"labels": {"zone": zone}} if zone else {}
+        node.host.machine = machine or name
         node.host.wall_jump_s = self.scheduler.now - node.host.clock.now()  # tokens come from synchronized clocks
         node.host.look_up = lambda _: self.listed(name)
+        node.host.exits = lambda code, why: self._exits(name, why)
         self.network.cut(name, _NOWHERE)
-        super().start(name)
+        self._start_process(name)
         return name
 
     def start(self, name: str, version: Version | None = None) -> None:
-        """Do nothing: a pod is never restarted."""
+        """Do nothing: the platform starts processes."""
+
+    def restart(self, name: str, *, after_s: float = 0.0, keeps_directory: bool = True) -> None:
+        """Kill the pod's process if it is running, and start another one *after_s* later."""
+        if self.nodes[name].host.alive:
+            self.kill(name)
+        if not keeps_directory:
+            self._destroy(name, End.RUN)
+            self.nodes[name].host.disk.wipe()
+        self._pods[name].restarts_at = self.scheduler.now + after_s
+
+    def switch_off(self, name: str, seconds: float) -> None:
+        """Cut the power of the pod's machine for so long that the operator gives it up. It then restarts."""
+        self.power_cut(name)
+        self._pods[name].is_off = True
+        self.network.give_address(_NOWHERE, self._ip(name))
+        self.restart(name, after_s=seconds)
+
+    def delete(self, name: str) -> None:
+        """Delete the pod and its directory without a grace period."""
+        if self.nodes[name].host.alive:
+            self.kill(name)
+        self._destroy(name, self._end(name) if name in self._kill_at else End.RUN)
+        del self.nodes[name], self._pods[name]
+        if self.random.random() < 0.5:
+            self.network.give_address(_NOWHERE, self._ip(name))
+
+    def kill(self, name: str) -> None:
+        self._pods[name].end = self._pods[name].end or End.RUN
+        super().kill(name)
+
+    def power_cut(self, name: str) -> None:
+        self._pods[name].end = End.RUN
+        super().power_cut(name)
 
     def stop(self, name: str) -> None:
-        """Send SIGTERM, and SIGKILL after the grace period."""
+        """Send SIGTERM, and SIGKILL after the grace period. The pod is deleted when its process has ended."""
         self._kill_at.setdefault(name, self.scheduler.now + _GRACE_S)
         if (running := self.nodes[name]._node) is not None:
             running.got_sigterm = lambda: True
+            self._quorum_judge.stopping(running.name, self.scheduler.now)
+        else:
+            self._pods[name].end = End.RUN
         super().stop(name)
 
     def interrupt(self, name: str) -> None:
         """Press Ctrl-C."""
+        self._pods[name].end = End.RUN
         super().stop(name)
 
     def resume(self, name: str) -> None:
@@ -124,35 +215,85 @@ class SimulatedReplicas(SimulatedCluster):
         return health.failure or health.unready
 
     def _reconcile(self) -> None:
+        self._crash_holders()
         for name, node in list(self.nodes.items()):
-            if node.host.alive and self.scheduler.now >= self._kill_at.get(name, float("inf")):
+            if node.host.alive and self.scheduler.now >= self._kill_at.get(name, math.inf):
                 self.kill(name)
-            if not node.host.alive:
-                del self.nodes[name]
-                if self.random.random() < 0.5:
-                    self.network.give_address(_NOWHERE, self._ip(name))
-        if self.replicas is None:
-            return
+            if node.host.alive:
+                continue
+            restarts_at = self._pods[name].restarts_at
+            if name in self._kill_at:
+                self.delete(name)
+            elif restarts_at is None:
+                self._process_ended(name)
+            elif self.scheduler.now >= restarts_at:
+                self._start_process(name)
+        if self.replicas is not None:
+            self._scale(self.replicas)
+
+    def _scale(self, replicas: int) -> None:
         running = [name for name in self.nodes if name not in self._kill_at]
         old = [name for name in running if name in self._outdated]
         new = [name for name in running if name not in self._outdated]
         surge = len(old) if self._all_at_once or not old else self._surge
-        room = min(self.replicas + surge - len(running), len(_ADDRESSES) - len(self.nodes))
-        for _ in range(min(self.replicas - len(new), room)):
+        room = min(replicas + surge - len(running), len(_ADDRESSES) - len(self.nodes))
+        for _ in range(min(replicas - len(new), room)):
             if not self.nodes or self.random.random() < 0.3:
                 self.start_pod()
         ready = [name for name in running if not self.unready(name)]
         for pods in (old, new):
             self.random.shuffle(pods)
             pods.sort(key=ready.__contains__)
-        surplus = max(len(ready) - self.replicas, 0)
-        if self._all_at_once and len({*ready} - {*old}) < self.replicas:
+        surplus = max(len(ready) - replicas, 0)
+        if self._all_at_once and len({*ready} - {*old}) < replicas:
             surplus = 0
-        for name in [*old[:surplus], *new[: max(len(new) - self.replicas, 0)]]:
+        for name in [*old[:surplus], *new[: max(len(new) - replicas, 0)]]:
             self.stop(name)
 
+    def _process_ended(self, name: str) -> None:
+        """Decide what happens to a pod whose process has ended."""
+        if self.restart_after_s is None:
+            self.delete(name)
+        else:
+            self.restart(name, after_s=self.restart_after_s)
+
+    def _start_process(self, name: str) -> None:
+        pod = self._pods[name]
+        pod.started_at, pod.end, pod.restarts_at, pod.is_off = self.scheduler.now, None, None, False
+        self.network.give_address(name, self._ip(name))
+        super().start(name)
+
+    def _crash_holders(self) -> None:
+        for id, times in self.crashing.items():
+            for connection in self.third_party.held().get(id, ()):
+                if connection.host.alive and not connection.host.app.held_up:
+                    self.crashing[id] += 1
+                    self._pods[connection.host.name].end = End.SUSPECT if times >= _SUSPECTED_AFTER else End.RUN
+                    self._note(f"{id} crashes {connection.host.name}")
+                    self.kill(connection.host.name)
+
+    def _exits(self, name: str, why: str) -> None:
+        self._note(f"{name}: {why}")
+        self._pods[name].end = End.RUN
+
+    def _died(self, node: SimulatedNode) -> None:
+        super()._died(node)
+        self._disturbed_at = self.scheduler.now
+        if not self._pods[node.name].has_directory:
+            self._destroy(node.name, self._end(node.name))
+
+    def _end(self, name: str) -> End:
+        has_waited = self.scheduler.now >= self._kill_at.get(name, math.inf) - _GRACE_S + _DRAIN_TIMEOUT_S
+        return self._pods[name].end or (End.RUN if has_waited else End.CLUSTER)
+
+    def _destroy(self, name: str, end: End) -> None:
+        member, self._pods[name].member = self._pods[name].member, ""
+        if member:
+            self._quorum_judge.destroyed(member, end, self.scheduler.now)
+
     def _addressing(self, name: str) -> dict[str, Any]:
-        return {"node": name, "bind": self._addresses[name], "discover": f"pods:{_PORT}", "voters": self._voters}
+        settings = {"node": name, "bind": self._addresses[name], "discover": f"pods:{_PORT}", "voters": self._voters}
+        return settings | {"data_dir": Path("/data")} if self._pods[name].has_directory else settings
 
     def _ip(self, name: str) -> str:
         return self._addresses[name].partition(":")[0]
@@ -179,33 +320,38 @@ class SimulatedReplicas(SimulatedCluster):
         self._send(via, what, request)
 
     def _operate(self) -> None:
-        now, pods = self.scheduler.now, list(self.nodes)
-        if not pods or now < self._operates_at:
+        now, pods = self.scheduler.now, self.running()
+        if not pods or now < self._operates_at or (self.cluster_ids and not self._needs_operator):
             return
         members = [name for name in pods if self.cluster_id(name)]
-        if not members and now >= self._quorum_at + (_OUTAGE_S if self.cluster_ids else 0.5):
+        if members and self.cluster_ids:
+            self._repair(members)
+        elif now >= 0.5:
+            # An empty cluster must not meet the directories of the former one.
+            for name in [name for name, pod in self._pods.items() if pod.restarts_at is not None]:
+                self.delete(name)
             # Two operators at once, whose name servers may disagree. Both lists have the oldest pod.
             self._operates_at = now + 1.0
             for via in self.random.sample(pods, min(len(pods), 2)):
                 if self._ip(pods[0]) in self.listed(via):
                     self.init(via=via)
-        elif members and now >= self._quorum_at + _OUTAGE_S:
-            self._repair(members)
 
     def _repair(self, members: list[str]) -> None:
-        """Make all running replicas reachable, as the docs demand, and recover unless that restores the quorum."""
+        """Make all running replicas reachable, as the docs demand, and then recover."""
         now = self.scheduler.now
         if now >= self.repairs_until:
             self.heal()
-            for name in self.nodes:
+            self.crashing.clear()
+            for name, node in self.nodes.items():
                 self.resume(name)
+                node.host.free_app()
             self._caches.clear()
         elif any(state.settings is not None for state in self._states()):
-            self.recover(via=self.random.choice(list(self.nodes)))
+            self.recover(via=self.random.choice(self.running()))
         else:
             for name in members:
-                self.kill(name)
-        self._operates_at, self.repairs_until = now + 5.0, now + 10.0
+                self.delete(name)
+        self._operates_at, self.repairs_until = now + 3.0, now + 10.0
 
     # --- time and checks ---------------------------------------------------------------------------------------------
 
@@ -213,6 +359,10 @@ class SimulatedReplicas(SimulatedCluster):
         """Return the id of the cluster that the pod has joined, or ""."""
         replica = self.nodes[name]._replica
         return replica._storage.directory.identity.cluster_id if replica is not None else ""
+
+    def running(self) -> list[str]:
+        """Return the pods whose process is running."""
+        return [name for name, node in self.nodes.items() if node.host.alive]
 
     def voting(self) -> list[str]:
         """Return the pods that are voters of the newest cluster, running or not."""
@@ -229,12 +379,14 @@ class SimulatedReplicas(SimulatedCluster):
             self._look()
 
     def settle(self, within: float = 180.0) -> None:
+        self.crashing.clear()
         super().settle(within)
 
     def _look(self) -> None:
         now = self.scheduler.now
         for name, node in self.nodes.items():
             cluster_id = self.cluster_id(name)
+            self._note_member(node)
             if cluster_id and cluster_id not in self.cluster_ids:
                 self._note_cluster(cluster_id)
             settings = node.state.settings if node.state is not None else None
@@ -247,6 +399,48 @@ class SimulatedReplicas(SimulatedCluster):
             self._one_viable_at = now
         elif now - self._one_viable_at > _BOTH_VIABLE_S:
             self._judge.object(f"there are two clusters: {' and '.join(viable)}")
+        if self.cluster_ids:
+            self._look_at_quorum(self._newest.get(self.cluster_ids[-1]))
+
+    def _note_member(self, node: SimulatedNode) -> None:
+        pod = self._pods[node.name]
+        if node._node is not None and pod.member != node.member_name:
+            self._destroy(node.name, End.CLUSTER)  # it has discarded its directory
+            pod.member = node.member_name
+
+    def _look_at_quorum(self, settings: Settings | None) -> None:
+        now, judge = self.scheduler.now, self._quorum_judge
+        if self._is_disturbed():
+            self._disturbed_at = now
+        if settings is not None and judge.awaits_move(settings):
+            members = [
+                Member(pod.member, pod.started_at, not self.unready(name), name in self._kill_at)
+                for name, pod in self._pods.items()
+                if self.cluster_id(name) == settings.cluster_id
+            ]
+            judge.look(settings, members, now, self._disturbed_at)
+        if now < self._quorum_at + _OUTAGE_S:
+            self._needs_operator = False
+        elif not self._needs_operator:
+            self._needs_operator = settings is None or self._has_lost_quorum(settings)
+
+    def _has_lost_quorum(self, newest: Settings) -> bool:
+        """Return whether the cluster cannot regain its quorum by itself. Record a violation if it is to blame."""
+        lists = [newest]
+        if self.scheduler.now >= self._disturbed_at + _OUTAGE_S:
+            # The surviving voters may never learn of the last change.
+            lists += [one.settings for one in self._states() if one.settings is not None]
+        lost = next((one for one in lists if self._quorum_judge.has_lost_quorum(one)), None)
+        if lost is None:
+            return any(pod.is_off for pod in self._pods.values())
+        if objection := self._quorum_judge.objection(lost):
+            self._judge.object(f"the quorum was lost although no majority was destroyed at once: {objection}")
+        return True
+
+    def _is_disturbed(self) -> bool:
+        return any(not node.host.alive or node.host.app.held_up for node in self.nodes.values()) or any(
+            self.network.is_cut(*pair) for pair in permutations(self.nodes, 2)
+        )
 
     def _look_at(self, node: SimulatedNode) -> None:
         running = node._node
@@ -259,8 +453,17 @@ class SimulatedReplicas(SimulatedCluster):
             self._judge.object(f"{node.name} lost its lease although all changes were planned")
 
     def _is_viable(self, settings: Settings) -> bool:
-        pods = [voter.name.partition("-")[0] for voter in settings.voters]
-        return 2 * sum(pod in self.nodes and self.cluster_id(pod) == settings.cluster_id for pod in pods) > len(pods)
+        pods = [pod for pod in self._voting_pods(settings) if self.cluster_id(pod) == settings.cluster_id]
+        return 2 * sum(not self._is_waiting(pod) for pod in pods) > len(settings.voters)
+
+    def _is_waiting(self, name: str) -> bool:
+        """Return whether a replica that was restarted on its directory has not rejoined its cluster yet."""
+        # A pod may run a version that has no directories.
+        return getattr(getattr(self.nodes[name]._replica, "discovery", None), "_is_waiting", False)
+
+    def _voting_pods(self, settings: Settings) -> list[str]:
+        """Return the pods that have the state of a voter."""
+        return [name for name, pod in self._pods.items() if settings.voter(pod.member) is not None]
 
     def _note_cluster(self, cluster_id: str) -> None:
         self._note(f"cluster {cluster_id} exists")
@@ -272,6 +475,7 @@ class SimulatedReplicas(SimulatedCluster):
             for id in self.uncertain:
                 self.third_party.may_begin_anew(id)
         self.cluster_ids.append(cluster_id)
+        self._quorum_at = self.scheduler.now
 
     def _restore_voters(self) -> None:
         """Do nothing: votes move by themselves."""
@@ -282,11 +486,21 @@ class SimulatedReplicas(SimulatedCluster):
         for name in self.nodes:
             if why := self.unready(name):
                 return f"{name} is not ready: {why}"
-        voting = self.voting()
-        # Without a spare, a dead voter stays in the list.
-        if sum(name in self.nodes for name in voting) != min(self._voters, len(self.nodes)):
-            return f"the voters are {', '.join(voting)}, and the pods {', '.join(self.nodes)}"
+        settings = self._newest.get(self.cluster_ids[-1]) if self.cluster_ids else None
+        voting = self._voting_pods(settings) if settings is not None else []
+        # Without a spare, a dead voter may stay in the list.
+        if settings is None or len(voting) != min(self._voters, len(self.nodes)):
+            return f"the voters are {', '.join(self.voting())}, and the pods {', '.join(self.nodes)}"
+        if self._crowding(voting) > min(map(self._crowding, combinations(self.nodes, len(voting)))):
+            return f"the votes of {', '.join(voting)} could be spread over more zones or machines"
+        known = {*(pod.member for pod in self._pods.values()), *(voter.name for voter in settings.voters)}
         for state in self._states():
-            if gone := {name.partition("-")[0] for name in state.nodes} - {*self.nodes, *voting}:
+            if gone := state.nodes.keys() - known:
                 return f"the state still has {', '.join(sorted(gone))}"
         return super()._unsettled()
+
+    def _crowding(self, pods: Collection[str]) -> tuple[int, int]:
+        """Return the largest numbers of *pods* in one zone, and on one machine."""
+        zones = Counter(self._pods[name].zone or name for name in pods)
+        machines = Counter(self.nodes[name].host.machine for name in pods)
+        return max(zones.values(), default=0), max(machines.values(), default=0)

@@ -1,0 +1,107 @@
+"""
+Decides whether a cluster of identical replicas was entitled to lose its quorum.
+
+A lost quorum is a violation unless the run destroyed half or more of the current voters at once.
+
+    Rule 1.  A voter is *destroyed* when its state ceases to exist. A process that leaves its directory behind is not.
+    Rule 2.  The run is responsible if it killed the process or deleted the directory, if the process exited with code
+             70, or if it stayed for `drain_timeout` after SIGTERM. Any other exit is the cluster's own fault.
+    Rule 3.  A voter no longer counts as destroyed *at once* when the cluster has had a chance to move its vote: a
+             replacement has become ready without it, or for `CHANCE_S` beyond a lease there was no other fault, a
+             quorum was running, and the vote had somewhere to go.
+    Rule 4.  A resource may destroy two voters before it can be suspected. After that it counts for one at a time.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Collection, Mapping
+
+import attrs
+
+from pydrm.core.state.records.settings import Settings
+
+__all__ = ["End", "Member", "QuorumJudge"]
+
+CHANCE_S = 6.0
+
+
+class End(enum.Enum):
+    """Who is responsible for the end of a voter (rules 2 and 4)."""
+
+    RUN = enum.auto()
+    SUSPECT = enum.auto()
+    CLUSTER = enum.auto()
+
+
+@attrs.frozen
+class Member:
+    """A running replica, as the platform sees it."""
+
+    name: str
+    started_at: float
+    is_ready: bool
+    is_stopping: bool
+
+
+@attrs.define
+class _Ending:
+    at: float
+    end: End | None = None  # None while it is stopping
+    is_overdue: bool = False
+
+
+class QuorumJudge:
+    """Replicas are identified by their names in the replicated state."""
+
+    def __init__(self, lease_ttl: float) -> None:
+        self._chance_s = lease_ttl + CHANCE_S
+        self._endings: dict[str, _Ending] = {}
+        self._no_chance_at: dict[str, float] = {}
+
+    def stopping(self, name: str, now: float) -> None:
+        self._endings.setdefault(name, _Ending(now))
+
+    def destroyed(self, name: str, end: End, now: float) -> None:
+        ending = self._endings.setdefault(name, _Ending(now))
+        ending.end = ending.end or end
+
+    def is_destroyed(self, name: str) -> bool:
+        return name in self._endings and self._endings[name].end is not None
+
+    def awaits_move(self, settings: Settings) -> bool:
+        """Return whether a voter is stopping or destroyed. Only then is it necessary to call `look`."""
+        return any(voter.name in self._endings for voter in settings.voters)
+
+    def look(self, settings: Settings, members: Collection[Member], now: float, disturbed_at: float) -> None:
+        """Apply rule 3. *disturbed_at* is the last time at which a fault was in effect."""
+        voters = {voter.name for voter in settings.voters}
+        has_quorum = 2 * sum(one.name in voters for one in members) > len(voters)
+        staying = [one for one in members if not one.is_stopping]
+        spares = [one for one in staying if one.name not in voters]
+        for name in voters & self._endings.keys():
+            ending = self._endings[name]
+            can_move = bool(spares) or len(voters) > 3 if ending.end else bool(staying)
+            if not has_quorum or not can_move:
+                self._no_chance_at[name] = now
+                continue
+            since = max(ending.at, disturbed_at, self._no_chance_at.get(name, 0.0))
+            is_replaced = ending.end and any(one.is_ready and one.started_at > ending.at for one in spares)
+            ending.is_overdue |= bool(is_replaced) or now - since > self._chance_s
+
+    def has_lost_quorum(self, settings: Settings) -> bool:
+        return 2 * sum(self.is_destroyed(voter.name) for voter in settings.voters) >= len(settings.voters)
+
+    def objection(self, settings: Settings) -> str:
+        """Return why the cluster should not have lost the quorum of these voters, or "" if it was entitled to."""
+        lost: Mapping[str, _Ending] = {
+            voter.name: self._endings[voter.name] for voter in settings.voters if self.is_destroyed(voter.name)
+        }
+        ends = [ending.end for ending in lost.values() if not ending.is_overdue]
+        if 2 * (ends.count(End.RUN) + (End.SUSPECT in ends)) >= len(settings.voters):
+            return ""
+        reasons = {End.RUN: "was destroyed", End.SUSPECT: "got a suspect", End.CLUSTER: "exited with its vote"}
+        return ", ".join(
+            f"{name} {'kept its vote' if ending.is_overdue or not ending.end else reasons[ending.end]}"
+            for name, ending in lost.items()
+        )
