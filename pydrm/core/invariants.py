@@ -10,9 +10,12 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
+from pydrm.core.decide import kept_checkpoints
 from pydrm.core.decide.placement.candidates import accepts
 from pydrm.core.decide.placement.placement import unfinished
+from pydrm.core.decide.placement.rebalance import is_exempt, shunned
 from pydrm.core.decide.placement.rebalance_delay import unsteady, waits
+from pydrm.core.decide.protocol import in_force
 from pydrm.core.sections import Section
 from pydrm.core.state.indexes.assignments import Index, is_movable
 from pydrm.core.state.indexes.ownership import Ownership
@@ -20,8 +23,9 @@ from pydrm.core.state.ledger import Ledger
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.budgets import host_of
 from pydrm.core.state.records.definitions import ParkedCause
-from pydrm.core.state.records.events import DeliveryState
+from pydrm.core.state.records.events import DeliveryState, is_defunct
 from pydrm.core.state.records.nodes import NodeState
+from pydrm.core.state.records.tables import KeptTable
 from pydrm.core.state.records.traits import CAPACITY_ONE
 from pydrm.core.state.state import State
 from pydrm.core.tables.queue import Queue
@@ -42,6 +46,7 @@ def check(state: State) -> list[str]:
         *_load_is_even(state),
         *_check_budgets(state),
         *_watermarks_are_of_incarnations(state),
+        *_check_kept(state),
     ]
 
 
@@ -211,10 +216,12 @@ def _ledger_follows_from_its_records(state: State) -> Iterator[str]:
     fresh.restored()
     for record in state.records.values():
         fresh.follow(record)
-    for name in ("references", "payload_bytes", "dead_on"):
+    for name in fresh.topics.patterns:
+        fresh.set_defunct(name, defunct=is_defunct(state.parked_for(name), state.checkpoints.get((name, 0))))
+    for name in ("references", "payload_bytes", "dead_on", "defunct"):
         if getattr(kept, name) != getattr(fresh, name):
             yield f"ledger.{name} is {_short(getattr(kept, name))}, should be {_short(getattr(fresh, name))}"
-    for name in ("backlog_lengths", "backlog_bytes"):
+    for name in ("backlog_lengths", "backlog_bytes", "defunct_lengths", "defunct_bytes"):
         ranking, expected = vars(getattr(kept, name)), vars(getattr(fresh, name))
         if ranking != expected:
             yield f"ledger.{name} is {_short(ranking)}, should be {_short(expected)}"
@@ -257,6 +264,8 @@ def _load_is_even(state: State) -> Iterator[str]:
     for assignment in filter(is_movable, state.assignments.values()):
         needs, weight, giver = state.needs(assignment.resource), assignment.weight, assignment.holder
         assert giver is not None
+        if is_exempt(state, needs) or shunned(state, assignment.resource):
+            continue
         for name in reported:
             if giver.node not in loads or state.traits.lacks(name, needs):
                 continue
@@ -299,6 +308,25 @@ def _watermarks_are_of_incarnations(state: State) -> Iterator[str]:
             yield f"the watermark of {incarnation} is stored under another key"
         if node is None or node.incarnation < watermark.incarnation:
             yield f"{incarnation} has a watermark and never joined"
+
+
+def _check_kept(state: State) -> Iterator[str]:
+    fresh = KeptTable()
+    for name, kept in state.kept.items():
+        fresh.put(kept.resource, kept)
+        assignment = state.assignments.get((name, 0))
+        if assignment is not None and assignment.phase is not Phase.REMOVING:
+            yield f"{name} has a kept checkpoint and is {assignment.phase.value}"
+        if (kept.checkpoint is None) != (assignment is not None):
+            yield f"{name} is {'gone' if assignment is None else 'not gone yet'}, and {kept.checkpoint} is kept"
+        if kept.number >= state.next_number:
+            yield f"the kept checkpoint of {name} has a number that is not below the counter, {state.next_number}"
+    if (state.kept.by_duration, state.kept.value_bytes) != (fresh.by_duration, fresh.value_bytes):
+        yield "the index of the kept checkpoints does not match its records"
+    if len(fresh) > kept_checkpoints.KEPT_MAX or fresh.value_bytes > kept_checkpoints.KEPT_BYTES_MAX:
+        yield f"{len(fresh)} checkpoints with {fresh.value_bytes} bytes are kept, which exceeds the limits"
+    if fresh and not in_force(state.settings, 4):
+        yield "checkpoints are kept before protocol 4"
 
 
 def _short(value: object) -> str:

@@ -8,7 +8,7 @@ The replicated state machine. Each node calls `apply(state, request)` for each r
     Rule 3.  No clock, randomness or I/O. A command carries every fact that it needs. If such a fact may be stale, the
              command identifies the state that its proposer saw, and is rejected if that has changed.
     Rule 4.  A request id takes effect once. Only incarnations with a live lease can make requests.
-    Rule 5.  After each command the stages run: the placement stages, then ledger cleanup. Each sees the changes of the
+    Rule 5.  After each command the stages run: the placement stages, then the cleanups. Each sees the changes of the
              previous one. If a stage stops at its limit, `Place` continues the work.
     Rule 6.  The history is written last, from all changes of the request.
 
@@ -46,9 +46,8 @@ from pydrm.core.commands.resources import (
     SetCheckpoint,
 )
 from pydrm.core.decide.decision import Decision, refused
-from pydrm.core.decide.ledger import (
-    clear,
-)
+from pydrm.core.decide.kept_checkpoints import expire_kept, trim_kept
+from pydrm.core.decide.ledger import clear
 from pydrm.core.decide.placement import placement
 from pydrm.core.decide.placement.rebalance_delay import forget_cleared
 from pydrm.core.state.answers import Answer, Reason, Refused
@@ -152,8 +151,11 @@ def _stages_after(state: State, command: Command) -> Sequence[Callable[[State, i
     """Return the stages to run after *command*. Renewals, most of an idle cluster's log, skip placement."""
     if _moves(command) is not Moves.NONE:
         return _STAGES
-    # A renewal advances the cluster's clock, which can clear suspects.
-    return (forget_cleared,) if state.evenness.suspects and type(command) is Renew else ()
+    if type(command) is not Renew:
+        return ()
+    # A renewal advances the cluster's clock, which can clear suspects and expire kept checkpoints.
+    stages = (forget_cleared,) if state.evenness.suspects else ()
+    return (*stages, expire_kept) if state.kept else stages
 
 
 def _step(command: Command, changes: int) -> int:
@@ -193,4 +195,4 @@ def _remember(state: State, request: RequestId | None, answer: Answer) -> list[C
     return changes
 
 
-_STAGES = (*placement.STAGES, clear)
+_STAGES = (*placement.STAGES, clear, trim_kept)

@@ -23,7 +23,7 @@ from pydrm.core.state.history import HistoryRow
 from pydrm.core.state.records.assignments import Assignment, Holder
 from pydrm.core.state.records.audit import AuditEntry
 from pydrm.core.state.records.budgets import Budget
-from pydrm.core.state.records.checkpoints import Checkpoint, Watermark
+from pydrm.core.state.records.checkpoints import Checkpoint, KeptCheckpoint, Watermark
 from pydrm.core.state.records.definitions import Record
 from pydrm.core.state.records.events import Cleanup, Delivery, Event, Overflow, Published
 from pydrm.core.state.records.nodes import Cordon, Node
@@ -67,6 +67,7 @@ def _load_records(state: State, records: Sequence[Record]) -> None:
             state.note_parked(record)
         if newest.topics:
             state.ledger.follow(record)
+            state.note_health(record.definition.id)
 
 
 def _load_assignments(state: State, assignments: Sequence[Assignment]) -> None:
@@ -109,6 +110,12 @@ def _load_checkpoints(state: State, checkpoints: Sequence[Checkpoint]) -> None:
         force_setattr(checkpoint, "resource", record.definition.id)
         if not state.checkpoints.load(checkpoint.key, checkpoint):
             raise ValueError(f"the checkpoint of {checkpoint.key} occurs twice")
+        state.note_health(checkpoint.resource)
+
+
+def _load_kept(state: State, records: Sequence[KeptCheckpoint]) -> None:
+    for kept in records:
+        _put(state.kept, kept.resource, kept, f"the kept checkpoint of {kept.resource}")
 
 
 def _load_watermarks(state: State, watermarks: Sequence[Watermark]) -> None:
@@ -231,6 +238,7 @@ class Section(enum.Enum):
     CORDONS = "cordons", Cordon, lambda state: state.cordons, _load_cordons
     TRAITS = "traits", Traits, lambda state: state.traits, _load_traits
     OVERFLOWS = "overflows", Overflow, lambda state: state.ledger.overflows, _load_overflows
+    KEPT = "kept", KeptCheckpoint, lambda state: state.kept, _load_kept
 
     def __new__(
         cls, name: str, record_type: type[Struct], table: Callable[[State], Records], load: Callable[[State, Any], None]

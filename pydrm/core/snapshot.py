@@ -34,6 +34,8 @@ _DIGESTS.insert(_DIGESTS.index(Section.PUBLISHED) + 1, Section.CLEANUPS)
 
 # Older nodes cannot decode unknown section names, so these are omitted before protocol 2.
 _SINCE_2 = (Section.HISTORY, Section.CORDONS, Section.TRAITS)
+# These are empty before protocol 3 or 4, and omitted while they are empty.
+_OPTIONAL = (Section.OVERFLOWS, Section.KEPT)
 
 
 class Head(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -91,9 +93,7 @@ class StateSnapshot:
 def take(state: State) -> StateSnapshot:
     """Take a snapshot of *state*. Must be called on the writer thread."""
     sections = [section for section in Section if section not in _SINCE_2 or state.history.is_kept]
-    # This section is empty before protocol 3, and older nodes cannot decode its name.
-    if not state.ledger.overflows:
-        sections.remove(Section.OVERFLOWS)
+    sections = [section for section in sections if section not in _OPTIONAL or len(section.table(state))]
     tables = {section: section.table(state) for section in sections}
     head = Head(
         state.settings,

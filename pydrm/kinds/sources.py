@@ -25,6 +25,8 @@ class SourceFields(TypedDict, total=False):
         allow_secrets: Whether entries may refer to secrets and hooks. The list's author can then send them anywhere.
             `defaults` may always refer to secrets, but an entry's own `url` overrides the default one, and then
             receives the secrets in the other fields. Default: False.
+        keep_checkpoints: How long to keep the checkpoint of a resource that the source removes, in case the same
+            definition returns: seconds or a duration such as "7d", up to 30 days. Default: none.
         weight, budget, priority, give_up_after, requires, apart: As for every resource.
     """
 
@@ -35,6 +37,7 @@ class SourceFields(TypedDict, total=False):
     max_shrink: float
     allow_empty: bool
     allow_secrets: bool
+    keep_checkpoints: float | str
     weight: int
     budget: str
     priority: int

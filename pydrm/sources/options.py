@@ -10,7 +10,7 @@ from typing import Literal
 import attrs
 
 from pydrm.core.state.records.resource import Json
-from pydrm.handlers.fields.reader import FieldReader, choice, flag, number, table
+from pydrm.handlers.fields.reader import FieldReader, choice, duration, flag, number, table
 from pydrm.handlers.fields.table import FieldTable, strict
 
 DAY_S = 86_400.0
@@ -23,6 +23,7 @@ FIELDS = FieldTable(
     max_shrink=strict(number(0.5, 0, 1)),
     allow_empty=strict(flag),
     allow_secrets=strict(flag),
+    keep_checkpoints=strict(duration(0.0, 30 * DAY_S, allow_zero=True), "keep_checkpoints_s"),
 )
 
 
@@ -39,6 +40,7 @@ class SourceOptions:
         max_shrink: The fraction of the source's resources that one fetch may remove, from 0 to 1.
         allow_empty: Whether an empty list is accepted.
         allow_secrets: Whether entries may refer to secrets, as in "{env:NAME}".
+        keep_checkpoints_s: How long the checkpoint of a resource that the source removes is kept.
     """
 
     defaults: Mapping[str, Json]
@@ -48,6 +50,7 @@ class SourceOptions:
     max_shrink: float
     allow_empty: bool
     allow_secrets: bool
+    keep_checkpoints_s: float = 0.0
 
     @classmethod
     def read(cls, read: FieldReader, *, poll_s: float) -> SourceOptions:

@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Mapping, MutableSequence, Sequence
 from hashlib import blake2b
+from math import ceil
 from shlex import quote
 from typing import Any, Protocol
 
@@ -26,6 +27,7 @@ from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.commands.handles import HandleRef
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.resources import AddResources, RemoveResources
+from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.resource import Json, Resource
@@ -57,6 +59,10 @@ PROPOSE_TIMEOUT_S = 10.0
 
 # A delay between the commands of a long list, so that other writers can reach the Raft log.
 PART_PAUSE_S = 0.02
+
+# If a holder's first list removes resources, their checkpoints are kept this long. The previous holder may have run
+# another release of the app, which lists more.
+FIRST_KEEP_S = 3600.0
 
 # Longer validators are not saved, because they would not fit into the checkpoint.
 VALIDATORS_BYTES_MAX = 2048
@@ -100,6 +106,7 @@ class SourceSync:
         self._result = Refreshed()
         # The ids that failed validation, or None until this run has applied a whole list.
         self._invalid: Container[str] | None = None
+        self._keep_s = max(options.keep_checkpoints_s, FIRST_KEEP_S)
         self.refreshes = PendingRefreshes()
         self._writing = asyncio.Lock()
         self._soon = asyncio.Event()
@@ -187,6 +194,9 @@ class SourceSync:
             plan = compare(*comparing) if is_short else await asyncio.to_thread(compare, *comparing)
             foreign = [*plan.foreign, *await self._write(plan)]
         self._invalid = None if plan.withheld else entries.spared
+        # The removals of these two kinds of list are left to a later one.
+        if not plan.withheld and not entries.nameless:
+            self._keep_s = options.keep_checkpoints_s
         self._log(plan, entries)
         self._note(fetched.validators if not (foreign or entries.rejected or plan.withheld) else {}, plan.owned)
         result = Refreshed(plan.withheld, _warnings(self._hold.resource.id, plan, entries, foreign))
@@ -200,9 +210,9 @@ class SourceSync:
         if self._known and (plan.put or plan.remove):
             await self._forget()
         if plan.baseline == self._baseline:
-            return [*await self._put(plan.put), *await self._remove(plan.remove)]
+            return [*await self._put(plan.put), *await self._remove(plan.remove, self._keep_s)]
         # The next holder needs the old baseline to finish the removals, and the new one to judge the additions.
-        foreign = await self._remove(plan.remove)
+        foreign = await self._remove(plan.remove, self._keep_s)
         self._baseline = plan.baseline
         await self._forget()
         return [*await self._put(plan.put), *foreign]
@@ -239,12 +249,14 @@ class SourceSync:
             foreign += (await self._propose(AddResources(part, source=self._handle))).foreign
         return foreign
 
-    async def _remove(self, ids: Sequence[str]) -> Sequence[str]:
+    async def _remove(self, ids: Sequence[str], keep_s: float) -> Sequence[str]:
+        """Remove *ids*, and keep their checkpoints for *keep_s*. Return the ids that have another owner."""
         foreign: list[str] = []
+        keep_s = ceil(keep_s) if in_force(self._cluster.state.settings, 4) else 0
         for number, start in enumerate(range(0, len(ids), REMOVE_IDS_MAX)):
             await self._pace(number)
             part = tuple(ids[start : start + REMOVE_IDS_MAX])
-            foreign += (await self._propose(RemoveResources(part, self._handle))).foreign
+            foreign += (await self._propose(RemoveResources(part, self._handle, keep_s))).foreign
         return foreign
 
     async def _pace(self, number: int) -> None:
@@ -342,7 +354,7 @@ class SourceSync:
 
     async def remove(self, *ids: str) -> None:
         async with self._writing:
-            await self._remove(ids)
+            await self._remove(ids, self._options.keep_checkpoints_s)
 
     def fetch_soon(self) -> None:
         self._soon.set()

@@ -90,7 +90,7 @@ from pydrm.core.decide.protocol import PROTOCOL, in_force
 from pydrm.core.machine import Outcome, apply
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.definitions import Definition
-from pydrm.core.state.records.events import Delivery, DeliveryState
+from pydrm.core.state.records.events import DISABLED, Delivery, DeliveryState
 from pydrm.core.state.records.nodes import Node, Role
 from pydrm.core.state.records.requirements import BUILT_IN_MARKERS
 from pydrm.core.state.records.settings import Settings
@@ -100,6 +100,7 @@ from tests.core.build import LEASE_TTL_MS, VOTERS
 
 IDS = [f"resource-{number}" for number in range(80)]
 SOURCES = ["feed-1", "feed-2", "feed-3"]
+LISTED = [f"listed-{number}" for number in range(10)]
 GROUPS = ["", "", "api.example.com", "feed.example.com"]
 _FIELDS = [
     {},
@@ -196,6 +197,12 @@ class RandomLog:
                 (2, self._add_newer),
                 (3, self._fail),
                 (6, self._describe_newer),
+                (0 if in_force(self.state.settings, PROTOCOL) else 10, self._join),
+                (0 if in_force(self.state.settings, PROTOCOL) else 3, self._raise_protocol),
+                (14, self._sync),
+                (6, self._renew_with_time),
+                (2, self._save_health),
+                (1, self._disable),
             ]
         make = self.random.choices([maker for _, maker in makers], [weight for weight, _ in makers])[0]
         request = Request(make(), self._request_id() if self.random.random() < 0.5 else None)
@@ -296,6 +303,31 @@ class RandomLog:
     def _add_newer(self) -> Command:
         kind, fields = self.random.choice(NEWER)
         return AddResources((Definition(self.random.choice(IDS), kind, msgspec.msgpack.encode(fields)),))
+
+    def _sync(self) -> Command:
+        """A source adds or removes entries that few other commands touch. Sometimes the app removes them."""
+        assignment = self.state.assignments.get((SOURCES[0], 0))
+        if assignment is None or assignment.holder is None:
+            return AddResources((Definition(SOURCES[0], "source.http", b""),))
+        source, ids = HandleRef(SOURCES[0], 0, assignment.holder.token), tuple(self.random.sample(LISTED, 4))
+        if self.random.random() < 0.6:
+            fields = self.random.choice([b"one"] * 5 + [b"two"])
+            return AddResources(tuple(Definition(id, "websocket", fields) for id in ids), source=source)
+        return RemoveResources(ids, self.random.choice([source] * 5 + [None]), self.random.choice([0, 1, 60, 60]))
+
+    def _renew_with_time(self) -> Command:
+        renewal = self._renew()
+        assert isinstance(renewal, Renew)
+        return replace(renewal, wall_ms=2_000_000 + 50 * len(self.said))
+
+    def _save_health(self) -> Command:
+        save, value = self._save(), msgspec.msgpack.encode({"failing_s": self.random.choice([0, 4000.5])})
+        if not isinstance(save, SaveCheckpoints):
+            return save
+        return replace(save, saves=tuple(replace(one, value=value) for one in save.saves))
+
+    def _disable(self) -> Command:
+        return PauseResources(tuple(self.random.sample(IDS, 3)), f"{DISABLED}why")
 
     def _start_tokens(self) -> Command:
         return StartTokens(self.random.choice([0, 5000, 2**52]))

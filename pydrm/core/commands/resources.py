@@ -21,16 +21,18 @@ class AddResources(Command, frozen=True):
     source: HandleRef | None = None
 
 
-class RemoveResources(Command, frozen=True):
+class RemoveResources(Command, frozen=True, omit_defaults=True):
     """
     Remove resources.
 
     Attributes:
         source: The handle of the source that removes them, or None for the app. A source can remove only its own.
+        keep_s: For a source: how many seconds to keep their checkpoints. Since protocol 4.
     """
 
     ids: tuple[str, ...]
     source: HandleRef | None = None
+    keep_s: int = 0
 
 
 class AddConfigured(Command, frozen=True):

@@ -6,16 +6,20 @@ Decisions for `apply_on_deploy`: applying the resources in the nodes' configurat
              a rolling deploy therefore never overwrite each other, and a rollback is a deploy like any other.
     Rule 3.  Only a resource that was last added from a configuration is removed, and only if all running nodes and all
              voters have the setting. Any other node may have configured that resource.
+    Rule 4.  Since protocol 4, voters without a lease count with their last digest if they are at least half of the
+             voters. The cluster has quorum, so one of them is still running. A minority that is down blocks nothing.
 """
 
 from __future__ import annotations
 
 from pydrm.core.commands.resources import AddConfigured, AddResources, RemoveConfigured, RemoveResources
 from pydrm.core.decide.decision import Decision, refused
+from pydrm.core.decide.protocol import in_force
 from pydrm.core.decide.resources import decide_add, decide_remove
 from pydrm.core.state.answers import Reason
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.definitions import APPLIED
+from pydrm.core.state.records.nodes import Incarnation
 from pydrm.core.state.state import State
 
 
@@ -32,8 +36,8 @@ def decide_remove_configured(state: State, command: RemoveConfigured) -> Decisio
 
 
 def disagreeing(state: State, config: str) -> list[str]:
-    """Return the running nodes that have reported a digest other than *config*, or have yet to report."""
-    return sorted(
+    """Return the nodes that have reported a digest other than *config*, or have yet to report (rules 2 and 4)."""
+    running = sorted(
         name
         for name, node in dict(state.nodes).items()
         if node.lives
@@ -43,6 +47,23 @@ def disagreeing(state: State, config: str) -> list[str]:
             or traits.config not in ("", config)
         )
     )
+    settings = state.settings
+    if running or settings is None or not in_force(settings, 4):
+        return running
+    voters = [voter.name for voter in settings.voters if _differs(state, voter.name, config)]
+    return voters if 2 * len(voters) >= len(settings.voters) else []
+
+
+def outnumbering(state: State, config: str) -> list[Incarnation]:
+    """Return the nodes without a lease that had another digest, if there are at least as many as running nodes."""
+    nodes = list(state.nodes.values())
+    down = [(node.name, node.incarnation) for node in nodes if not node.lives and _differs(state, node.name, config)]
+    return sorted(down) if len(down) >= sum(node.lives for node in nodes) else []
+
+
+def _differs(state: State, node: str, config: str) -> bool:
+    traits = state.traits.get(node)
+    return traits is not None and traits.config not in ("", config)
 
 
 def without_setting(state: State) -> list[str]:

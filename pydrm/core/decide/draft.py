@@ -12,15 +12,17 @@ from pydrm.core.state.changes import (
     Cause,
     Change,
     CheckpointDropped,
+    CheckpointKept,
     CheckpointSaved,
     Defined,
+    KeptDropped,
     Undefined,
 )
 from pydrm.core.state.ledger import CLEANUP_EVENTS_MAX
 from pydrm.core.state.ledger_changes import SubscriptionEnded
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Holder, Phase
-from pydrm.core.state.records.checkpoints import Checkpoint
-from pydrm.core.state.records.definitions import Record
+from pydrm.core.state.records.checkpoints import Checkpoint, KeptCheckpoint
+from pydrm.core.state.records.definitions import Definition, Record
 from pydrm.core.state.records.nodes import Incarnation
 from pydrm.core.state.records.requirements import Requirements
 from pydrm.core.state.state import State
@@ -43,6 +45,7 @@ class Draft:
         self._assignments: dict[AssignmentKey, Assignment | None] = {}
         self._records: dict[str, Record | None] = {}
         self._checkpoints: dict[AssignmentKey, Checkpoint | None] = {}
+        self._kept: dict[str, KeptCheckpoint | None] = {}
         self._ended: dict[str, None] = {}
 
     def number(self) -> int:
@@ -122,7 +125,7 @@ class Draft:
             return False
         if new is None:
             self._assignments[key] = self._records[key[0]] = None
-            self._drop_checkpoint(key)
+            self._retire_checkpoint(key)
             self.changes.append(AssignmentDropped(*key))
             self.changes.append(Undefined(key[0]))
             return True
@@ -130,7 +133,8 @@ class Draft:
             self.number()
         if old.phase is Phase.REMOVING and new.phase is Phase.WAITING and record.following is not None:
             self.define(Record(record.following, revision=self.number()))
-            self._drop_checkpoint(key)
+            self._retire_checkpoint(key)
+            self.restore_checkpoint(record.following)
         if new.phase is not Phase.WAITING and new.ticket:
             new = replace(new, ticket=0, previous="")
         self.change(new, cause)
@@ -149,10 +153,41 @@ class Draft:
         if watermark.until_us > checkpoint.watermark_us:
             self.save(replace(checkpoint, watermark_us=watermark.until_us))
 
-    def _drop_checkpoint(self, key: AssignmentKey) -> None:
-        if self.checkpoint(key) is not None:
-            self._checkpoints[key] = None
-            self.changes.append(CheckpointDropped(*key))
+    def keep_checkpoint(self, definition: Definition, duration_s: int) -> None:
+        """Keep the checkpoint of a resource that is about to be removed; see `kept_checkpoints`."""
+        self._keep(KeptCheckpoint(definition.id, definition.identity, self.number(), duration_s))
+
+    def restore_checkpoint(self, definition: Definition) -> None:
+        """Give a new resource its kept checkpoint, or discard that if it belongs to another definition."""
+        kept = self.discard_kept(definition.id)
+        if kept is not None and kept.checkpoint is not None and kept.identity == definition.identity:
+            self.save(kept.checkpoint)
+
+    def discard_kept(self, resource: str) -> KeptCheckpoint | None:
+        """Remove and return the kept checkpoint of *resource*, if any."""
+        kept = self._kept_of(resource)
+        if kept is not None:
+            self._kept[resource] = None
+            self.changes.append(KeptDropped(resource))
+        return kept
+
+    def _kept_of(self, resource: str) -> KeptCheckpoint | None:
+        return self._kept[resource] if resource in self._kept else self._state.kept.get(resource)
+
+    def _keep(self, kept: KeptCheckpoint) -> None:
+        self._kept[kept.resource] = kept
+        self.changes.append(CheckpointKept(kept))
+
+    def _retire_checkpoint(self, key: AssignmentKey) -> None:
+        """Drop the checkpoint of a resource whose removal is complete, and store it if it is to be kept."""
+        checkpoint = self.checkpoint(key)
+        if checkpoint is None:
+            self.discard_kept(key[0])
+            return
+        if (kept := self._kept_of(key[0])) is not None:
+            self._keep(replace(kept, checkpoint=checkpoint))
+        self._checkpoints[key] = None
+        self.changes.append(CheckpointDropped(*key))
 
     def _end_subscription(self, resource: str) -> None:
         deliveries = self._state.ledger.by_subscription.groups.get(resource)

@@ -96,6 +96,7 @@ def _add_one(state: State, draft: Draft, newcomers: list[Assignment], definition
     record = state.records.get(definition.id)
     if record is None:
         draft.define(Record(definition, revision=draft.number()))
+        draft.restore_checkpoint(definition)
         ticket, group = draft.number(), definition.group
         newcomers.append(Assignment(definition.id, 0, Phase.WAITING, definition.weight, ticket=ticket, group=group))
         return "created"
@@ -140,8 +141,11 @@ def decide_remove(state: State, command: RemoveResources) -> Decision:
     missing = []
     foreign = []
     removed = 0
+    keeps = bool(owner) and command.keep_s > 0 and in_force(state.settings, 4)
     for name in dict.fromkeys(command.ids):
         record = state.records.get(name)
+        if not owner:
+            draft.discard_kept(name)
         if record is None:
             missing.append(name)
             continue
@@ -149,6 +153,9 @@ def decide_remove(state: State, command: RemoveResources) -> Decision:
             foreign.append(name)
             continue
         removed += 1
+        # If the resource is being removed already, that removal has decided what happens to the checkpoint.
+        if keeps and state.assignments[name, 0].phase is not Phase.REMOVING:
+            draft.keep_checkpoint(record.definition, command.keep_s)
         if record.following is not None:
             draft.define(replace(record, following=None))
         draft.apply_trigger((name, 0), Trigger.REMOVED, Cause.REMOVED)

@@ -16,7 +16,7 @@ from pydrm.core.state.ledger_changes import LedgerChange
 from pydrm.core.state.records.assignments import Assignment
 from pydrm.core.state.records.audit import AuditEntry
 from pydrm.core.state.records.budgets import Budget
-from pydrm.core.state.records.checkpoints import Checkpoint, Watermark
+from pydrm.core.state.records.checkpoints import Checkpoint, KeptCheckpoint, Watermark
 from pydrm.core.state.records.definitions import Record
 from pydrm.core.state.records.nodes import Cordon, Node
 from pydrm.core.state.records.rebalancing import Evenness, Impairment
@@ -179,6 +179,16 @@ class CheckpointDropped(msgspec.Struct, frozen=True, gc=False):
     slot: int
 
 
+class CheckpointKept(msgspec.Struct, frozen=True, gc=False):
+    kept: KeptCheckpoint
+
+
+class KeptDropped(msgspec.Struct, frozen=True, gc=False):
+    """A kept checkpoint was restored or discarded."""
+
+    resource: str
+
+
 class WatermarkRaised(msgspec.Struct, frozen=True, gc=False):
     watermark: Watermark
 
@@ -255,6 +265,8 @@ Change = (
     | AssignmentDropped
     | CheckpointSaved
     | CheckpointDropped
+    | CheckpointKept
+    | KeptDropped
     | BudgetChanged
     | BudgetDropped
     | WatermarkRaised

@@ -46,6 +46,8 @@ class Ledger:
         cleanups: Event references that have yet to be released, by number.
         overflows: The counts of dropped deliveries, by subscription.
         backlog_lengths, backlog_bytes: The number and the payload size of the deliveries that are not dead letters.
+        defunct: The subscriptions that lose deliveries first; see `is_defunct`.
+        defunct_lengths, defunct_bytes: Their backlogs alone.
         references: The number of deliveries and cleanups that refer to each event.
         payload_bytes: The size of all payloads.
         dead: The keys of the dead letters by `Delivery.died`, oldest first.
@@ -61,6 +63,9 @@ class Ledger:
         self.overflows: Table[str, Overflow] = Table()
         self.backlog_lengths = Ranking()
         self.backlog_bytes = Ranking()
+        self.defunct: dict[str, None] = {}
+        self.defunct_lengths = Ranking()
+        self.defunct_bytes = Ranking()
         self.references: dict[int, int] = {}
         self.payload_bytes = 0
         self.dead: dict[int, DeliveryKey] = {}
@@ -130,6 +135,16 @@ class Ledger:
         """Subscribe the resource to its topics, using the pending definition if there is one."""
         self.topics.put(record.definition.id, (record.following or record.definition).topics)
 
+    def set_defunct(self, resource: str, *, defunct: bool) -> None:
+        if defunct and resource not in self.defunct:
+            self.defunct[resource] = None
+            self.defunct_lengths.add(resource, self.backlog(resource))
+            self.defunct_bytes.add(resource, self.backlog_bytes.sizes.get(resource, 0))
+        elif not defunct and resource in self.defunct:
+            del self.defunct[resource]
+            self.defunct_lengths.drop(resource)
+            self.defunct_bytes.drop(resource)
+
     def keep(self, event: Event) -> None:
         """Add an event. Like `put` and `add_cleanup`, this is also called by `sections`."""
         self.events.put(event.number, event)
@@ -175,14 +190,18 @@ class Ledger:
         self._unrefer(number)
 
     def _count_backlog(self, resource: str, number: int, change: int) -> None:
+        size = change * len(self.events[number].payload)
         self.backlog_lengths.add(resource, change)
-        self.backlog_bytes.add(resource, change * len(self.events[number].payload))
+        self.backlog_bytes.add(resource, size)
+        if resource in self.defunct:
+            self.defunct_lengths.add(resource, change)
+            self.defunct_bytes.add(resource, size)
 
     def _end(self, resource: str, number: int) -> int:
         deliveries = self.by_subscription.drop_group(resource)
         assert deliveries is not None
-        self.backlog_lengths.drop(resource)
-        self.backlog_bytes.drop(resource)
+        for ranking in (self.backlog_lengths, self.backlog_bytes, self.defunct_lengths, self.defunct_bytes):
+            ranking.drop(resource)
         if self.dead_on.get(resource):
             for delivery in deliveries.values():
                 if delivery.died:

@@ -21,6 +21,7 @@ from pydrm.core.state.changes import (
     Cause,
     Change,
     CheckpointDropped,
+    CheckpointKept,
     CheckpointSaved,
     ClockRead,
     Cordoned,
@@ -30,6 +31,7 @@ from pydrm.core.state.changes import (
     FloorRaised,
     Formed,
     ImpairmentChanged,
+    KeptDropped,
     LeaseEnded,
     Marks,
     NodeChanged,
@@ -58,11 +60,12 @@ from pydrm.core.state.records.audit import AuditEntry
 from pydrm.core.state.records.budgets import Budget, Holdback, host_of
 from pydrm.core.state.records.checkpoints import Watermark
 from pydrm.core.state.records.definitions import Definition, ParkedCause, Record
+from pydrm.core.state.records.events import is_defunct
 from pydrm.core.state.records.nodes import Cordon, Incarnation, Node
 from pydrm.core.state.records.rebalancing import Evenness, Impairment
 from pydrm.core.state.records.requirements import Requirements, before_protocol_3, requirements_of
 from pydrm.core.state.records.settings import Settings
-from pydrm.core.state.records.tables import AssignmentTable, CheckpointTable, RecordTable
+from pydrm.core.state.records.tables import AssignmentTable, CheckpointTable, KeptTable, RecordTable
 from pydrm.core.state.records.traits import TraitsTable
 from pydrm.core.tables.queue import Queue
 from pydrm.core.tables.table import Table
@@ -82,6 +85,7 @@ class State:
         records: The managed resources, by id.
         assignments: Which node holds which resource, by (resource id, slot).
         checkpoints: The progress saved by holders, by (resource id, slot).
+        kept: The checkpoints of resources that their source has removed, by id.
         watermarks: By (node, incarnation); see `Watermark`.
         budgets: The limits and cooldowns of resource groups, by group.
         per_node: The per-node connection limit of each group; groups without a limit are omitted.
@@ -110,6 +114,7 @@ class State:
         self.records = RecordTable()
         self.assignments = AssignmentTable()
         self.checkpoints = CheckpointTable()
+        self.kept = KeptTable()
         self.watermarks: Table[Incarnation, Watermark] = Table()
         self.budgets: Table[str, Budget] = Table()
         self.per_node: dict[str, int] = {}
@@ -165,6 +170,8 @@ class State:
             parts = (*parts, "per node", sorted(self.per_node.items()))
         if self.ledger.overflows.digest:
             parts = (*parts, "overflows", self.ledger.overflows.digest)
+        if self.kept.digest:
+            parts = (*parts, "kept", self.kept.digest)
         return int.from_bytes(blake2b(repr(parts).encode(), digest_size=16).digest(), "big")
 
     @property
@@ -230,6 +237,15 @@ class State:
         else:
             self.quarantined.pop(record.definition.id, None)
 
+    def note_health(self, resource: str) -> None:
+        """Update `ledger.defunct` for one resource. For `evolve` and `sections`."""
+        ledger = self.ledger
+        if resource in ledger.topics.patterns:
+            defunct = is_defunct(self.parked_for(resource), self.checkpoints.get((resource, 0)))
+            ledger.set_defunct(resource, defunct=defunct)
+        elif resource in ledger.defunct:
+            ledger.set_defunct(resource, defunct=False)
+
     def note_held_back(self, group: str, holdbacks: Sequence[Holdback]) -> None:
         """Update `held_back` for one group. For `evolve` and `sections`."""
         for name in dict.fromkeys((group, host_of(group))):
@@ -270,7 +286,7 @@ class State:
 
     def queues(self) -> list[Queue[Any]]:
         """Return all queues derived from the records."""
-        return [*self.index.queues(), *self.ownership.queues()]
+        return [*self.index.queues(), *self.ownership.queues(), *self.kept.by_duration.values()]
 
     def become(self, other: State) -> None:
         """
@@ -320,6 +336,7 @@ def evolve(state: State, change: Change) -> None:
             state.ownership.update(before, record)
             state.note_parked(record)
             state.ledger.follow(record)
+            state.note_health(record.definition.id)
             parked = record.parked.number if record.parked is not None else 0
             state.next_number = max(state.next_number, record.revision + 1, parked + 1)
         case Answered(node=node_name, incarnation=incarnation, sequence=sequence, answer=answer):
@@ -335,11 +352,14 @@ def evolve(state: State, change: Change) -> None:
             state.ownership.update(state.records.drop(resource), None)
             state.quarantined.pop(resource, None)
             state.ledger.topics.drop(resource)
+            state.note_health(resource)
             state.ledger.overflows.drop(resource)
         case CheckpointSaved(checkpoint=checkpoint):
             state.checkpoints.put(checkpoint.key, checkpoint)
+            state.note_health(checkpoint.resource)
         case CheckpointDropped(resource=resource, slot=slot):
             state.checkpoints.drop((resource, slot))
+            state.note_health(resource)
         case WatermarkRaised(watermark=watermark):
             state.watermarks.put(watermark.by, watermark)
         case WatermarkDropped(node=node_name, incarnation=incarnation):
@@ -403,6 +423,11 @@ def evolve(state: State, change: Change) -> None:
         case Audited(entry=entry):
             state.audit.put(entry.number, entry)
             state.audit.drop(entry.number - AUDIT_ENTRIES_MAX)
+        case CheckpointKept(kept=kept):
+            state.kept.put(kept.resource, kept)
+            state.next_number = max(state.next_number, kept.number + 1)
+        case KeptDropped(resource=resource):
+            state.kept.drop(resource)
         case OverflowCounted(overflow=overflow, reported=True):
             state.ledger.evolve(change)
             state.history.add_dropped(state.wall_ms, overflow.resource, overflow.dropped)

@@ -15,9 +15,10 @@ from msgspec.structs import replace
 
 from pydrm.config.config import Config
 from pydrm.core.commands.resources import AddConfigured, RemoveConfigured
-from pydrm.core.decide.configured import disagreeing, is_configured, without_setting
+from pydrm.core.decide.configured import disagreeing, is_configured, outnumbering, without_setting
 from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.records.definitions import Definition
+from pydrm.core.state.records.nodes import Incarnation
 from pydrm.engine import definition_of
 from pydrm.errors import DrmError
 from pydrm.manager.definitions import PART_DEFINITIONS_MAX, parts
@@ -31,6 +32,10 @@ logger = get_logger(__name__)
 
 POLL_S = 0.25
 REQUEST_TIMEOUT_S = 10.0
+
+# How long the running nodes wait for nodes with another configuration that are down and at least as many. Otherwise a
+# canary would apply its configuration whenever all old replicas restart or are blocked at the same time.
+ABSENCE_S = 60.0
 
 # More resources are searched in a thread.
 SEARCH_ON_LOOP_MAX = 2000
@@ -62,6 +67,8 @@ class Deploy:
         self._clock = clock
         # This node's incarnation when it applied the configuration, and whether that included the removals.
         self._applied: tuple[int, bool] | None = None
+        # When this node first waited for each of the nodes that are down.
+        self._down_since: dict[Incarnation, float] = {}
 
     async def run(self) -> None:
         """Apply the configuration whenever it is due, until cancelled."""
@@ -77,7 +84,7 @@ class Deploy:
             return
         # While this node was cut off, the others may have applied another configuration. It has rejoined since.
         due = (self._node.agent.incarnation, not without_setting(state))
-        if due == self._applied:
+        if due == self._applied or self._awaited():
             return
         try:
             await self._apply(removes=due[1])
@@ -92,7 +99,15 @@ class Deploy:
         if not in_force(state.settings, 3):
             return "protocol 3 is active; see `pydrm upgrade`"
         others = ", ".join(disagreeing(state, self._digest))
+        if not others and (down := self._awaited()):
+            return f"the nodes with another configuration have been down for {ABSENCE_S:g} s: {', '.join(down)}"
         return "all running nodes have the same resources and sources" + (f"; waiting for {others}" if others else "")
+
+    def _awaited(self) -> list[str]:
+        """Return the nodes that are down and may still return with another configuration."""
+        now, down = self._clock.now(), outnumbering(self._node.engine.state, self._digest)
+        self._down_since = {node: self._down_since.get(node, now) for node in down}
+        return [name for (name, _), since in self._down_since.items() if now - since < ABSENCE_S]
 
     async def _apply(self, *, removes: bool) -> None:
         state = self._node.engine.state

@@ -15,6 +15,8 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Mapping
 
+from pydrm.core.decide.placement.rebalance import shunned
+from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.records.assignments import Assignment, Phase
 from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.state import State
@@ -157,12 +159,14 @@ def _can_rebalance(state: State, loads: Mapping[str, int]) -> bool:
     Return whether a resource should move to a less loaded node.
 
     A resource stays in place while it has a failure record from a live node (see `pydrm.agent.reports.stability`), or
-    if an operator moved it there. If nodes differ in traits or capacity, `invariants.check` verifies the balance.
+    if an operator moved it there, or to prevent oscillation. If nodes differ in traits or capacity, `invariants.check`
+    verifies the balance.
     """
     traits = getattr(state, "traits", None)  # nodes of other versions have none
     if traits and (traits.capacities_differ or not traits.are_alike):
         return any(a.failed and not _is_pinned(state, a) for a in state.assignments.values())
-    there = (a for a in state.assignments.values() if not a.previous)
+    there = (a for a in state.assignments.values() if not a.previous and not shunned(state, a.resource))
+    there = (a for a in there if not (in_force(state.settings, 4) and state.records[a.resource].definition.is_source))
     free = (a for a in there if not _is_pinned(state, a))
     movable = [loads[a.holder.node] for a in free if a.holder is not None and a.holder.node in loads]
     return max(movable, default=0) - min(loads.values()) > 1

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from pydrm.core.codec import encode_checkpoint
 from pydrm.core.commands.ledger import Publish
-from pydrm.core.commands.resources import RemoveResources
+from pydrm.core.commands.resources import PauseResources, RemoveResources, ResumeResources
 from pydrm.core.decide import ledger as deciding
 from pydrm.core.machine import decide
 from pydrm.core.state.answers import Done, Reason, Refused
@@ -127,3 +128,78 @@ def test_eviction_cost_is_independent_of_the_number_of_tied_backlogs(monkeypatch
 
     # 2,000 is above the number of webhooks that one event could match before protocol 3.
     assert cost(2000) <= cost(100) + 10
+
+
+# --- since protocol 4
+
+LIMITS = [("EVENTS_MAX", 12), ("DELIVERIES_MAX", 12), ("PAYLOADS_BYTES_MAX", 24)]
+
+
+def with_backlogs(protocol: int = 4, **lengths: int) -> Cluster:
+    built = timed_cluster(3, protocol=protocol)
+    for name, length in lengths.items():
+        subscribe(built, name, topics=(name,))
+        for number in range(length):
+            publish(built, f"{name}{number}", name)
+    return built
+
+
+def fail_for(built: Cluster, name: str, seconds: float) -> None:
+    built.save(name, encode_checkpoint({"failing_s": seconds}))
+
+
+@pytest.mark.parametrize(("limit", "value"), LIMITS)
+@pytest.mark.parametrize(("protocol", "left"), [(4, [10, 1, 1]), (3, [7, 2, 3])])
+def test_defunct_webhooks_lose_deliveries_first(
+    monkeypatch: pytest.MonkeyPatch, limit: str, value: int, protocol: int, left: list[int]
+):
+    monkeypatch.setattr(events, limit, value)
+    built = with_backlogs(protocol, healthy=7, gone=2, failing=3)
+    built.do(PauseResources(("gone",), f"{events.DISABLED}answered with HTTP status 410"))
+    fail_for(built, "failing", 3600)
+    built.state = through_bytes(built.state)
+
+    for number in range(3):
+        publish(built, f"burst{number}", "healthy")
+
+    assert [built.state.ledger.backlog(name) for name in ("healthy", "gone", "failing")] == left
+
+
+@pytest.mark.parametrize(("limit", "value"), LIMITS)
+def test_small_backlogs_survive_maintenance_and_brief_failures(monkeypatch: pytest.MonkeyPatch, limit: str, value: int):
+    monkeypatch.setattr(events, limit, value)
+    built = with_backlogs(large=4, paused=2, failing=2, recovered=2, resumed=2)
+    built.do(PauseResources(("paused",), "maintenance"))
+    fail_for(built, "failing", 3599)
+    fail_for(built, "recovered", 3600)
+    fail_for(built, "recovered", 0)
+    built.do(PauseResources(("resumed",), f"{events.DISABLED}answered with HTTP status 410"))
+    built.do(ResumeResources(("resumed",)))
+
+    answers = [publish(built, f"burst{number}", "large") for number in range(10)]
+
+    assert answers == [Done(created=1)] * 10
+    assert built.state.ledger.dropped("large") == built.state.ledger.dropped(events.ALL_SUBSCRIPTIONS) == 10
+
+
+def test_event_is_rejected_if_a_backlog_would_fall_below_its_share(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(events, "PAYLOADS_BYTES_MAX", 90)
+    built = with_backlogs(one=0, two=0, new=0)
+    for name in ("one", "two"):
+        publish(built, name, name, b"x" * 44)
+
+    answer = publish(built, "e", "new", b"x" * 10)
+
+    assert isinstance(answer, Refused) and answer.reason is Reason.FULL
+    assert (backlog(built, "one"), backlog(built, "two")) == (["one"], ["two"])
+
+
+@pytest.mark.parametrize(("limit", "value"), LIMITS)
+def test_backlogs_at_their_share_still_accept_events(monkeypatch: pytest.MonkeyPatch, limit: str, value: int):
+    monkeypatch.setattr(events, limit, value)
+    built = with_backlogs(one=4, two=4, three=4)
+
+    answers = [publish(built, f"more-{name}", name) for name in ("one", "two", "three")]
+
+    assert answers == [Done(created=1)] * 3
+    assert [built.state.ledger.dropped(name) for name in ("one", "two", "three")] == [1, 1, 1]

@@ -17,18 +17,25 @@ import pytest
 
 import pydrm
 from pydrm.core.command_table import COMMANDS
+from pydrm.core.commands.handles import Release
+from pydrm.core.commands.nodes import Renew
+from pydrm.core.commands.request import Request
+from pydrm.core.commands.resources import AddResources, RemoveResources
 from pydrm.core.commands.settings import StartTokens
+from pydrm.core.decide import kept_checkpoints
 from pydrm.core.decide.placement import placement
 from pydrm.core.decide.protocol import PROTOCOL, in_force
 from pydrm.core.invariants import check
 from pydrm.core.machine import apply
 from pydrm.core.state.answers import Done
+from pydrm.core.state.changes import KeptDropped
 from pydrm.core.state.records import events
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.events import DeliveryState
 from tests.core import random_log
 from tests.core.build import through_bytes
 from tests.core.random_log import STEP_MAX, RandomLog
+from tests.core.timed_cluster import timed_cluster
 
 
 @pytest.fixture(autouse=True)
@@ -100,6 +107,33 @@ def test_restored_replica_matches_when_the_event_store_is_full(monkeypatch: pyte
         assert check(log.state) == []
 
     assert log.state.ledger.dropped(events.ALL_SUBSCRIPTIONS)
+
+
+class SourceLog(RandomLog):
+    """A log of mostly a source's changes, checkpoints and renewals. Few other logs keep a quorum of clocks."""
+
+    def _next(self) -> Request:
+        makers = [self._sync, self._save, self._release, self._renew_with_time, self._force, self._join]
+        self.said.append(Request(self.random.choices(makers, [20, 30, 30, 30, 1, 1])[0]()))
+        return self.said[-1]
+
+
+def test_replica_from_a_snapshot_keeps_restores_and_expires_the_same_checkpoints(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(kept_checkpoints, "KEPT_MAX", 4)
+    log = SourceLog(seed=1, newest=True)
+    log.state = timed_cluster(6).state
+    dropped_by = set()
+    for _ in range(10):
+        restored = through_bytes(log.state)
+        for request, expected in log.go_on(100):
+            assert expected.bug is None
+            assert apply(restored, request) == expected
+            if any(isinstance(change, KeptDropped) for change in expected.changes):
+                dropped_by.add(type(request.command))
+                assert check(log.state) == []
+        assert restored.digest == log.state.digest
+
+    assert dropped_by >= {AddResources, RemoveResources, Release, Renew}
 
 
 def test_random_logs_make_changes_with_each_command_of_protocol_3():

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import pytest
 
@@ -23,7 +23,9 @@ def cluster() -> Iterator[SimulatedCluster]:
         yield cluster
 
 
-def deploy(cluster: SimulatedCluster, names: str, resources: tuple[Resource, ...], *, applies: bool = True) -> None:
+def deploy(
+    cluster: SimulatedCluster, names: Iterable[str], resources: tuple[Resource, ...], *, applies: bool = True
+) -> None:
     for name in names:
         cluster.stop(name)
         cluster.run(1.0)
@@ -100,3 +102,30 @@ def test_without_the_setting_a_deploy_only_adds_and_names_it(
 
     assert defined(cluster) == {*OLD, NEW[1]}
     assert "set apply_on_deploy" in caplog.text
+
+
+def test_canary_waits_while_the_old_voters_are_blocked(cluster: SimulatedCluster) -> None:
+    deploy(cluster, "abc", OLD)
+    deploy(cluster, "c", NEW)
+
+    for name in "ab":
+        cluster.block_app(name, 20.0)
+    cluster.run(26.0)
+
+    assert defined(cluster) == {*OLD, NEW[1]}
+
+
+def test_canary_waits_a_minute_for_old_non_voters(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("pydrm.manager.lifecycle.deploy.ABSENCE_S", 10.0)
+    with SimulatedCluster(1, nodes=1, workers=2) as cluster:
+        cluster.run(2.0)
+        deploy(cluster, ["a", "w1", "w2"], OLD)
+        deploy(cluster, "a", NEW)
+
+        cluster.stop("w1")
+        cluster.kill("w2")
+        cluster.run(9.0)
+        assert defined(cluster) == {*OLD, NEW[1]}
+
+        cluster.run(6.0)
+        assert defined(cluster) == {*NEW}

@@ -7,6 +7,10 @@ Selects the resources to move, to balance the load or because their node is no l
              compared, and a node that is eligible for none costs nothing.
     Rule 3.  A resource that is being released counts as already placed. So no unnecessary moves are started, however
              many are in progress.
+    Rule 4.  Each move improves the balance, so rebalancing ends, unless moves change the load. Moving a source can do
+             that, because the next node's release may list other resources. Since protocol 4, a source is never moved.
+    Rule 5.  A handler can add and remove resources too. Since protocol 4, a resource does not return to a node that
+             rebalancing has taken it from twice, until it has moved for another reason.
 
 `placement.balance` decides when this runs.
 """
@@ -26,9 +30,12 @@ from pydrm.core.decide.placement.loads import Loads, difference, distribute
 from pydrm.core.decide.placement.rebalance_delay import unsteady
 from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.changes import Cause
+from pydrm.core.state.history import Happened
 from pydrm.core.state.indexes.assignments import Lot, is_movable
 from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
+from pydrm.core.state.records.definitions import SOURCE_PREFIX
 from pydrm.core.state.records.nodes import NodeState
+from pydrm.core.state.records.requirements import Requirements
 from pydrm.core.state.state import State
 
 # A step stops after this many resources for which the receiver has no room.
@@ -65,6 +72,22 @@ def is_even(state: State) -> bool:
     return not (uneven or candidates.capacities) or not _improves(state, candidates)
 
 
+def is_exempt(state: State, needs: Requirements) -> bool:
+    """Return whether rebalancing leaves resources with these requirements where they are (rule 4)."""
+    return needs.kind.startswith(SOURCE_PREFIX) and in_force(state.settings, 4)
+
+
+def shunned(state: State, resource: str) -> list[str]:
+    """Return the nodes to which rebalancing does not move *resource* again, according to its history (rule 5)."""
+    givers: list[str] = []
+    for row in state.history.of(resource) if in_force(state.settings, 4) else ():
+        if row.happened is Happened.MOVES and row.cause is Cause.BALANCED:
+            givers.append(row.node)
+        elif row.happened in (Happened.MOVES, Happened.ADDED) or row.cause is Cause.EXPIRED:
+            givers.clear()
+    return [node for node in dict.fromkeys(givers) if givers.count(node) > 1]
+
+
 def _improves(state: State, candidates: Candidates) -> bool:
     """Return whether any move improves the balance. This inspects lots, not individual resources."""
     places = {name: candidates.place_of(name, load) for name, load in loads_of(state, candidates).items()}
@@ -72,6 +95,8 @@ def _improves(state: State, candidates: Candidates) -> bool:
         gaps = {name: difference(places[giver], place) for name, place in places.items()}
         lighter: dict[int, list[str]] = {}  # for each weight the nodes to which it could go, by the loads alone
         for weight, needs in state.index.movable.get(giver, ()):
+            if is_exempt(state, needs):
+                continue
             if weight not in lighter:
                 lighter[weight] = [name for name, (most, unit) in gaps.items() if weight * unit < most]
             if any(candidates.may_go(needs, giver, name) for name in lighter[weight]):
@@ -90,7 +115,7 @@ def _crowded(state: State, candidates: Candidates) -> Iterator[tuple[Lot, str, s
     lots: defaultdict[str, list[tuple[str, Lot]]] = defaultdict(list)
     for giver in candidates.nodes:
         for lot in state.index.movable.get(giver, ()):
-            if lot[1].apart in crowded:
+            if lot[1].apart in crowded and not is_exempt(state, lot[1]):
                 unfit = candidates.unfit(lot[1])
                 if any(name != giver and name not in unfit for name in candidates.nodes):
                     lots[lot[1].apart].append((giver, lot))
@@ -243,6 +268,8 @@ def begin_move(
     prepares = record.definition.overlap or (may_stay and may_wait_to_connect(state, record.definition.group))
     # Count it on its next node at once. Otherwise that node could exceed its limit, and resources would come back.
     prepares = prepares or assignment.group in state.per_node
+    # Without a target it would go to the least loaded node, which may be a shunned one.
+    prepares = prepares or (cause is Cause.BALANCED and bool(shunned(state, assignment.resource)))
     if prepares and receiver is not None and receiver not in candidates.barred(assignment):
         target = Holder(receiver, candidates.nodes[receiver].incarnation, draft.number(), record.revision)
     draft.apply_trigger(assignment.key, Trigger.MOVED, cause, target=target)
@@ -267,9 +294,10 @@ class _Movable:
             _Line(
                 lot,
                 filter(is_movable, held(state, draft, queue.newest_first())),
-                partial(_may_go, state, candidates, node) if is_pool else None,
+                partial(_may_go, state, candidates, node, is_pool=is_pool),
             )
             for lot, queue, is_pool in state.index.movable_lines(node)
+            if not is_exempt(state, lot[1])
         ]
         self._full = 0
         self._candidates = candidates
@@ -306,12 +334,10 @@ class _Line:
 
     Args:
         lot: Their lot, without `apart`.
-        may_go: Returns whether a resource may move to a receiver. None allows all moves.
+        may_go: Returns whether a resource may move to a receiver.
     """
 
-    def __init__(
-        self, lot: Lot, resources: Iterator[Assignment], may_go: Callable[[Assignment, str], bool] | None
-    ) -> None:
+    def __init__(self, lot: Lot, resources: Iterator[Assignment], may_go: Callable[[Assignment, str], bool]) -> None:
         self.lot = lot
         self._more = resources
         self._may_go = may_go
@@ -328,7 +354,7 @@ class _Line:
                     return None
                 self._seen.append(found)
             one = self._seen[at]
-            if one is not None and (self._may_go is None or self._may_go(one, receiver)):
+            if one is not None and self._may_go(one, receiver):
                 return one
             self._at[receiver] += 1
 
@@ -341,8 +367,12 @@ class _Line:
         self._at[receiver] += 1
 
 
-def _may_go(state: State, candidates: Candidates, giver: str, assignment: Assignment, receiver: str) -> bool:
-    return candidates.may_go(state.needs(assignment.resource), giver, receiver)
+def _may_go(
+    state: State, candidates: Candidates, giver: str, assignment: Assignment, receiver: str, *, is_pool: bool
+) -> bool:
+    if is_pool and not candidates.may_go(state.needs(assignment.resource), giver, receiver):
+        return False
+    return receiver not in shunned(state, assignment.resource)
 
 
 def _token(found: tuple[_Line, Assignment]) -> int:

@@ -1,4 +1,4 @@
-"""`Checkpoint` and `Watermark`: progress that holders save for their successors."""
+"""`Checkpoint`, `KeptCheckpoint` and `Watermark`: progress that holders save for their successors."""
 
 from __future__ import annotations
 
@@ -33,6 +33,31 @@ class Checkpoint(msgspec.Struct, frozen=True, gc=False, array_like=True):
     def parts(self) -> tuple[object, ...]:
         parts = (self.resource, self.slot, self.token, self.value)
         return (*parts, self.watermark_us) if self.watermark_us else parts
+
+
+class KeptCheckpoint(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """
+    The checkpoint of a resource that its source has removed; see `decide.kept_checkpoints`. Since protocol 4.
+
+    Attributes:
+        identity: The `Definition.identity` of the resource.
+        number: Marks the time of the removal; from the same counter as the tokens.
+        checkpoint: None until the resource is gone, because its holder may still save one.
+    """
+
+    resource: str
+    identity: bytes
+    number: int
+    duration_s: int
+    checkpoint: Checkpoint | None = None
+
+    @property
+    def value_bytes(self) -> int:
+        return len(self.checkpoint.value) if self.checkpoint is not None else 0
+
+    def parts(self) -> tuple[object, ...]:
+        checkpoint = self.checkpoint.parts() if self.checkpoint is not None else None
+        return (self.resource, self.identity, self.number, self.duration_s, checkpoint)
 
 
 class Watermark(msgspec.Struct, frozen=True, gc=False, array_like=True):

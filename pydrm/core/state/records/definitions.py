@@ -7,6 +7,7 @@ See `pydrm.core.state` for the rules that apply to all records.
 from __future__ import annotations
 
 import enum
+from hashlib import blake2b
 from sys import intern
 
 import msgspec
@@ -57,6 +58,11 @@ class Definition(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     def is_source(self) -> bool:
         """Whether it is a source, which can own other resources."""
         return self.kind.startswith(SOURCE_PREFIX)
+
+    @property
+    def identity(self) -> bytes:
+        """A hash of the kind and the fields, which are all that a handler's checkpoint can depend on."""
+        return blake2b(msgspec.msgpack.encode((self.kind, self.fields)), digest_size=16).digest()
 
     def parts(self) -> tuple[object, ...]:
         parts: tuple[object, ...] = (self.id, self.kind, self.fields, self.weight, self.overlap)

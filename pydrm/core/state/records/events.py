@@ -8,6 +8,8 @@ import enum
 
 import msgspec
 
+from pydrm.core.state.records.checkpoints import Checkpoint
+
 PAYLOAD_BYTES_MAX = 256 * 1024
 PAYLOADS_BYTES_MAX = 64 * 1024 * 1024
 EVENT_ID_CHARACTERS_MAX = 128
@@ -24,6 +26,10 @@ PUBLISHED_MAX = 100_000
 
 # The key of the total among the `Overflow` records. No resource has this id.
 ALL_SUBSCRIPTIONS = ""
+
+# The start of the reason with which a webhook pauses itself.
+DISABLED = "disabled: "
+DEFUNCT_AFTER_S = 3600
 
 DeliveryKey = tuple[str, int]  # (subscription's resource id, event number)
 
@@ -153,3 +159,23 @@ class Overflow(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     def parts(self) -> tuple[object, ...]:
         return (self.resource, self.dropped, self.reported_ms)
+
+
+class _Health(msgspec.Struct, frozen=True, gc=False):
+    """The checkpoint of a webhook: for how many seconds all of its attempts have failed."""
+
+    failing_s: float = 0.0
+
+
+_read_health = msgspec.msgpack.Decoder(_Health).decode
+
+
+def is_defunct(parked_for: str, checkpoint: Checkpoint | None) -> bool:
+    """Return whether a subscription has paused itself, or has been failing for `DEFUNCT_AFTER_S`."""
+    if parked_for.startswith(DISABLED):
+        return True
+    try:
+        return checkpoint is not None and _read_health(checkpoint.value).failing_s >= DEFUNCT_AFTER_S
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        # An operator can set any checkpoint.
+        return False

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
 from pydrm.core.commands.nodes import Describe
@@ -15,7 +16,7 @@ def running(*configs: str, protocol: int = 3) -> Cluster:
     machine = Cluster(checked=False)
     machine.apply(Form("orders", VOTERS[:3], LEASE_TTL_MS))
     for name in "abc":
-        machine.apply(replace(join(name, nonce=name, directory=name), protocol=3))
+        machine.apply(replace(join(name, nonce=name, directory=name), protocol=4))
     machine.apply(RaiseProtocol(protocol))
     for number, (name, config) in enumerate(zip("abc", configs, strict=False), 1):
         machine.do(Describe(name, number, ("websocket",), config=config))
@@ -46,3 +47,22 @@ def test_a_resource_that_the_app_has_added_meanwhile_is_not_removed() -> None:
 
 def test_no_digest_is_stored_before_protocol_3() -> None:
     assert running("new", protocol=2).state.traits["a"].config == ""
+
+
+@pytest.mark.parametrize(
+    ("protocol", "configs", "answer"),
+    [
+        (4, ("new", "old", "old"), Refused(Reason.STALE, "b has another configuration")),
+        (4, ("new", "new", "old"), Done(removed=1)),
+        (3, ("new", "old", "old"), Done(removed=1)),
+    ],
+)
+def test_voters_without_a_lease_count_unless_they_are_a_minority(
+    protocol: int, configs: tuple[str, ...], answer: Done | Refused
+) -> None:
+    machine = running(*configs, protocol=protocol)
+    machine.do(add("r1", if_absent=True))
+    machine.expire("b")
+    machine.expire("c")
+
+    assert machine.do(RemoveConfigured("new", ("r1",))) == answer

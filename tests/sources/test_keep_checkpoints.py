@@ -1,0 +1,52 @@
+"""Which removals of a source keep the checkpoint, in a simulated cluster of one node."""
+
+from __future__ import annotations
+
+import pytest
+
+from pydrm import InvalidResource, Resource
+from pydrm.handlers.fields.reader import FieldReader
+from pydrm.sources.options import SourceOptions
+from pydrm.testing.simulation import SimulatedCluster
+from pydrm.testing.simulation.listing import STABLE
+
+
+def unlist(cluster: SimulatedCluster, *ids: str) -> None:
+    cluster.listing.serial += 1
+    for id in ids:
+        cluster.listing.past[id].append((cluster.listing.serial, False))
+
+
+@pytest.mark.parametrize(
+    ("fields", "later_s", "first_s"),
+    [({}, None, 3600), ({"keep_checkpoints": 90}, 90, 3600), ({"keep_checkpoints": "2h"}, 7200, 7200)],
+)
+def test_duration_depends_on_the_field_and_on_the_first_fetch(fields: dict, later_s: int | None, first_s: int):
+    *others, later, first = STABLE
+    with SimulatedCluster(1, nodes=1) as cluster:
+        cluster.run(1.0)
+        source = {**cluster.source().to_dict(), **fields}
+        cluster.add(Resource.from_dict(source), via="a")
+        cluster.run(1.0)
+        unlist(cluster, later)
+        cluster.run(1.0)
+
+        # The source restarts. The guard withholds the removals of its first list, so the next one counts as the first.
+        cluster.list_lies("short")
+        cluster.add(Resource.from_dict({**source, "poll": 0.2}), via="a")
+        cluster.run(1.0)
+        unlist(cluster, first)
+        cluster.list_works()
+        cluster.run(1.0)
+
+        state = cluster.nodes["a"].state
+        assert state is not None
+        durations = {id: kept.duration_s for id, kept in state.kept.items()}
+        assert (durations.get(later), durations.get(first)) == (later_s, first_s)
+        assert sorted(state.ownership.owned_by(source["id"])) == sorted(others)
+
+
+@pytest.mark.parametrize("value", [-1, "soon", "31d", True])
+def test_invalid_duration_is_rejected(value: object):
+    with pytest.raises(InvalidResource, match=r"keep_checkpoints.*must be a duration of up to 30 days"):
+        SourceOptions.read(FieldReader(Resource("s", kind="source.http", keep_checkpoints=value)), poll_s=60)
