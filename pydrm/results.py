@@ -449,7 +449,7 @@ class HistoryEntry(TypedDict):
         number: The sequence number of the entry, identical on every node.
         at: The time in seconds since the epoch, accurate to about half a second; None if unknown.
         happened: "added", "changed", "moves", "assigned", "waits", "open", "fails", "parked", "removed" or "dropped";
-            "missing" stands for discarded entries.
+            "missing" stands for discarded entries. "formed" and "recovered" concern the cluster, and have no `id`.
         cause: A machine-readable code for the cause.
         by: The node that joined, stopped, crashed or received the request, if any.
         node, token: The holder and its fencing token; None without a holder.

@@ -15,12 +15,16 @@ services:
     deploy:
       replicas: 3
     restart: always
+    # Otherwise Python is PID 1, and ignores a SIGTERM that arrives while it is still importing.
+    init: true
     # Longer than drain_timeout, so that the replica can hand over its resources and its vote.
     stop_grace_period: 30s
     configs: [pydrm.toml]
     secrets: [admin-token]
     environment:
       PYDRM_CONFIG: /pydrm.toml
+      # In the container's own file system, which keeps the state while it restarts. Don't mount a volume here.
+      PYDRM_DATA_DIR: /var/lib/orders/data
       PYDRM_ADMIN_TOKEN_FILE: /run/secrets/admin-token
     ports:
       # A free port for each replica: docker compose port orders 8000

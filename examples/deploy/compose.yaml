@@ -9,6 +9,8 @@ x-node: &node
     context: ../..
     dockerfile: examples/deploy/Dockerfile
   restart: always
+  # Otherwise Python is PID 1, and ignores a SIGTERM that arrives while it is still importing.
+  init: true
   # More than drain_timeout: the node hands over first.
   stop_grace_period: 30s
   configs: [pydrm.toml]

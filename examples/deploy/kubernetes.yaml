@@ -70,6 +70,8 @@ spec:
     spec:
       # More than drain_timeout: the node hands over first.
       terminationGracePeriodSeconds: 30
+      # Otherwise Python is PID 1, and ignores a SIGTERM that arrives while it is still importing.
+      shareProcessNamespace: true
       securityContext:
         runAsNonRoot: true
         fsGroup: 10001
@@ -172,6 +174,8 @@ spec:
         part: web
     spec:
       terminationGracePeriodSeconds: 30
+      # Otherwise Python is PID 1, and ignores a SIGTERM that arrives while it is still importing.
+      shareProcessNamespace: true
       securityContext:
         runAsNonRoot: true
         fsGroup: 10001

@@ -19,6 +19,13 @@ groups:
           summary: "{{ $labels.instance }} has no quorum and has closed its resources"
           page: docs/monitoring.md#pydrmnomajority
 
+      - alert: PydrmClusterFounded
+        expr: time() - max by (job, how) (max_over_time(pydrm_founded_timestamp_seconds[1h])) < 3600
+        labels: {severity: page}
+        annotations:
+          summary: "the cluster was {{ $labels.how }} automatically, and may have lost state"
+          page: docs/monitoring.md#pydrmclusterfounded
+
       - alert: PydrmNoRedundancy
         expr: max by (job) (pydrm_tolerated_voter_failures) == 0
         for: 10m

@@ -70,6 +70,23 @@ tests:
           - exp_labels: {instance: b, job: pydrm, severity: page}
             exp_annotations: {summary: "b has no quorum and has closed its resources", page: docs/monitoring.md#pydrmnomajority}
 
+  - name: PydrmClusterFounded
+    interval: 1m
+    input_series:
+      # The pod that recovered the cluster is gone soon afterwards.
+      - series: 'pydrm_founded_timestamp_seconds{job="pydrm", instance="b", how="recovered"}'
+        values: _x9 600x5 stale
+    alert_rule_test:
+      - {eval_time: 5m, alertname: PydrmClusterFounded}
+      - eval_time: 30m
+        alertname: PydrmClusterFounded
+        exp_alerts:
+          - exp_labels: {how: recovered, job: pydrm, severity: page}
+            exp_annotations:
+              summary: the cluster was recovered automatically, and may have lost state
+              page: docs/monitoring.md#pydrmclusterfounded
+      - {eval_time: 72m, alertname: PydrmClusterFounded}
+
   - name: PydrmNoRedundancy
     interval: 1m
     input_series:

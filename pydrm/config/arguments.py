@@ -20,6 +20,7 @@ class Arguments(TypedDict, total=False):
     peers: Mapping[str, str] | None
     discover: str | Iterable[str] | None
     voters: int | None
+    pod_selector: str | None
     data_dir: Path | str | None
     admin: str | int | None
     admin_token_file: Path | str | None

@@ -93,6 +93,8 @@ class Config:
             many addresses. Replaces `peers`. `node` is then only a prefix, by default the host name,
             and `bind` and `advertise` default to the local address that reaches the other replicas.
         voters: How many identical replicas vote: 1, 3, 5 or 7. The leader's value applies.
+        pod_selector: The Kubernetes label selector of all identical replicas. If set, they form and recover their
+            cluster by themselves. Force-deleting pods that still run behind a partition then gives two holders.
         resources: Added once the node has joined, unless the cluster has a resource with that id.
         sources: Resources that provide lists of other resources; added like `resources`. Their kinds start with
             "source.", which may be omitted in the file and in arguments.
@@ -141,6 +143,7 @@ class Config:
     capacity: float = attrs.field(default=1.0, kw_only=True)
     discover: tuple[str, ...] = attrs.field(default=(), kw_only=True)
     voters: int = attrs.field(default=3, kw_only=True)
+    pod_selector: str = attrs.field(default="", kw_only=True)
     # Not a setting: the names of the settings that were set explicitly.
     _given: frozenset[str] = attrs.field(default=frozenset(), alias="given", kw_only=True, eq=False, repr=False)
 

@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import Any
 
 from pydrm.config.budget_limits import budget_of
-from pydrm.config.identical import read_discover, read_voters
+from pydrm.config.identical import read_discover, read_pod_selector, read_voters
 from pydrm.config.values import RawSettings, checked_name
 from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.decide.settings import FIRST_TOKEN_MAX, LEASE_TTL_MAX_MS, LEASE_TTL_MIN_MS
@@ -165,6 +165,7 @@ READERS: Mapping[str, Callable[[RawSettings, str], Any]] = {
     "peers": _peers,
     "discover": read_discover,
     "voters": read_voters,
+    "pod_selector": read_pod_selector,
     "resources": _resources,
     "sources": _sources,
     "budgets": _budgets,

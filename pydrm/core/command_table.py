@@ -55,6 +55,7 @@ from pydrm.core.decide.settings import (
     decide_change_settings,
     decide_confirm_log,
     decide_form,
+    decide_note_founding,
     decide_raise_protocol,
     decide_remove_voter,
     decide_start_tokens,
@@ -140,6 +141,7 @@ COMMANDS: dict[type[Command], Row] = {
     resources.SetCheckpoint: Row(56, decide_set_checkpoint, 3, Moves.FEW),
     resources.AddConfigured: Row(57, decide_add_configured, 3, Moves.FEW),
     resources.RemoveConfigured: Row(58, decide_remove_configured, 3, Moves.FEW),
+    settings.NoteFounding: Row(70, decide_note_founding, 4, Moves.NONE),
 }
 
 

@@ -57,6 +57,9 @@ def _node(reading: Reading) -> Iterator[Metric]:
     yield _counter("pydrm_callback_failures", "Messages whose callback raised an error.", reading.callback_failures)
     yield _counters("pydrm_lost_messages", "Messages that did not reach a callback.", "reason", reading.lost_messages)
     yield _counter("pydrm_elections_won", "Leader elections won by this node.", reading.elections_won)
+    yield _gauges(
+        "pydrm_founded_timestamp_seconds", "When this node formed or recovered its cluster.", "how", reading.founded_at
+    )
     yield _histogram("pydrm_callback_seconds", "Duration of message callbacks.", reading.callbacks)
     yield _histogram("pydrm_lease_left_seconds", "Remaining lease time at each renewal.", reading.lease_left)
     yield _histogram("pydrm_loop_lag_seconds", "Lag of the app's event loop.", reading.loop_lag)

@@ -47,6 +47,7 @@ class Reading:
         moves: The number of resources moved to this node from another, by reason.
         reconnects, refusals: The numbers of reconnection attempts and of rate-limit responses, by third party.
         lost_messages: The number of messages that did not reach the app, by reason.
+        founded_at: The Unix time at which this node "formed" or "recovered" its cluster, with `pod_selector`.
         lease_left: The remaining lease time at each renewal.
         whole: The cluster-wide metrics; None while the node has neither quorum nor a lease.
     """
@@ -64,6 +65,7 @@ class Reading:
     callback_failures: int
     lost_messages: Mapping[str, int]
     elections_won: int
+    founded_at: Mapping[str, float]
     callbacks: Histogram
     lease_left: Histogram
     loop_lag: Histogram

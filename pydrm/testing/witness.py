@@ -28,8 +28,9 @@ class Witness:
     Methods block, so do not call them from an event loop.
     """
 
-    def __init__(self, directory: Path) -> None:
-        """The connection log and the server's stderr are written to *directory*."""
+    def __init__(self, directory: Path, *, host: str = "127.0.0.1") -> None:
+        """The connection log and the server's stderr are written to *directory*. *host* is a local IPv4 address."""
+        self._host = host
         self._path = directory / "diary.jsonl"
         self._log_path = directory / "third_party.log"
         self._process: subprocess.Popen[str] | None = None
@@ -40,7 +41,7 @@ class Witness:
     @property
     def url(self) -> str:
         """The `url` field for a websocket resource that connects to the server."""
-        return f"ws://127.0.0.1:{self.port}/r/{{id}}?node={{node}}&token={{token}}"
+        return f"ws://{self._host}:{self.port}/r/{{id}}?node={{node}}&token={{token}}"
 
     @property
     def written_bytes(self) -> int:
@@ -56,7 +57,7 @@ class Witness:
         with self._log_path.open("wb") as log:
             # Its standard input is a pipe from this process, so it exits with this process, even after a crash.
             self._process = subprocess.Popen(
-                [sys.executable, "-m", "pydrm.testing.third_party", "--port", "0", "--diary", str(self._path)],
+                [sys.executable, "-m", "pydrm.testing.third_party", "--host", self._host, "--diary", str(self._path)],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,

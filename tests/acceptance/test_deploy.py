@@ -46,7 +46,7 @@ def test_every_process_joins_and_the_holder_hands_over(tmp_path: Path, platform:
     with Witness(tmp_path) as witness, started(services, tmp_path, witness.url) as running:
         try:
             if "discover" in services[0].config:
-                init(platform, list(running.values()))
+                init(list(running.values()))
             for service in services:
                 wait_joined(running[service.name])
                 if "probes_bind" in service.config:
@@ -70,9 +70,9 @@ def test_every_process_joins_and_the_holder_hands_over(tmp_path: Path, platform:
             raise
 
 
-def init(platform: str, replicas: Sequence[Running]) -> None:
-    """Run the command from the file's header in the first replica's environment, until all replicas respond."""
-    [arguments] = re.findall(r" pydrm (init .*)", (DEPLOY / f"{platform}.yaml").read_text())
+def init(replicas: Sequence[Running]) -> None:
+    """Run the command from the Compose file's header in the first replica's environment, until all replicas respond."""
+    [arguments] = re.findall(r" pydrm (init .*)", (DEPLOY / "compose-replicas.yaml").read_text())
     command = [sys.executable, "-m", "pydrm", *arguments.split()]
     deadline_s = time.monotonic() + PATIENCE_S
     while (run := subprocess.run(command, env=replicas[0].environment, capture_output=True, check=False)).returncode:
@@ -140,6 +140,10 @@ def started(services: Sequence[Service], directory: Path, url: str) -> Iterator[
             else:
                 # The default name is the container's host name.
                 environment |= {"PYDRM_DISCOVER": ",".join(peers.values()), "PYDRM_NODE": service.name}
+            if "PYDRM_DATA_DIR" in service.environment:
+                environment["PYDRM_DATA_DIR"] = str(machine / "data")
+            # There is no Kubernetes API here; tests/kubernetes has one.
+            environment.pop("PYDRM_POD_SELECTOR", None)
             if "PYDRM_ADMIN_TOKEN_FILE" in service.environment:
                 (machine / "admin.token").write_text(TOKEN)
                 environment["PYDRM_ADMIN_TOKEN_FILE"] = str(machine / "admin.token")

@@ -185,6 +185,29 @@ def test_identical_replicas_discover_each_other_before_they_are_ready_and_are_ne
     assert settings_of("compose-replicas.yaml")["discover"].partition(":")[0] in compose["services"]
 
 
+def test_no_container_runs_python_as_pid_1() -> None:
+    for file in MANIFESTS:
+        assert all(one["spec"]["shareProcessNamespace"] for one in found("template", kubernetes_documents(file)))
+    for file in COMPOSE_FILES:
+        assert all(one["init"] for one in yaml.safe_load((DEPLOY / file).read_text())["services"].values())
+
+
+def test_the_deployment_may_only_list_its_pods_and_has_a_scratch_directory() -> None:
+    documents = {one["kind"]: one for one in kubernetes_documents("kubernetes-replicas.yaml")}
+    template = documents["Deployment"]["spec"]["template"]
+    pod, labels = template["spec"], template["metadata"]["labels"]
+    [container] = pod["containers"]
+    environment = {one["name"]: one["value"] for one in container["env"]}
+    [scratch] = [one["name"] for one in pod["volumes"] if "emptyDir" in one]
+    [mount] = [one["mountPath"] for one in container["volumeMounts"] if one["name"] == scratch]
+
+    assert documents["Role"]["rules"] == [{"apiGroups": [""], "resources": ["pods"], "verbs": ["list"]}]
+    assert documents["RoleBinding"]["subjects"] == [{"kind": "ServiceAccount", "name": pod["serviceAccountName"]}]
+    assert environment["PYDRM_POD_SELECTOR"] == ",".join(map("=".join, labels.items()))
+    assert Path(environment["PYDRM_DATA_DIR"]).parent == Path(mount)
+    assert pod["terminationGracePeriodSeconds"] > container["lifecycle"]["preStop"]["sleep"]["seconds"] + 20
+
+
 def test_the_linters_check_every_file() -> None:
     for file in (*MANIFESTS, *COMPOSE_FILES):
         assert f"examples/deploy/{file}" in (ROOT / "tox.ini").read_text()

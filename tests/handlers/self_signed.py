@@ -1,4 +1,4 @@
-"""A self-signed third-party certificate for 127.0.0.1."""
+"""A self-signed third-party certificate for 127.0.0.1 and ::1."""
 
 from __future__ import annotations
 
@@ -31,7 +31,8 @@ class SelfSigned:
             .not_valid_before(now - timedelta(days=1))
             .not_valid_after(now + timedelta(days=1))
             .add_extension(
-                x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]), critical=False
+                x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address(ip)) for ip in ("127.0.0.1", "::1")]),
+                critical=False,
             )
             .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
             .sign(key, hashes.SHA256())

@@ -88,3 +88,10 @@ class EndRecovery(Command, frozen=True):
     """Resume assigning resources. Proposed once every lease that the lost log may have granted has expired."""
 
     cluster_id: str
+
+
+class NoteFounding(Command, frozen=True):
+    """Record in the history, once, that replicas with `pod_selector` formed this cluster empty or *recovered* it."""
+
+    cluster_id: str
+    recovered: bool

@@ -16,6 +16,7 @@ from pydrm.core.commands.settings import (
     ChangeSettings,
     ConfirmLog,
     Form,
+    NoteFounding,
     RaiseProtocol,
     RemoveVoter,
     StartTokens,
@@ -23,7 +24,7 @@ from pydrm.core.commands.settings import (
 from pydrm.core.decide.decision import Decision, refused
 from pydrm.core.decide.protocol import seen_since
 from pydrm.core.state.answers import Done, Reason, Refused
-from pydrm.core.state.changes import Formed, SettingsChanged, TokensStarted, VotersChanged
+from pydrm.core.state.changes import Formed, FoundingNoted, SettingsChanged, TokensStarted, VotersChanged
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.records.settings import Settings, Voter
 from pydrm.core.state.state import State
@@ -146,6 +147,14 @@ def decide_start_tokens(state: State, command: StartTokens) -> Decision:
     if state.next_number > 1:
         return Decision(Done(unchanged=1))
     return Decision(Done(updated=1), (TokensStarted(command.number),))
+
+
+def decide_note_founding(state: State, command: NoteFounding) -> Decision:
+    if state.settings is None or state.settings.cluster_id != command.cluster_id:
+        return refused(Reason.STALE, f"the cluster is not {command.cluster_id}")
+    if state.history.has_founding(command.cluster_id):
+        return Decision(Done(unchanged=1))
+    return Decision(Done(updated=1), (FoundingNoted(command.cluster_id, command.recovered),))
 
 
 def _at_revision(state: State, revision: int) -> Settings | Refused:

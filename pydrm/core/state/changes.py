@@ -48,6 +48,7 @@ class Cause(enum.Enum):
     GIVEN_UP = "given-up"
     PERMITTED = "permitted"
     CHECKPOINT = "checkpoint"  # an operator has replaced the checkpoint; since protocol 3
+    NO_QUORUM = "no-quorum"  # replicas have created a cluster; since protocol 4
 
 
 class Formed(msgspec.Struct, frozen=True, gc=False):
@@ -218,6 +219,11 @@ class BudgetDropped(msgspec.Struct, frozen=True, gc=False):
     group: str
 
 
+class FoundingNoted(msgspec.Struct, frozen=True, gc=False):
+    cluster_id: str
+    recovered: bool
+
+
 class Audited(msgspec.Struct, frozen=True, gc=False):
     entry: AuditEntry
 
@@ -271,6 +277,7 @@ Change = (
     | BudgetDropped
     | WatermarkRaised
     | WatermarkDropped
+    | FoundingNoted
     | Audited
     | Answered
     | FloorRaised

@@ -38,6 +38,8 @@ class Happened(enum.Enum):
     PARKED = "parked"
     REMOVED = "removed"
     DROPPED = "dropped"  # the event store was full and dropped its deliveries; since protocol 3
+    FORMED = "formed"  # the whole cluster, whose rows have no resource; since protocol 4
+    RECOVERED = "recovered"  # likewise
 
 
 class HistoryRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -147,6 +149,13 @@ class History:
     def add_dropped(self, at_ms: int, resource: str, count: int) -> None:
         """Append a row that says how many deliveries of *resource* have been dropped so far."""
         self.add(HistoryRow(self.next_number, at_ms, resource, Happened.DROPPED, Cause.FULL, detail=str(count)))
+
+    def add_founding(self, at_ms: int, cluster_id: str, *, recovered: bool) -> None:
+        happened = Happened.RECOVERED if recovered else Happened.FORMED
+        self.add(HistoryRow(self.next_number, at_ms, "", happened, Cause.NO_QUORUM, detail=cluster_id))
+
+    def has_founding(self, cluster_id: str) -> bool:
+        return any(row.detail == cluster_id for row in self.of(""))
 
     def add(self, row: HistoryRow) -> None:
         """Append a row, and evict the oldest rows beyond the per-resource and total limits."""

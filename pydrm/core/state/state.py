@@ -30,6 +30,7 @@ from pydrm.core.state.changes import (
     EvennessChanged,
     FloorRaised,
     Formed,
+    FoundingNoted,
     ImpairmentChanged,
     KeptDropped,
     LeaseEnded,
@@ -420,6 +421,8 @@ def evolve(state: State, change: Change) -> None:
         case RecoveryEnded(settings=settings):
             state.set_settings(settings)
             state.lost_lease_ms = 0
+        case FoundingNoted(cluster_id=cluster_id, recovered=recovered):
+            state.history.add_founding(state.wall_ms, cluster_id, recovered=recovered)
         case Audited(entry=entry):
             state.audit.put(entry.number, entry)
             state.audit.drop(entry.number - AUDIT_ENTRIES_MAX)

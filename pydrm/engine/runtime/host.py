@@ -24,6 +24,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any, Protocol
 
+from pydrm.engine.discovery.pods import ListPods
 from pydrm.engine.disk.disk import Disk
 from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.engine.runtime.exit_notices import ExitNotices, KernelNotices
@@ -75,6 +76,10 @@ class Host(Protocol):
     @property
     def disk(self) -> Disk: ...
 
+    @property
+    def list_pods(self) -> ListPods | None:
+        """Takes the place of the Kubernetes API, if set."""
+
     def new_id(self) -> str:
         """Return a random id that no other node has."""
 
@@ -118,6 +123,7 @@ class SystemHost:
         self.clock: Clock = SystemClock()
         self.random: Random = random.Random()
         self.disk: Disk = LocalDisk()
+        self.list_pods: ListPods | None = None
         self._exits = count()
         # Do this now, because it is fast while the process has only one thread.
         reserve_descriptors()

@@ -111,6 +111,10 @@ def _describe(row: HistoryRow) -> str:
             return f"removed{via}"
         case Happened.DROPPED:
             return f"oldest deliveries dropped, because the event store is full ({row.detail} so far)"
+        case Happened.FORMED:
+            return f"cluster {row.detail} was formed empty, because no running pod had any state"
+        case Happened.RECOVERED:
+            return f"cluster {row.detail} was recovered from one replica; the latest changes may be lost"
 
 
 def _via(row: HistoryRow) -> str:

@@ -47,6 +47,7 @@ def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now:
         callback_failures=counts.callback_failures,
         lost_messages=lost,
         elections_won=status.elections_won if status is not None else 0,
+        founded_at=status.founded_at if status is not None else {},
         callbacks=counts.callback_seconds,
         lease_left=node.supervisor.lease_left if node is not None else Histogram(),
         loop_lag=node.supervisor.loop_lag if node is not None else Histogram(),

@@ -9,6 +9,7 @@ from random import Random
 from typing import Any
 
 from pydrm.agent.handles.hold import Hold
+from pydrm.engine.discovery.pods import ListPods
 from pydrm.engine.runtime.host import Check, LoopThread, RepeatedCalls
 from pydrm.system.dns import Address
 from pydrm.testing.simulation.disk import SimDisk
@@ -59,6 +60,7 @@ class SimHost:
         self.died: Callable[[], None] = lambda: None
         self.exits: Callable[[int, str], None] = lambda code, why: None
         self.look_up: Callable[[str], list[str]] = lambda name: []
+        self.list_pods: ListPods | None = None
         self.kernels: SimKernels | None = None  # set by the cluster
         self._engine_stepped: Callable[[], None] = lambda: None
         self.clock = _Clock(self)

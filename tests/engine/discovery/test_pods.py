@@ -1,0 +1,119 @@
+"""The decision whether replicas may create a cluster by themselves. tests/simulation covers the timing."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+
+import pytest
+
+from pydrm.core.state.records.settings import Voter
+from pydrm.engine.discovery.pods import Found, Pod, StartAfresh, Wait, decide, expected
+from pydrm.engine.discovery.survey import Survey
+from pydrm.engine.links.frames import Standing
+
+
+def at(number: int) -> str:
+    return f"10.0.0.{number}:7001"
+
+
+def pod(number: int, *, has_started: bool = True, is_running: bool = True) -> Pod:
+    return Pod(f"p{number}", f"uid{number}", (f"10.0.0.{number}",), has_started, is_running)
+
+
+def new(number: int, **fields: Any) -> Standing:
+    return Standing("orders", f"r{number}", f"id{number}", "voter", at(number), **fields)
+
+
+def member(number: int, *, voters: Collection[int] = (1, 8, 9), **fields: Any) -> Standing:
+    listed = tuple(Voter(f"r{one}", f"id{one}", at(one)) for one in voters)
+    return new(number, **{"cluster_id": "old", "voters": listed, "revision": 1, **fields})
+
+
+def step(pods: list[Pod], *replicas: Standing, refusing: Collection[str] = ()) -> Wait | StartAfresh | Found:
+    """Return the decision of replica 1."""
+    pods = expected(pods, at(1), refusing)
+    listed, found = tuple(one.address(at(1)) for one in pods), {one.address: one for one in replicas}
+    survey = Survey(listed, found, {address: "no response" for address in listed if address not in ("", *found)})
+    return decide(pods, survey, at(1), refusing=refusing, voters=3)
+
+
+def why(result: object) -> str:
+    assert isinstance(result, Wait), result
+    return result.why
+
+
+def test_new_replicas_form_an_empty_cluster():
+    result = step([pod(1), pod(2)], new(1), new(2))
+
+    assert isinstance(result, Found)
+    assert (result.charter.recovers, result.first) == (False, [at(1), at(2)])
+
+
+def test_survivor_with_the_longest_log_recovers():
+    result = step([pod(1), pod(2), pod(3)], member(1, log_end=(2, 50)), member(2, log_end=(2, 60)), new(3))
+
+    assert isinstance(result, Found)
+    assert (result.charter.replaces, result.first, result.others, result.new) == (("old",), [at(2)], [at(1)], [at(3)])
+
+
+@pytest.mark.parametrize("silent", [pod(2), pod(2, is_running=False), pod(2, has_started=False, is_running=False)])
+def test_pod_that_neither_responds_nor_refuses_blocks(silent: Pod):
+    assert "pod p2 (no response)" in why(step([pod(1), silent], member(1)))
+
+
+def test_started_pod_without_an_address_blocks():
+    assert "pod p2 (its address is unknown)" in why(step([pod(1), Pod("p2", "uid2", has_started=True)], new(1)))
+
+
+def test_one_replica_does_not_respond_for_two_pods():
+    stale = Pod("stale", "uid", pod(2).ips, has_started=True)
+
+    assert "stale" in why(step([pod(1), pod(2), stale], new(1), new(2)))
+
+
+@pytest.mark.parametrize(("me", "command"), [(new(1), "init --replicas 1"), (member(1), "recover --force-new-cluster")])
+def test_crashed_pod_blocks_until_the_named_command(me: Standing, command: str):
+    text = why(step([pod(1), pod(2, is_running=False)], me, refusing=[at(2)]))
+
+    assert "pod p2, whose container has exited" in text
+    assert text.endswith(f"run `pydrm {command}`")
+
+
+def test_pod_that_never_started_blocks_nothing():
+    pods = [pod(1), pod(2, has_started=False, is_running=False), Pod("p3", "uid3")]
+
+    assert isinstance(step(pods, new(1), refusing=[at(2)]), Found)
+
+
+@pytest.mark.parametrize(("pods", "unlisted"), [([pod(1)], 2), ([pod(2)], 1)])
+def test_replica_outside_the_list_blocks(pods: list[Pod], unlisted: int):
+    assert f"{at(unlisted)} is not among the pods" in why(step(pods, new(1), new(2)))
+
+
+@pytest.mark.parametrize(
+    ("other", "reason"),
+    [
+        (member(2, has_quorum=True), "has quorum"),
+        (member(2, voters=(1, 2, 9), revision=2), "a quorum of the voters"),
+        (member(2, is_waiting=True), "is returning"),
+        (member(2, stopping=True), "is stopping"),
+        (member(2, cluster_id="other"), "several clusters"),
+        (member(2, cluster_id="newer", replaces=("old",)), "is leaving"),
+    ],
+)
+def test_no_recovery_while_the_cluster_may_heal_or_change(other: Standing, reason: str):
+    assert reason in why(step([pod(1), pod(2)], member(1), other))
+
+
+def test_members_of_a_cluster_without_any_state_start_afresh():
+    assert step([pod(1), pod(2)], member(1, revision=0), new(2)) == StartAfresh()
+    assert "r2, which belongs" in why(step([pod(1), pod(2)], new(1), member(2, revision=0)))
+
+
+def test_address_has_the_port_and_family_of_this_replica():
+    dual = Pod("p", "uid", ("10.0.0.2", "fd00::2"))
+
+    assert dual.address("10.0.0.1:7001") == "10.0.0.2:7001"
+    assert dual.address("[fd00::1]:7002") == "[fd00::2]:7002"
+    assert pod(2).address("[fd00::1]:7002") == ""

@@ -1,0 +1,313 @@
+"""
+The example Deployment under the real Kubernetes controllers, judged by the third party's connection log.
+
+The tests share one installation, and each leaves it healthy. The lab changes its resources and `lease_ttl`.
+"""
+
+from __future__ import annotations
+
+import compileall
+import os
+import secrets
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+import yaml
+
+from pydrm import Client, Websocket
+from pydrm.testing.witness import Witness
+from tests.deploy.services import DEPLOY, kubernetes_documents
+from tests.kubernetes.kubelet import Pod
+from tests.kubernetes.lab import HOST, Lab, started_lab
+
+long_form = pytest.mark.skipif(os.environ.get("PYDRM_KUBERNETES") != "long", reason="tox -e kubernetes-long")
+
+TIMEOUT_S = 400
+ADMIN_PORT, PROBES_PORT = 8001, 8002
+CONFIGURED = frozenset(f"r{number}" for number in range(12))
+# How long the process of each bad release lives.
+CRASHES_AFTER_S = {"orders:crashes-soon": 25, "orders:crashes-at-once": 0}
+
+
+class Orders:
+    """
+    The installed app.
+
+    Attributes:
+        expected: The resources that must be held: the configured ones, and those that only the cluster's state has.
+    """
+
+    def __init__(self, lab: Lab, witness: Witness) -> None:
+        self.lab = lab
+        self.witness = witness
+        self.expected = set(CONFIGURED)
+        self._token_file = lab.directory / "admin.token"
+
+    def install(self) -> None:
+        """Do what the manifest's header says."""
+        for arguments in (["init", "--cluster", "orders"], ["replicas"]):
+            command = [sys.executable, "-m", "pydrm", "certs", *arguments]
+            subprocess.run(command, cwd=self.lab.directory, check=True, capture_output=True)
+        self._token_file.write_text(secrets.token_hex(32))
+        files = ("admin.token", "certs/replicas.pem", "certs/replicas.key", "certs/ca.pem")
+        self.lab.kubectl(f"create secret generic orders --from-file={','.join(files)}")
+        documents = kubernetes_documents("kubernetes-replicas.yaml")
+        [data] = [one["data"] for one in documents if one["kind"] == "ConfigMap"]
+        settings, header, resource = data["pydrm.toml"].partition("[[pydrm.resources]]")
+        resource = header + resource.replace("wss://example.com/btc", self.witness.url)
+        settings += "lease_ttl = 10\n"  # for a busy machine
+        data["pydrm.toml"] = settings + "".join(resource.replace('"btc"', f'"{id}"') for id in sorted(CONFIGURED))
+        self.lab.kubectl("apply -f -", stdin=yaml.safe_dump_all(documents))
+        self.wait_rolled_out()
+
+    def pods(self) -> list[Pod]:
+        """Return the pods that a machine is still responsible for."""
+        kubelets = self.lab.kubelets.values()
+        return [pod for kubelet in kubelets for pod in list(kubelet.pods.values()) if pod.thread.is_alive()]
+
+    def client(self, pod: Pod | None = None) -> Client:
+        return Client(f"{(pod or self.pods()[0]).ip}:{ADMIN_PORT}", token_file=self._token_file, timeout=60)
+
+    def add_resource(self) -> None:
+        id = f"added{len(self.expected)}"
+        self.client().add(Websocket(id, url=self.witness.url))
+        self.expected.add(id)
+        self.wait_held()
+
+    def wait(self, condition: Callable[[], object]) -> None:
+        deadline = time.monotonic() + TIMEOUT_S
+        while not condition():
+            assert time.monotonic() < deadline, "\n".join(
+                f"{pod.name}: {pod.get(PROBES_PORT, '/readyz')}\n{pod.log.read_text()[-1500:]}" for pod in self.pods()
+            )
+            time.sleep(0.5)
+
+    def wait_rolled_out(self) -> None:
+        self.lab.kubectl(f"rollout status deploy/orders --timeout={TIMEOUT_S}s")
+
+    def wait_held(self) -> None:
+        self.wait(lambda: self.witness.diary().held().keys() == self.expected)
+
+    def wait_healthy(self) -> None:
+        def is_healthy() -> bool:
+            pods = self.pods()
+            if len(pods) != 3 or not all(pod.is_running and pod.is_ready and pod.deleted_at is None for pod in pods):
+                return False
+            return all("pydrm_tolerated_voter_failures 1.0" in pod.get(PROBES_PORT, "/metrics")[1] for pod in pods)
+
+        self.wait(is_healthy)
+        self.wait_held()
+
+    def kill(self, *pods: Pod) -> None:
+        """Kill containers as the OOM killer does, and wait until they have restarted."""
+        starts = [pod.starts for pod in pods]
+        for pod in pods:
+            pod.send_signal(signal.SIGKILL)
+        self.wait(lambda: all(pod.starts > before for pod, before in zip(pods, starts, strict=True)))
+
+    def foundings(self) -> list[str]:
+        return [entry["happened"] for entry in self.client().history() if not entry["id"]]
+
+
+@pytest.fixture(scope="module")
+def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Orders]:
+    directory = tmp_path_factory.mktemp("lab")
+    images = {"orders": DEPLOY}
+    for name, seconds in CRASHES_AFTER_S.items():
+        images[name] = Path(shutil.copytree(DEPLOY, directory / f"image{seconds}"))
+        crash = f"\nimport os, threading\nthreading.Timer({seconds}, os._exit, [1]).start()\n"
+        (images[name] / "callbacks.py").write_text((DEPLOY / "callbacks.py").read_text() + crash)
+    # Containers cannot write bytecode, and would compile every module at each start.
+    compileall.compile_dir(DEPLOY.parents[1] / "pydrm", quiet=1)
+    subprocess.run([sys.executable, "-c", "import aiohttp.web, fastapi, prometheus_client, uvicorn.main"], check=True)
+    with started_lab(directory, images) as lab, Witness(directory, host=HOST) as witness:
+        orders = Orders(lab, witness)
+        orders.install()
+        yield orders
+
+
+@pytest.fixture
+def orders(installed: Orders, request: pytest.FixtureRequest) -> Iterator[Orders]:
+    """The healthy app, with a resource that only its state has. Afterwards it must heal, with one holder throughout."""
+    installed.wait_healthy()
+    installed.add_resource()
+    began = time.monotonic()
+    yield installed
+    installed.wait_healthy()
+    diary = installed.witness.diary()
+    assert [str(overlap) for overlap in diary.overlaps()] == []
+    assert diary.tokens_out_of_order() == []
+    gap_s = max((gap.seconds for gap in diary.gaps(CONFIGURED, began)), default=0)
+    with (installed.lab.directory / "gaps.txt").open("a") as report:
+        report.write(f"{request.node.name}: the longest gap was {gap_s:.1f} s\n")
+
+
+def test_first_install_forms_the_cluster_and_reports_it(orders: Orders) -> None:
+    pods = orders.pods()
+
+    assert len({pod.kubelet for pod in pods}) == 3
+    assert orders.foundings() == ["formed"]
+    assert any("formed the empty cluster" in pod.log.read_text() for pod in pods)
+    assert any('pydrm_founded_timestamp_seconds{how="formed"}' in pod.get(PROBES_PORT, "/metrics")[1] for pod in pods)
+
+
+def test_api_server_outage_closes_nothing(orders: Orders) -> None:
+    began = time.monotonic()
+
+    orders.lab.stop_api_server()
+    try:
+        assert orders.witness.watch(15).ended(began) == []
+        # Even a restarted container returns without the API.
+        orders.kill(orders.pods()[0])
+        orders.wait_healthy()
+    finally:
+        orders.lab.start_api_server()
+
+
+def test_two_containers_killed_at_once(orders: Orders) -> None:
+    before = orders.foundings()
+
+    orders.kill(*orders.pods()[:2])
+    orders.wait_healthy()
+
+    assert orders.foundings() == before
+
+
+def test_all_pods_deleted(orders: Orders) -> None:
+    before = orders.foundings()
+
+    orders.lab.kubectl("delete pod -l app=orders")
+    orders.wait_healthy()
+
+    assert orders.foundings() == before
+
+
+def test_release_that_crashes_after_25_seconds_stops_at_the_first_pod(orders: Orders) -> None:
+    orders.wait_rolled_out()
+    good = orders.pods()
+
+    orders.lab.kubectl("set image deploy/orders web=orders:crashes-soon")
+    orders.wait(lambda: any(pod.starts > 1 for pod in orders.pods() if pod not in good))
+    assert len(orders.pods()) == 4
+    orders.lab.kubectl("rollout undo deploy/orders")
+    orders.wait_rolled_out()
+    orders.wait_healthy()
+
+    assert orders.pods() == good
+
+
+@long_form
+def test_rollout_restart(orders: Orders) -> None:
+    old = orders.pods()
+
+    orders.lab.kubectl("rollout restart deploy/orders")
+    orders.wait_rolled_out()
+    orders.wait_healthy()
+
+    assert not {*old} & {*orders.pods()}
+    assert len({pod.kubelet for pod in orders.pods()}) == 3
+
+
+@long_form
+def test_all_containers_killed_at_once(orders: Orders) -> None:
+    before = orders.foundings()
+
+    orders.kill(*orders.pods())
+    orders.wait_healthy()
+
+    assert orders.foundings() == before
+
+
+@long_form
+def test_scale_to_zero_and_back(orders: Orders) -> None:
+    orders.lab.kubectl("scale deploy/orders --replicas=0")
+    orders.wait(lambda: not orders.pods())
+    orders.expected = set(CONFIGURED)
+
+    orders.lab.kubectl("scale deploy/orders --replicas=3")
+    orders.wait_healthy()
+
+    orders.wait(lambda: orders.foundings() == ["formed"])
+
+
+@long_form
+def test_partition_of_two_voters_for_two_minutes(orders: Orders) -> None:
+    alone, *others = orders.pods()
+    before = orders.foundings()
+
+    orders.lab.cut_off(*(pod.kubelet.name for pod in others))
+    try:
+        diary = orders.witness.watch(120)
+        problem = orders.client(alone).status()["problem"]
+    finally:
+        orders.lab.repair()
+
+    assert diary.held().keys() == orders.expected
+    assert all(pod.name in problem for pod in others), problem
+    orders.wait_healthy()
+    assert orders.foundings() == before
+
+
+@long_form
+@pytest.mark.parametrize("count", [1, 2])
+def test_loss_of_machines(orders: Orders, count: int) -> None:
+    """The Node of a lost machine is deleted, as a cloud provider's controller does it."""
+    lost = [pod.kubelet.name for pod in orders.pods()[:count]]
+    before = orders.foundings()
+
+    orders.lab.power_off(*lost)
+    orders.wait(lambda: orders.witness.diary().held().keys() != orders.expected)
+    if count == 1:
+        orders.wait_held()
+    orders.lab.kubectl(f"delete node {' '.join(lost)}")
+    orders.wait_healthy()
+
+    assert orders.foundings() == before + ["recovered"] * (count - 1)
+    # Spread the pods again, for the next test.
+    orders.lab.repair()
+    orders.wait(lambda: len(orders.lab.kubectl("get nodes --no-headers").splitlines()) == 3)
+    orders.lab.kubectl("rollout restart deploy/orders")
+    orders.wait_rolled_out()
+
+
+@long_form
+def test_force_deleted_pods_are_given_time_to_exit(orders: Orders) -> None:
+    """The new pods cannot reach the old ones, as when a network plugin drops the policies of a deleted pod."""
+    old = "{ " + ", ".join(pod.ip for pod in orders.pods()) + " }"
+    orders.lab.network.filter(
+        "forward", f"ip saddr {old} ip daddr != {old} drop; ip saddr != {old} ip daddr {old} drop"
+    )
+    orders.expected = set(CONFIGURED)
+
+    try:
+        orders.lab.kubectl("delete pod -l app=orders --force --grace-period=0")
+        orders.wait_healthy()
+    finally:
+        orders.lab.repair()
+
+    orders.wait(lambda: orders.foundings() == ["formed"])
+
+
+@long_form
+def test_command_from_the_status_ends_the_wait_for_crashing_pods(orders: Orders) -> None:
+    """A bad release has replaced all pods, so a rollback waits for them."""
+    orders.lab.kubectl("scale deploy/orders --replicas=0")
+    orders.wait(lambda: not orders.pods())
+    orders.expected = set(CONFIGURED)
+    orders.lab.kubectl("set image deploy/orders web=orders:crashes-at-once")
+    orders.lab.kubectl("scale deploy/orders --replicas=3")
+    orders.wait(lambda: sum(pod.starts >= 3 and not pod.is_running for pod in orders.pods()) == 3)
+
+    orders.lab.kubectl("rollout undo deploy/orders")
+    orders.wait(lambda: any(pod.image == "orders" for pod in orders.pods()))
+    [good] = [pod for pod in orders.pods() if pod.image == "orders"]
+    orders.wait(lambda: "run `pydrm init --replicas 1`" in good.get(PROBES_PORT, "/readyz")[1])
+    orders.client(good).replicas.init(1)
+
+    orders.wait_rolled_out()
