@@ -28,8 +28,8 @@ from pydrm.testing.witness import Witness
 NODES = ("a", "b", "c")
 TTL_S = 1.5
 TIMEOUT_S = 120.0
-# The variable with the seconds of a turn, and of all turns together.
-ORDER = "BUSY_ORDER"
+# Holds the duration of one loop iteration and of the whole run, in seconds.
+LOAD_VARIABLE = "BUSY_LOAD"
 
 
 def main() -> int:
@@ -39,7 +39,7 @@ def main() -> int:
     parser.add_argument("--turns", type=float, nargs="+", default=[0.03, 0.1, 0.3, 1, 3, float("inf")], metavar="MS")
     parser.add_argument("--cut", action="store_true", help="cut the busy node off from the others")
     options = parser.parse_args()
-    # The stack is unwound, and so the children end.
+    # Unwind the stack, so that the child processes are stopped.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda number, frame: sys.exit(128 + number))
     print(f"{options.resources} websockets on 3 nodes, leases of {TTL_S:g} s, {options.seconds:g} s for each row")
@@ -53,7 +53,7 @@ def main() -> int:
 
 
 def measure(witness: Witness, directory: Path, turn_s: float, options: argparse.Namespace) -> list[str]:
-    os.environ[ORDER] = f"{turn_s} {options.seconds}"
+    os.environ[LOAD_VARIABLE] = f"{turn_s} {options.seconds}"
     definitions = witness.resources(options.resources)
     program = (sys.executable, __file__, "node")
     with ProcessCluster(
@@ -76,7 +76,7 @@ def measure(witness: Witness, directory: Path, turn_s: float, options: argparse.
 
 def set_up(drm: ResourceManager) -> None:
     """The app of each node: it computes when SIGUSR1 comes."""
-    turn_s, seconds = map(float, os.environ[ORDER].split())
+    turn_s, seconds = map(float, os.environ[LOAD_VARIABLE].split())
 
     def compute(turn_s: float, end_s: float) -> None:
         until_s = min(time.monotonic() + turn_s, end_s)

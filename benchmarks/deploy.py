@@ -38,7 +38,7 @@ class Deploy:
 
     def settle(self, nodes: Collection[str], since_s: float) -> None:
         """Wait until *nodes* share the resources evenly."""
-        # Without this the load would be even only when no node has joined for `even_after`.
+        # Otherwise rebalancing would wait for `even_after`.
         answer = self._cluster[self._cluster.running()[0]].cli("balance")
         if answer.exit_code or not self._witness.wait_settled(
             self._resources, nodes, since_s, timeout_s=PATIENCE_S
@@ -65,18 +65,18 @@ class Deploy:
 
 
 @contextmanager
-def stage(voters: Collection[str], resources: int) -> Iterator[tuple[ProcessCluster, Deploy]]:
+def testbed(voters: Collection[str], resources: int) -> Iterator[tuple[ProcessCluster, Deploy]]:
     with tempfile.TemporaryDirectory() as name, Witness(Path(name)) as witness:
         definitions = witness.resources(resources)
         ids = [str(definition["id"]) for definition in definitions]
-        # With the `even_after` that every cluster has.
+        # With the default `even_after`.
         with ProcessCluster(list(voters), resources=definitions, directory=Path(name), even_after_s=None) as cluster:
             yield cluster, Deploy(cluster, witness, ids)
 
 
 def in_place(nodes: int, resources: int) -> Counter[str]:
     names = [f"n{number}" for number in range(1, nodes + 1)]
-    with stage(names, resources) as (cluster, deploy):
+    with testbed(names, resources) as (cluster, deploy):
         started_s = cluster.start()
         cluster.wait_ready(timeout_s=PATIENCE_S)
         deploy.settle(names, started_s)
@@ -92,7 +92,7 @@ def in_place(nodes: int, resources: int) -> Counter[str]:
 def surge(nodes: int, resources: int) -> Counter[str]:
     voters = ["v1", "v2", "v3"]
     old, new = ([f"{age}{number}" for number in range(1, nodes + 1)] for age in ("old", "new"))
-    with stage(voters, resources) as (cluster, deploy):
+    with testbed(voters, resources) as (cluster, deploy):
         started_s = cluster.start()
         for name in old:
             cluster.add_worker(name)

@@ -28,11 +28,11 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from engine import child, figures, rival
+from engine import baseline, child, figures
 from engine.cluster import CHILD
-from engine.stage import Stage
+from engine.testbed import Testbed
 
-FIGURES: dict[str, Callable[[Stage], None]] = {
+FIGURES: dict[str, Callable[[Testbed], None]] = {
     "latency": figures.latency,
     "commands": figures.commands,
     "resources": figures.resources,
@@ -46,21 +46,21 @@ FIGURES: dict[str, Callable[[Stage], None]] = {
 
 def main() -> int:
     if sys.argv[1:2] == [CHILD]:
-        return rival.main() if sys.argv[2] == "rival" else child.main()
+        return baseline.main() if sys.argv[2] == "baseline" else child.main()
     parser = argparse.ArgumentParser(description="How fast the engine is.")
-    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="how often each thing is measured")
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="the number of measurements")
     parser.add_argument("--only", nargs="+", choices=FIGURES, default=list(FIGURES), metavar="NAME")
     parser.add_argument("--resources", type=int, default=100_000, metavar="N", help="for `restart`")
     options = parser.parse_args()
-    # The stack is unwound, and so the children end.
+    # Unwind the stack, so that the child processes are stopped.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda number, frame: sys.exit(128 + number))
     print(f"3 nodes on loopback, lease_ttl {figures.LEASE_TTL_S:.0f} s, {options.rounds} rounds")
     print(f"{os.cpu_count()} CPUs, {platform.machine()}, {platform.system()}, Python {platform.python_version()}")
     with tempfile.TemporaryDirectory(prefix="pydrm-benchmark-") as name:
-        stage = Stage(Path(name), options.rounds, options.resources)
+        testbed = Testbed(Path(name), options.rounds, options.resources)
         for only in options.only:
-            FIGURES[only](stage)
+            FIGURES[only](testbed)
     return 0
 
 

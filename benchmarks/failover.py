@@ -99,7 +99,7 @@ class Bench:
 
 
 @contextlib.contextmanager
-def stage(resources: int, ttl_s: float) -> Iterator[Bench]:
+def testbed(resources: int, ttl_s: float) -> Iterator[Bench]:
     """Prepare a new cluster. Only the third party runs."""
     with tempfile.TemporaryDirectory() as name, Witness(Path(name)) as witness:
         definitions = witness.resources(resources)
@@ -112,9 +112,9 @@ def stage(resources: int, ttl_s: float) -> Iterator[Bench]:
 def measure(resources: int, rounds: int, ttl_s: float) -> None:
     starts = []
     for _ in range(rounds - 1):
-        with stage(resources, ttl_s) as bench:
+        with testbed(resources, ttl_s) as bench:
             starts.append(bench.start())
-    with stage(resources, ttl_s) as bench:
+    with testbed(resources, ttl_s) as bench:
         starts.append(bench.start())
         show("three nodes started: all held", starts, aim_s=3.0)
         rejoins: list[float] = []

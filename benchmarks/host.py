@@ -63,7 +63,7 @@ def main() -> int:
     parser.add_argument("--route", choices=["async", "sync"], default="async", help="sync runs in a thread pool")
     parser.add_argument("--untuned", action="store_true", help="set tune_interpreter = false")
     options = parser.parse_args()
-    # The stack is unwound, and so the children end.
+    # Unwind the stack, so that the child processes are stopped.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda number, frame: sys.exit(128 + number))
     print(f"{options.requests} requests to the {options.route} route, medians of {options.rounds} rounds")

@@ -202,10 +202,10 @@ def main() -> int:
         child(*sys.argv[2:])
         return 0
     parser = argparse.ArgumentParser(description="What a request of the http_poll kind costs.")
-    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="how often each thing is measured")
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="the number of measurements")
     parser.add_argument("--pollers", type=int, default=2000, metavar="N")
     parser.add_argument("--interval", type=float, default=CLAIMED_FROM_S, metavar="S", help="5 or more")
-    parser.add_argument("--seconds", type=float, default=15.0, metavar="S", help="how long it is watched")
+    parser.add_argument("--seconds", type=float, default=15.0, metavar="S", help="how long to measure")
     options = parser.parse_args()
     print(
         f"{options.pollers} pollers, {options.rounds} rounds, {os.cpu_count()} CPUs, Python {platform.python_version()}"

@@ -33,9 +33,9 @@ def main() -> int:
     parser.add_argument("--ttl", type=float, nargs="+", default=[0.5, 1.0, 1.5, 2.0], metavar="SECONDS")
     parser.add_argument("--resources", type=int, nargs="+", default=[1000], metavar="N", help="of a cluster")
     parser.add_argument("--minutes", type=float, default=60.0, metavar="N")
-    parser.add_argument("--burn", type=int, default=2, metavar="N", help="run N processes beside that only compute")
+    parser.add_argument("--burn", type=int, default=2, metavar="N", help="run N busy processes in the background")
     options = parser.parse_args()
-    # The stack is unwound, and so the children end.
+    # Unwind the stack, so that the child processes are stopped.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda number, frame: sys.exit(128 + number))
     print(f"3 nodes for each row, {options.burn} busy processes beside")

@@ -64,7 +64,7 @@ EVENTS: dict[str, Callable[[Trial], Figures]] = {
 
 def main() -> int:
     options = parse()
-    # The stack is unwound, and so the children end.
+    # Unwind the stack, so that the child processes are stopped.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda number, frame: sys.exit(128 + number))
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
@@ -117,7 +117,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--only", nargs="+", choices=KINDS, default=list(KINDS), metavar="NAME")
     parser.add_argument("--events", nargs="*", choices=EVENTS, default=list(EVENTS), metavar="EVENT", help="may repeat")
     parser.add_argument("--kills", type=int, default=0, metavar="N", help="instead of the events: N kills in a row")
-    parser.add_argument("--burn", type=int, default=0, metavar="N", help="run N processes beside that only compute")
+    parser.add_argument("--burn", type=int, default=0, metavar="N", help="run N busy processes in the background")
     parser.add_argument("--ttl", type=float, default=3.0, metavar="SECONDS", help="the lease of every peer")
     parser.add_argument("--rest", type=float, default=10.0, metavar="SECONDS", help="how long to measure at rest")
     parser.add_argument("--etcd", default="etcd", metavar="PROGRAM")

@@ -119,9 +119,9 @@ def opening_cpu(which: str) -> float:
 
 FIGURES: dict[str, tuple[Callable[[str], float], str, str]] = {
     "memory": (memory, f"{IDLE:,} idle connections: memory for each", "KiB"),
-    "cpu": (cpu, f"{TALKING} connections: processor time for each message", "us"),
+    "cpu": (cpu, f"{TALKING} connections: CPU time for each message", "us"),
     "opening": (opening, f"{OPENING:,} connections opened, 64 at once", "/s"),
-    "opening_cpu": (opening_cpu, f"{OPENING:,} connections opened, 64 at once: processor time for each", "us"),
+    "opening_cpu": (opening_cpu, f"{OPENING:,} connections opened, 64 at once: CPU time for each", "us"),
 }
 
 
@@ -145,10 +145,10 @@ def main() -> int:
     if sys.argv[1:2] == [CHILD]:
         return server.main() if sys.argv[2] == "server" else client.main()
     parser = argparse.ArgumentParser(description="What a websocket resource costs.")
-    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="how often each thing is measured")
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="the number of measurements")
     parser.add_argument("--only", nargs="+", choices=FIGURES, default=list(FIGURES), metavar="NAME")
     options = parser.parse_args()
-    # The stack is unwound, and so the children end.
+    # Unwind the stack, so that the child processes are stopped.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda number, frame: sys.exit(128 + number))
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)

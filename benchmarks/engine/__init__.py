@@ -1,3 +1,3 @@
 """
-The parts of `benchmarks/engine.py`: `figures` on a `stage`, which has a `cluster` of processes; each is a `child`.
+The parts of `benchmarks/engine.py`: `figures` on a `testbed`, which has a `cluster` of processes; each is a `child`.
 """

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from engine import loads
-from engine.orders import answer, orders
+from engine.control import commands, reply
 from engine.probe import Probe
 from pydrm import Resource, ResourceManager
 from pydrm.agent.budgets.shares import Shares
@@ -53,11 +53,11 @@ SMALL = RemoveResources(("nothing",))
 
 def main() -> None:
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
-    asyncio.run(_serve(orders()))
+    asyncio.run(_serve(commands()))
 
 
-async def _serve(coming: queue.Queue[dict[str, Any]]) -> None:
-    settings = coming.get()
+async def _serve(incoming: queue.Queue[dict[str, Any]]) -> None:
+    settings = incoming.get()
     if settings.get("core") == "noop":
         # The applier looks it up here.
         assert applier.apply is apply  # type: ignore[attr-defined]
@@ -65,10 +65,10 @@ async def _serve(coming: queue.Queue[dict[str, Any]]) -> None:
     host = Probe(begun=settings.get("probe", False))
     node = _ROLES[settings["role"]](settings, host)
     await node.start()
-    answer(time.monotonic())
+    reply(time.monotonic())
     while True:
-        order = await asyncio.to_thread(coming.get)
-        answer(await _do(order.pop("verb"), order, node, host))
+        command = await asyncio.to_thread(incoming.get)
+        reply(await _do(command.pop("verb"), command, node, host))
 
 
 async def _do(verb: str, arguments: dict[str, Any], node: Any, host: Probe) -> Any:

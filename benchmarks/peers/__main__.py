@@ -15,17 +15,17 @@ async def hold(kind: str, about: dict[str, Any]) -> None:
     node, url, resources, port = about["node"], about["url"], about["resources"], about["port"]
     ttl_s = about["ttl_s"]
     if kind.startswith("pydrm"):
-        from peers import ours
+        from peers import pydrm_app
 
         directory = Path(about["directory"])
-        await ours.run(node, url, resources, about["addresses"], directory, ttl_s, fast=kind != "pydrm")
+        await pydrm_app.run(node, url, resources, about["addresses"], directory, ttl_s, fast=kind != "pydrm")
         return
 
     from peers.holder import Holder
-    from peers.nobody import Nobody
     from peers.registry import Registry
+    from peers.uncoordinated import Uncoordinated
 
-    registry: Registry = Nobody(about["addresses"])
+    registry: Registry = Uncoordinated(about["addresses"])
     if kind.startswith("etcd"):
         from peers.etcd_leases import EtcdLeases
 

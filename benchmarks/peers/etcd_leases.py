@@ -45,7 +45,7 @@ class EtcdLeases:
 
     async def rejoin(self) -> None:
         while True:
-            # The keys go with the old lease, if that is still there.
+            # Revoking the old lease deletes its keys.
             with contextlib.suppress(aetcd.ClientError):
                 await self._lease.revoke()
             with contextlib.suppress(aetcd.ClientError):

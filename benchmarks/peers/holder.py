@@ -110,7 +110,7 @@ class Holder:
     async def _leave(self, resource: str) -> None:
         async with self._closing:
             task = self._held.pop(resource, None)
-            if task is None:  # the lease was over meanwhile
+            if task is None:  # the lease has expired
                 del self._leaving[resource]
                 self._returned.set()
                 return

@@ -39,7 +39,7 @@ class Process:
         return self._ended_with_s is None
 
     @property
-    def processor_s(self) -> float:
+    def cpu_s(self) -> float:
         """Return the CPU time of all its threads and children so far."""
         self._look(os.WNOHANG)
         if self._ended_with_s is not None:

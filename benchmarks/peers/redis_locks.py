@@ -67,7 +67,7 @@ class RedisLocks:
         self._prolong = self._client.register_script(PROLONG)
         self._give_back = self._client.register_script(GIVE_BACK)
         self._mine: dict[str, None] = {}
-        self._others: set[str] = set()  # what another node held when this one tried
+        self._others: set[str] = set()  # held by another node at the last attempt
         self._parts = False
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -127,7 +127,7 @@ class RedisLocks:
             kept &= await self._prolong(args=[self._node, self._ttl_ms, *still]) == len(still)
         if not self._parts:
             await self._client.set(f"node:{self._node}", "", px=self._ttl_ms)
-        # A lock that was not kept has run out. The others are given back, too, when the time is over.
+        # A lock that was not renewed has expired. The others are released when the lease ends.
         if kept:
             self.valid_until = began_s + self._ttl_s * (1 - MARGIN)
 
@@ -141,7 +141,7 @@ class RedisLocks:
         there = await self._client.mget([f"node:{name}" for name in self._names])
         nodes = frozenset(name for name, value in zip(self._names, there, strict=True) if value is not None)
         if nodes != self.nodes:
-            # The locks of a dead node run out about now; later if it died in the middle of a renewal.
+            # The locks of a dead node expire about now; later if it died in the middle of a renewal.
             for delay_s in (self._ttl_s / RENEWALS_PER_TTL, self._ttl_s) if self.nodes - nodes else ():
                 asyncio.get_running_loop().call_later(delay_s, self._try_again)
             self.nodes = nodes

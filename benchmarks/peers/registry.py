@@ -10,7 +10,7 @@ from typing import Any, Protocol
 
 __all__ = ["MARGIN", "RENEWALS_PER_TTL", "Registry", "groups", "spawn"]
 
-# A lease or lock is over this part of its time earlier on its node than on the server.
+# A lease or lock expires on its node this fraction of its TTL earlier than on the server.
 MARGIN = 0.15
 RENEWALS_PER_TTL = 4
 

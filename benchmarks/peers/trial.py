@@ -30,7 +30,7 @@ __all__ = ["FAST", "Figures", "Idle", "Trial", "burning"]
 FAST = "pydrm-fast"
 NODES = ("a", "b", "c")
 LOOK_S = 0.1
-QUIET_S = 1.5  # without any event before things count as settled
+QUIET_S = 1.5  # without an event, after which the holders count as settled
 SERVER_TIMEOUT_S = 20.0
 ELECTION_S = 2.5  # of etcd
 TIMEOUT_S = 60.0
@@ -101,7 +101,7 @@ class Trial:
     def __exit__(self, *error: object) -> None:
         self._closing.close()
 
-    # --- what happens ------------------------------------------------------------------------------------------------
+    # --- events ------------------------------------------------------------------------------------------------------
 
     def start(self) -> Figures:
         return self._measure(lambda: [self._start(name) for name in NODES], NODES)
@@ -223,7 +223,7 @@ class Trial:
         quiet_since_s, written = began_s, -1
         while time.monotonic() < deadline_s:
             time.sleep(LOOK_S)
-            # The diary is read only when nothing happens: reading it would take a core from the holders.
+            # Parsing the connection log would take a core from the holders, so wait until it is idle.
             before, written = written, self._witness.written_bytes
             if written != before:
                 quiet_since_s = time.monotonic()
@@ -238,8 +238,8 @@ class Trial:
         return None
 
     def _used_s(self) -> tuple[float, float]:
-        holders = sum(holder.processor_s for holder in [*self._holders.values(), *self._ended])
-        return holders, sum(server.processor_s for server in self._servers.values())
+        holders = sum(holder.cpu_s for holder in [*self._holders.values(), *self._ended])
+        return holders, sum(server.cpu_s for server in self._servers.values())
 
     def _others_s(self) -> float:
         return machine_s() - sum(self._used_s()) - time.process_time()
@@ -259,7 +259,7 @@ class Trial:
         }
         log = self._directory / f"{name}.log"
         if forks:
-            for module in ("peers.ours", "pydrm.handlers.websocket.kind", "websockets.client"):
+            for module in ("peers.pydrm_app", "pydrm.handlers.websocket.kind", "websockets.client"):
                 import_module(module)
             self._holders[name] = Process(lambda: asyncio.run(hold(self.kind, about)), log)
             return

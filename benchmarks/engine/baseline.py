@@ -12,7 +12,7 @@ from typing import Any
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
 
 from engine.child import RESOURCES_PER_COMMAND
-from engine.orders import answer, orders
+from engine.control import commands, reply
 
 __all__ = ["main"]
 
@@ -35,8 +35,8 @@ class Counter(SyncObj):  # type: ignore[misc]
 
 
 def main() -> None:
-    coming = orders()
-    settings = coming.get()
+    incoming = commands()
+    settings = incoming.get()
     addresses = dict(settings["addresses"])
     own = addresses.pop(settings["node"])
     Path(settings["directory"]).mkdir()
@@ -44,10 +44,10 @@ def main() -> None:
     counter = Counter(own, list(addresses.values()), conf)
     while not counter.isReady():
         time.sleep(0.01)
-    answer(time.monotonic())
+    reply(time.monotonic())
     while True:
-        order = coming.get()
-        answer(_do(order.pop("verb"), order, counter))
+        command = incoming.get()
+        reply(_do(command.pop("verb"), command, counter))
 
 
 def _do(verb: str, arguments: dict[str, Any], counter: Counter) -> Any:

@@ -34,7 +34,7 @@ async def run(
         peers=addresses,
         data_dir=str(directory / node),
         lease_ttl=ttl_s,
-        even_after=0,  # the peers share anew at once, too
+        even_after=0,  # the peers rebalance immediately too
         fast_takeover=fast,
     )
 

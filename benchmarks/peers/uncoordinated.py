@@ -6,10 +6,10 @@ import asyncio
 import math
 from collections.abc import Collection
 
-__all__ = ["Nobody"]
+__all__ = ["Uncoordinated"]
 
 
-class Nobody:
+class Uncoordinated:
     def __init__(self, nodes: Collection[str]) -> None:
         self.nodes = frozenset(nodes)
         self.valid_until = math.inf

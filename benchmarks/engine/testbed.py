@@ -1,4 +1,4 @@
-"""`Stage`: the clusters on which figures are measured, and the table in which they are printed."""
+"""`Testbed`: the clusters on which figures are measured, and the table in which they are printed."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any
 
 from engine.cluster import Cluster, Node
 
-__all__ = ["Stage", "Watch", "percentile"]
+__all__ = ["Testbed", "Watch", "percentile"]
 
 
 class Watch:
@@ -44,7 +44,7 @@ class Watch:
         self.repeats += int(seen["repeats"])
 
 
-class Stage:
+class Testbed:
     """
     The options of a run, and its clusters.
 

@@ -9,21 +9,21 @@ import sys
 import threading
 from typing import Any
 
-__all__ = ["answer", "orders"]
+__all__ = ["commands", "reply"]
 
 
-def orders() -> queue.Queue[dict[str, Any]]:
+def commands() -> queue.Queue[dict[str, Any]]:
     """Yield incoming commands. Exit immediately if the parent is gone."""
-    coming: queue.Queue[dict[str, Any]] = queue.Queue()
-    threading.Thread(target=_read, args=(coming,), daemon=True).start()
-    return coming
+    incoming: queue.Queue[dict[str, Any]] = queue.Queue()
+    threading.Thread(target=_read, args=(incoming,), daemon=True).start()
+    return incoming
 
 
-def answer(value: object) -> None:
+def reply(value: object) -> None:
     print(json.dumps(value), flush=True)
 
 
-def _read(coming: queue.Queue[dict[str, Any]]) -> None:
+def _read(incoming: queue.Queue[dict[str, Any]]) -> None:
     for line in sys.stdin:
-        coming.put(json.loads(line))
+        incoming.put(json.loads(line))
     os._exit(0)
