@@ -15,19 +15,18 @@ from hypothesis import HealthCheck, settings
 
 from tests.waiting import PATIENCE_S, collect_garbage
 
-# A shell starts what runs in its background with SIGINT ignored, and `nohup` does the same with SIGHUP. The nodes that
-# tests start would inherit that, and the tests that interrupt a node would wait for ever.
+# A shell starts background jobs with SIGINT ignored, and `nohup` ignores SIGHUP. The nodes that tests start would
+# inherit that, and the tests that interrupt a node would hang.
 for number, handler in ((signal.SIGINT, signal.default_int_handler), (signal.SIGHUP, signal.SIG_DFL)):
     if signal.getsignal(number) is signal.SIG_IGN:
         signal.signal(number, handler)
 
-# Many images of containers set this. The tests start hundreds of nodes and commands, and without bytecode each of these
-# processes would first compile all modules, which takes longer than most tests.
+# Many container images set this. The tests start hundreds of processes, and without bytecode each would first compile
+# all modules, which takes longer than most tests.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
-# Reading the certificates of all authorities of the system takes 40 ms of the processor. aiohttp does it when it is
-# imported, so each node does when it starts. No node in a test talks to anybody that one of them has signed for.
+# aiohttp loads the system's CA certificates on import, which costs each node 40 ms of CPU time. No test needs them.
 ENVIRONMENT = dict(os.environ)
 os.environ["SSL_CERT_FILE"] = os.devnull
 
@@ -35,11 +34,24 @@ os.environ["SSL_CERT_FILE"] = os.devnull
 settings.register_profile("repeatable", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("repeatable")
 
-# Those with nodes in the process of the tests that are about something else than the end of a lease.
+# Tests with in-process nodes that are not about lease expiry.
 LONG_LEASES = (
     *("admin", "cli", "client", "handlers", "manager", "sources", "text"),
     *("test_fixtures.py", "test_interpreter.py", "test_probes.py", "test_secret_policy.py", "test_widening.py"),
 )
+
+
+SLOW_FOLDERS = ("acceptance", "docs", "kubernetes", "simulation")
+PURE_FOLDERS = ("core", "simulation")
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Apply the markers that hold for a whole folder."""
+    folder = item.path.relative_to(Path(__file__).parent).parts[0]
+    if folder in SLOW_FOLDERS and not item.get_closest_marker("smoke"):
+        item.add_marker("slow")
+    if folder in PURE_FOLDERS:
+        item.add_marker("pure")
 
 
 @pytest.hookimpl(wrapper=True)

@@ -37,6 +37,7 @@ def printed(example: str, *arguments: str) -> list[str]:
     return run.stdout.splitlines()
 
 
+@pytest.mark.slow
 def test_the_ticker_gets_prices_in_order_and_leaves_by_itself() -> None:
     *prices, last = printed("ticker.py", "--prices", "3")
 
@@ -45,6 +46,7 @@ def test_the_ticker_gets_prices_in_order_and_leaves_by_itself() -> None:
     assert last == "handed over and left"
 
 
+@pytest.mark.slow
 def test_exchange_account_survives_exchange_faults_and_a_kill() -> None:
     before, again, killed, after, once_more, last = printed("exchange.py")
 
@@ -57,10 +59,12 @@ def test_exchange_account_survives_exchange_faults_and_a_kill() -> None:
     assert last == "the exchange complains about nothing"
 
 
+@pytest.mark.slow
 def test_the_event_stream_resumes_after_each_response() -> None:
     assert printed("events.py", "--events", "4")[:4] == [f"order {n}: {n}0 EUR" for n in (1, 2, 3, 4)]
 
 
+@pytest.mark.slow
 def test_a_custom_kind_holds_its_resource() -> None:
     *lines, last = printed("lines.py")
 
@@ -96,6 +100,7 @@ def printed_while(act: Callable[[int], None], example: str, *arguments: str) -> 
             run.kill()
 
 
+@pytest.mark.slow
 def test_an_mqtt_subscription_is_held_by_a_custom_kind(tmp_path: Path) -> None:
     """Against mosquitto."""
     paho = client_library("paho.mqtt.publish", "aiomqtt")
@@ -112,6 +117,7 @@ def test_an_mqtt_subscription_is_held_by_a_custom_kind(tmp_path: Path) -> None:
     assert [line.split(" under ")[0] for line in lines] == [f"sensors/attic {number}" for number in (1, 2, 3)]
 
 
+@pytest.mark.slow
 def test_a_postgresql_channel_is_held_by_a_custom_kind(tmp_path: Path) -> None:
     """Against PostgreSQL."""
     psycopg = client_library("psycopg", "psycopg[binary]")
@@ -131,6 +137,7 @@ def test_a_postgresql_channel_is_held_by_a_custom_kind(tmp_path: Path) -> None:
     assert last == "handed over and left"
 
 
+@pytest.mark.slow
 def test_a_nightly_job_skips_and_repeats_no_night_when_its_node_leaves() -> None:
     nights = [line.split() for line in printed("nightly.py", "--nights", "3", "--every", "2")]
 
@@ -139,6 +146,7 @@ def test_a_nightly_job_skips_and_repeats_no_night_when_its_node_leaves() -> None
     assert nights[1][-1] != nights[0][-1]
 
 
+@pytest.mark.slow
 def test_a_second_manager_takes_its_share_until_it_stops() -> None:
     with Ports() as ports, contextlib.ExitStack() as ends:
         port, web_port = (str(ports.reserve()) for _ in range(2))
@@ -175,6 +183,7 @@ def wait_for(process: subprocess.Popen[str], beginning: str) -> None:
     raise AssertionError(f"it ended without printing {beginning!r}")
 
 
+@pytest.mark.slow
 def test_a_listener_whose_lease_ends_leaves_no_connection_open(tmp_path: Path) -> None:
     """It sees that the hold has ended and returns, and is cancelled at that moment."""
 

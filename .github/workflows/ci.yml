@@ -14,13 +14,17 @@ concurrency:
 
 jobs:
   tests:
+    strategy:
+      fail-fast: false
+      matrix:
+        environment: [quick, manifests, slow, pure, docs, simulation, acceptance, kubernetes, lowest, py312, py313, py314]
     runs-on: ubuntu-latest
-    # As root in Debian, .ci/run installs the servers that the tests talk to. Tests of full disks and power cuts mount
+    # As root in Debian, .ci/run installs the servers for the tests. Tests of full disks and power cuts mount
     # loop devices, which needs a privileged container.
     container:
       image: python:3.11-bookworm
       options: --init --privileged
-    timeout-minutes: 90
+    timeout-minutes: 45
     steps:
       - uses: actions/checkout@v4
         with:
@@ -29,5 +33,11 @@ jobs:
       - name: Trust the checkout
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Install the other Pythons
+        if: startsWith(matrix.environment, 'py3')
         run: pip install uv && UV_PYTHON_BIN_DIR=/usr/local/bin uv python install 3.12 3.13 3.14
-      - run: bash .ci/run
+      - name: Install micromamba
+        if: matrix.environment == 'kubernetes'
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+      - run: bash .ci/run ${{ matrix.environment }}

@@ -8,8 +8,7 @@ import pytest
 from pydrm.testing.node_process import NodeProcess
 from tests.acceptance.forks import Forks
 
-# aiohttp reads the certificates of all authorities of the system when it is imported, which takes a tenth of a node's
-# start. No node here talks to anybody that one of them has signed for.
+# aiohttp loads the system's CA certificates on import, which takes a tenth of a node's start. No test needs them.
 os.environ["SSL_CERT_FILE"] = os.devnull
 
 

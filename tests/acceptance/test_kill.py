@@ -11,7 +11,7 @@ from tests.acceptance.scenario import LEASE_TTL_S, LONG_TTL_S, MANY, Scenario, m
 from tests.waiting import PATIENCE_S
 
 
-@pytest.mark.parametrize("role", ["follower", "leader"])
+@pytest.mark.parametrize("role", ["follower", pytest.param("leader", marks=pytest.mark.smoke)])
 def test_resources_of_a_killed_node_are_reassigned_after_lease_expiry(tmp_path: Path, rounds: range, role: str) -> None:
     """The other nodes take over without disturbing their own connections, and nothing is held twice."""
     with make_scenario(tmp_path) as scenario:

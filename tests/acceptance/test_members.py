@@ -26,7 +26,7 @@ def test_late_joiner_gets_resources_and_a_vote(tmp_path: Path) -> None:
     """Its vote then counts: the cluster survives the loss of a founding voter."""
     with make_scenario(tmp_path, resources=RESOURCES) as scenario:
         scenario.start_all()
-        d = scenario.cluster.add_unknown_node("d")
+        d = scenario.cluster.add_stranger("d")
         started_s = d.start()
         scenario.settle("abcd", started_s)
         scenario.cluster.wait_ready("d")

@@ -62,7 +62,7 @@ def test_returning_empty_voter_is_rejected_and_does_not_count(tmp_path: Path) ->
 def test_untrusted_peer_is_rejected_with_one_log_line_on_each_side(tmp_path: Path) -> None:
     with make_scenario(tmp_path, resources=30) as scenario:
         scenario.start_all()
-        stranger = scenario.cluster.add_unknown_node("x", cluster="invoices")
+        stranger = scenario.cluster.add_stranger("x", cluster="invoices")
 
         started_s = stranger.start()
         wait_refused(scenario, "x", "abc")

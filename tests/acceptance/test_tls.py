@@ -147,7 +147,7 @@ def test_certificates_are_renewed_on_running_nodes(tmp_path: Path) -> None:
 def test_beyond_loopback_a_node_without_tls_exits_and_says_what_to_do(tmp_path: Path) -> None:
     """Before it listens anywhere."""
     with ProcessCluster("abc", directory=tmp_path) as cluster:
-        node = cluster.add_unknown_node("d", bind="0.0.0.0:7001")
+        node = cluster.add_stranger("d", bind="0.0.0.0:7001")
         node.start()
 
         assert node.wait(timeout_s=PATIENCE_S) == 7

@@ -15,6 +15,7 @@ from tests.admin.fake_manager import FakeManager
 from tests.cli.served import served
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("redirection", "code"), [("", 0), (">&-", 0), ("2>&-", 0), ("> /dev/full", 1), ("| true", 0)])
 def test_no_stdout_condition_causes_a_traceback(redirection: str, code: int) -> None:
     if "full" in redirection and not Path("/dev/full").exists():
@@ -31,6 +32,7 @@ def test_no_stdout_condition_causes_a_traceback(redirection: str, code: int) -> 
         assert "\\u6771\\u4eac" in ended.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", ["--version", "--help", "status --help"])
 def test_help_and_version_cause_no_traceback_on_broken_stdout(words: str) -> None:
     full = "/dev/full" if Path("/dev/full").exists() else "/dev/null"
@@ -42,6 +44,7 @@ def test_help_and_version_cause_no_traceback_on_broken_stdout(words: str) -> Non
     assert "Exception" not in ended.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", ["add -", "send r1 -", "webhooks publish orders -"])
 def test_closed_stdin_is_treated_as_empty(words: str) -> None:
     manager = FakeManager()

@@ -127,6 +127,7 @@ def ended(process: subprocess.Popen[str]) -> tuple[int, str, str]:
     return process.returncode, out, err
 
 
+@pytest.mark.slow
 def test_node_runs_an_app_and_serves_the_cli(node: Node) -> None:
     """A resource is added, opened under a token, listed and removed, and the node is stopped."""
     process = node.start("--app", "myapp:set_up")
@@ -148,6 +149,7 @@ def test_node_runs_an_app_and_serves_the_cli(node: Node) -> None:
     assert (code, out) == (Exit.OK, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_signal_exits_the_node_with_status_zero(node: Node, number: signal.Signals) -> None:
     process = node.start("--app", "myapp:set_up")
@@ -158,6 +160,7 @@ def test_signal_exits_the_node_with_status_zero(node: Node, number: signal.Signa
     assert ended(process)[0] == Exit.OK
 
 
+@pytest.mark.slow
 def test_a_second_signal_exits_at_once(node: Node) -> None:
     """After the first one the node waits for a handler that does not end."""
     process = node.start("--app", "myapp:set_up")
@@ -173,6 +176,7 @@ def test_a_second_signal_exits_at_once(node: Node) -> None:
     assert ended(process)[0] == 128 + signal.SIGTERM
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("app", "problem"),
     [
@@ -206,6 +210,7 @@ def test_an_admin_address_in_use_stops_the_node_before_it_joins(tmp_path: Path) 
     assert "admin: cannot listen" in err
 
 
+@pytest.mark.slow
 def test_a_second_node_on_a_data_directory_in_use_names_the_first(node: Node) -> None:
     """Two processes with one log would be two voters with one vote. The first node goes on undisturbed."""
     first = node.start("--app", "myapp:set_up", "--data-dir", "data")
@@ -227,6 +232,7 @@ def test_a_second_node_on_a_data_directory_in_use_names_the_first(node: Node) ->
     assert [shown["state"] for shown in node.ask("resources")] == ["open"]
 
 
+@pytest.mark.slow
 def test_the_log_is_json_if_asked_for(node: Node) -> None:
     process = node.start("--log-json")
     node.ask("status")

@@ -7,9 +7,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import pydrm
 
 
+@pytest.mark.slow
 def test_the_benchmark_prints_each_of_its_figures():
     """The documents quote them, so a change that breaks it must be seen."""
     script = Path(__file__).parents[2] / "benchmarks" / "core.py"

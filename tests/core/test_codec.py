@@ -407,6 +407,7 @@ def test_arbitrary_entry_bytes_are_decoded_or_rejected(data: bytes):
         return
 
 
+@pytest.mark.slow
 @settings(derandomize=True, deadline=None, max_examples=500)
 @given(st.sampled_from(COMMANDS), st.data())
 def test_a_damaged_entry_is_read_or_refused(command: Command, data: st.DataObject):
@@ -491,6 +492,7 @@ def test_arbitrary_frame_bytes_are_decoded_or_rejected(data: bytes):
         return
 
 
+@pytest.mark.slow
 @settings(derandomize=True, deadline=None, max_examples=500)
 @given(st.sampled_from(FRAMES), st.data())
 def test_a_damaged_frame_is_read_or_refused(frame: Frame, data: st.DataObject):

@@ -1,4 +1,4 @@
-"""What linters miss in examples/deploy. `tox -e lint` runs those for Dockerfiles, Compose and Kubernetes."""
+"""What linters miss in examples/deploy. `tox -e manifests` runs those for Dockerfiles, Compose and Kubernetes."""
 
 from __future__ import annotations
 
@@ -32,6 +32,7 @@ def complaints(unit: Path, text: str, directory: Path) -> str:
     return run.stdout + run.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unit", UNITS, ids=lambda unit: unit.stem)
 def test_systemd_verifies_the_units_without_warnings(tmp_path: Path, unit: Path) -> None:
     """systemd exits with 0 for an unknown setting and only prints a warning."""

@@ -84,6 +84,7 @@ class Member:
         self.snapshots: list[Snapshot] = []
         self.starts = 0
         self._world = world
+        self._load(())
         self._held: list[Message] = []
         self._writing: tuple[Batch, list[Message]] | None = None
 
@@ -92,27 +93,22 @@ class Member:
         assert self.raft is not None
         return self.raft
 
-    @property
-    def voters(self) -> list[str]:
-        """Return the voters as of the applied entries. A change for another revision has no effect."""
-        voters, revision = set(self._world.first_voters), 1
-        for _, command in self.applied:
-            if changes_voters(command) and f"revision {revision} ".encode() in command:
-                name, goes = voter_to_change(command)
-                voters = voters - {name} if goes else voters | {name}
-                revision += 1
-        return sorted(voters)
+    def _note_voters(self, command: bytes) -> None:
+        """Apply a voter change. One that names another revision than the current one does nothing."""
+        if changes_voters(command) and f"revision {self.revision} ".encode() in command:
+            name, goes = voter_to_change(command)
+            self.voters = sorted({*self.voters} - {name} if goes else {*self.voters, name})
+            self.revision += 1
 
-    @property
-    def revision(self) -> int:
-        revision = 1
+    def _load(self, applied: Iterable[Applied]) -> None:
+        self.applied = list(applied)
+        self.voters, self.revision = sorted(self._world.first_voters), 1
         for _, command in self.applied:
-            revision += changes_voters(command) and f"revision {revision} ".encode() in command
-        return revision
+            self._note_voters(command)
 
     def start(self) -> None:
         newest = self.snapshots[-1] if self.snapshots else None
-        self.applied = list(newest.applied) if newest else []
+        self._load(newest.applied if newest else ())
         self.starts += 1
         base = (newest.index, newest.term) if newest else None
         self.journal = open_journal(_DIRECTORY, self.disk, begun=self.starts > 1, base=base)
@@ -162,7 +158,7 @@ class Member:
             if not found:
                 return
             self.snapshots = [*self.snapshots[-1:], found[0]]
-            self.applied = list(found[0].applied)
+            self._load(found[0].applied)
             self.journal.reset(offer.index, offer.index_term)
             self._take_part(offer.index)
         self.running.outbox.append((leader, SnapshotDone(offer.term, offer.index)))
@@ -239,6 +235,7 @@ class Member:
     def _apply(self, command: bytes, index: int) -> None:
         self._world.clock.seconds += self.apply_s
         self.applied.append((index, command))
+        self._note_voters(command)
         self._world.check(self.name, index, command)
 
 

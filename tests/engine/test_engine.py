@@ -793,6 +793,7 @@ async def test_corrupt_snapshot_is_skipped(addresses: Addresses, tmp_path: Path,
         assert f"{newest} is damaged at offset" in caplog.text
 
 
+@pytest.mark.slow
 @on_a_loop
 @pytest.mark.usefixtures("_short_logs")
 async def test_a_node_that_returns_with_a_damaged_snapshot_and_lags_gets_the_leaders(

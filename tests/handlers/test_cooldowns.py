@@ -341,6 +341,7 @@ def websockets(at: Exchange, count: int) -> list[Resource]:
     return [Resource(f"ws{number}", kind="websocket", url=f"ws://{at.url}/{number}") for number in range(count)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "refusal",
     [{"status": 429}, {"status": 503}, {"code": 1013}, {"code": 1008, "reason": b"Too many connections from your IP"}],
@@ -428,6 +429,7 @@ def test_healthy_service_behind_a_gateway_is_tried_before_failing_ones(
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("each_transport")
 @pytest.mark.parametrize("count", [1, 100])
 def test_mass_reconnect_is_spread_out_and_a_single_one_is_immediate(

@@ -65,6 +65,7 @@ def stored(release: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Pat
     return tmp_path
 
 
+@pytest.mark.slow
 def test_all_stored_data_is_restored(stored, release, all_feeds):
     kept = json.loads((stored / SHOWN).read_text(encoding="utf-8"))
     highest_token = kept.pop("highest token")
@@ -86,6 +87,7 @@ def test_all_stored_data_is_restored(stored, release, all_feeds):
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_each_handler_is_given_the_checkpoint_and_the_watermark_that_were_saved(stored, all_feeds):
     async def scenario() -> None:
         async with running(stored) as (_, opened):
@@ -100,6 +102,7 @@ def test_each_handler_is_given_the_checkpoint_and_the_watermark_that_were_saved(
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_pending_events_are_delivered_and_dead_letters_can_be_replayed(stored):
     async def scenario() -> None:
         async with running(stored) as (nodes, _), Receiver(204, *HOOKS) as receiver:

@@ -18,6 +18,7 @@ from pydrm.core.state.state import State
 from tests.released.stored_cluster import RELEASES, STORED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES)
 def test_each_entry_of_a_log_changes_the_state_as_it_did_in_the_released_version(release):
     log = lzma.decompress((STORED / f"{release}.log.xz").read_bytes())

@@ -187,6 +187,7 @@ def test_conforming_plugin_passes() -> None:
     asyncio.run(check(Customers))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("plugin", "broken"),
     [

@@ -332,6 +332,7 @@ print("ended")
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("app", [CALLER, NODE], ids=["a caller", "a node whose peers have names"])
 def test_pending_lookup_does_not_block_shutdown(app: str, tmp_path: Path):
     """Not a loop, a node or the interpreter. The name server never answers, so a process that waited would not end."""

@@ -8,6 +8,8 @@ import subprocess
 import sys
 from collections.abc import Callable
 
+import pytest
+
 from pydrm.system.forks import keep_from_children
 
 
@@ -47,6 +49,7 @@ def test_a_connection_ends_with_the_parent_although_a_child_lives_on():
     assert ended == b""
 
 
+@pytest.mark.slow
 def test_the_connection_of_the_parent_works_on_after_a_thousand_forks():
     """Nothing is shut in the child, and what its objects close is /dev/null."""
     # In a process of its own: a fork of pytest, with all that it has in memory, takes 20 times as long.

@@ -51,7 +51,7 @@ def test_with_links_a_node_dials_the_others_through_them(tmp_path: Path) -> None
 
 def test_untrusted_peer_knows_the_voters_but_is_unknown_to_them(tmp_path: Path) -> None:
     with ProcessCluster("ab", directory=tmp_path) as cluster:
-        cluster.add_unknown_node("x", cluster="other")
+        cluster.add_stranger("x", cluster="other")
         names = cluster.names
         stranger = tomllib.loads((tmp_path / "x.toml").read_text())["pydrm"]
 

@@ -9,6 +9,8 @@ import pytest
 from pydrm.testing import simulate
 from pydrm.testing.simulation.faults import Life
 
+pytestmark = [pytest.mark.pure, pytest.mark.slow]
+
 
 def printed(capsys: pytest.CaptureFixture[str], *arguments: str) -> list[str]:
     simulate.main(list(arguments))

@@ -99,6 +99,7 @@ def test_closing_client_counts_as_connected_until_its_side_closes() -> None:
     run(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reset", [True, False])
 def test_sequential_connections_are_never_logged_as_overlapping(reset: bool) -> None:
     """Also when the loop sees both in one iteration, or sees a reset one iteration after a request."""

@@ -133,6 +133,7 @@ def slow_input(pattern: re.Pattern[Any], methods: set[str]) -> str:
 EXPRESSIONS = list(expressions())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("path", "call", "name"), EXPRESSIONS)
 def test_each_regular_expression_of_the_package_takes_linear_time(path: Path, call: Any, name: str | None) -> None:
     try:
@@ -146,6 +147,7 @@ def test_each_regular_expression_of_the_package_takes_linear_time(path: Path, ca
     assert slow_input(pattern, methods_of(path, call, name)) == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pattern", [r"\s*\n\s*", r'"(?:[^"\\]|\\.)*"', r"https?://[^\s?]*\?", r"^(?:\{a\}|[^/])*://"])
 def test_a_slow_expression_is_found(pattern: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tests.growth._ENDLESS_S", 0.5)

@@ -22,6 +22,8 @@ from pydrm.errors import Fenced, Permanent, Temporary
 from tests.agent.agent_cluster import Actor, AgentCluster, AgentNode, run_scenario, until
 from tests.core.build import cluster
 
+pytestmark = pytest.mark.pure
+
 API = "api.example.com"
 ROUNDING = 1e-6
 DAY_S = 24 * 3600
@@ -282,6 +284,7 @@ def test_removing_a_budget_ends_all_waits_for_it() -> None:
 # --- connections ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_there_are_never_more_connections_than_the_limit(seed: int) -> None:
     """Measured by the third party under kills, drains, partitions, restarts, updates and forced releases."""

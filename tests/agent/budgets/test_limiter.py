@@ -17,6 +17,8 @@ from pydrm.errors import Temporary
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario, until
 from tests.core.build import Cluster, cluster, numbered
 
+pytestmark = pytest.mark.pure
+
 API = "api.example.com"
 
 

@@ -18,6 +18,8 @@ from pydrm.errors import Temporary
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario, until
 from tests.core.build import numbered
 
+pytestmark = pytest.mark.pure
+
 API = "api.example.com"
 
 LOOK_S = 0.1

@@ -27,6 +27,8 @@ from pydrm.engine.requests.submitter import Batches
 from pydrm.errors import ClusterRefused, Outdated, Superseded
 from tests.core.build import LEASE_TTL_MS, VOTERS, Cluster, cluster, join
 
+pytestmark = pytest.mark.pure
+
 TTL_S = LEASE_TTL_MS / 1000
 
 

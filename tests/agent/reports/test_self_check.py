@@ -102,6 +102,7 @@ def test_a_failing_resource_stays_if_it_must_not_move(script: Script, fields: di
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_trials_interrupt_one_resource_at_growing_intervals_until_the_node_has_recovered() -> None:
     """After HTTP 403 a probe shows nothing, so only a trial can tell."""
 
@@ -164,6 +165,7 @@ def test_an_impaired_node_that_restarts_gets_one_resource_before_its_share() -> 
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outage_s", [10, 21, 25, 41, 70, 200])
 @pytest.mark.parametrize("resources", [2, 30])
 def test_an_outage_of_the_third_party_impairs_no_node(outage_s: int, resources: int) -> None:

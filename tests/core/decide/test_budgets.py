@@ -426,6 +426,7 @@ def test_digests_of_records_without_a_group_are_unchanged() -> None:
     assert len(replace(assignment.holder, permit="g", permitted=1).parts()) == len(assignment.holder.parts()) + 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_no_grant_ever_exceeds_a_limit(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Only connections that predate the limit, or its reduction, can exceed it."""
@@ -433,6 +434,7 @@ def test_no_grant_ever_exceeds_a_limit(seed: int, monkeypatch: pytest.MonkeyPatc
     assert look_at_grants(seed, steps=1500) >= 0
 
 
+@pytest.mark.slow
 def test_random_runs_include_grants(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the previous test would prove nothing."""
     monkeypatch.setattr(placement, "STEP_ASSIGNMENTS_MAX", STEP_MAX)

@@ -497,6 +497,7 @@ def seconds(machine: Cluster, command: object) -> float:
     return time.process_time() - began
 
 
+@pytest.mark.slow
 def test_publish_cost_is_proportional_to_matching_subscriptions() -> None:
     """The number of other subscriptions does not matter."""
     few, many = cluster_with("r", checked=False), cluster_with("r", checked=False)
@@ -510,6 +511,7 @@ def test_publish_cost_is_proportional_to_matching_subscriptions() -> None:
     assert best(many) < 5 * best(few) + 0.001
 
 
+@pytest.mark.slow
 def test_step_cost_at_the_limits_is_proportional_to_step_size() -> None:
     """
     The largest steps: an event for the maximum number of webhooks, and removing 500 of them while the event store is

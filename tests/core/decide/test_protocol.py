@@ -199,6 +199,7 @@ def test_new_field_applies_once_its_protocol_is_active():
     assert "r9" not in new.state.records
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_both_versions_agree_on_any_command_from_old_nodes(seed: int):
     """The new version's tables exist but have no effect."""

@@ -215,6 +215,7 @@ def test_ending_recovery_is_rejected_without_a_cluster():
     assert refused(Cluster().apply(EndRecovery(AGAIN))) is Reason.NOT_FORMED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_no_command_assigns_resources_during_recovery(seed: int):
     """Uses long random runs before and during recovery. Afterwards every resource gets a holder."""

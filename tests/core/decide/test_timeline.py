@@ -42,6 +42,7 @@ def age_steps(built: TimedCluster, number: int) -> float:
     return Ages(built.state).age_s(number) * 1000 / STEP_MS
 
 
+@pytest.mark.slow
 def test_every_age_is_within_five_percent_and_the_marks_stay_few():
     built = started()
     numbers = []

@@ -143,6 +143,7 @@ def excluded_everywhere_then_many(others: int) -> Cluster:
     return machine
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("others", [MANY, MANY + 7])
 def test_a_resource_without_a_candidate_does_not_keep_others_from_being_placed(others: int):
     """It waits at the head of the queue, and those behind it need not wait with it."""
@@ -154,6 +155,7 @@ def test_a_resource_without_a_candidate_does_not_keep_others_from_being_placed(o
     assert waiting == ["barred"]
 
 
+@pytest.mark.slow
 def test_more_unplaceable_resources_than_one_batch_do_not_block_others():
     """All resources of a node were taken from it by force, and there is no other node."""
     machine = cluster("a", checked=False)
@@ -169,6 +171,7 @@ def test_more_unplaceable_resources_than_one_batch_do_not_block_others():
     assert machine.holder("new") == "a"
 
 
+@pytest.mark.slow
 def test_releases_in_one_command_are_placed_in_several_steps():
     """An entry holds as many releases as fit, and all of them get a holder."""
     machine = cluster("a", "b", resources=numbered(2 * MANY), checked=False)
@@ -184,6 +187,7 @@ def test_releases_in_one_command_are_placed_in_several_steps():
     assert machine.loads() == {"a": 0, "b": 2 * MANY}
 
 
+@pytest.mark.slow
 def test_small_requests_do_little_pending_work():
     """Hundreds of them may be in one entry of the log, while a dead node's resources are taken over."""
     machine = cluster("a", resources=numbered(MANY))

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
@@ -334,4 +335,4 @@ class RandomRuns(RuleBasedStateMachine):
         assert all(weight >= load[node] - min(load.values()) for node, weight in held), load
 
 
-TestRandomLives: Any = RandomRuns.TestCase
+TestRandomRuns: Any = pytest.mark.slow(RandomRuns.TestCase)

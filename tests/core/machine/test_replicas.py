@@ -59,6 +59,7 @@ def output_of_a_replica(log: Path, *, hash_seed: int) -> list[str]:
     return run.stdout.split()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("newest", [False, True])
 def test_replicas_with_different_hash_seeds_have_equal_digests_after_each_request(tmp_path: Path, *, newest: bool):
     """Nothing iterates over a set or uses a hash of its own."""
@@ -75,6 +76,7 @@ def test_replicas_with_different_hash_seeds_have_equal_digests_after_each_reques
     assert one[len(requests) :] == list(log.state.records)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("newest", [False, True])
 @pytest.mark.parametrize("seed", range(3))
 def test_replica_restored_from_a_snapshot_matches_one_with_the_full_log(seed: int, *, newest: bool):
@@ -94,6 +96,7 @@ def test_replica_restored_from_a_snapshot_matches_one_with_the_full_log(seed: in
         assert check(restored) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("limit", "value"), [("EVENTS_MAX", 8), ("DELIVERIES_MAX", 60), ("PAYLOADS_BYTES_MAX", 30)])
 def test_restored_replica_matches_when_the_event_store_is_full(monkeypatch: pytest.MonkeyPatch, limit: str, value: int):
     monkeypatch.setattr(events, limit, value)
@@ -149,6 +152,7 @@ def test_random_logs_make_changes_with_each_command_of_protocol_3():
     assert not wanted
 
 
+@pytest.mark.slow
 def test_random_log_covers_all_cases():
     """The logs must include every kind of handoff, and steps that hit their limit."""
     wanted = {

@@ -67,6 +67,7 @@ def questions(monkeypatch: pytest.MonkeyPatch, built: Cluster) -> int:
     return count
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fields", [{"apart": "pair-{}"}, {"on_message": "missing-{}"}])
 def test_command_cost_is_independent_of_distinct_requirements(fields: dict[str, str], monkeypatch: pytest.MonkeyPatch):
     """Covers `apart` groups and callbacks that no node has."""
@@ -88,6 +89,7 @@ class LooksAtAll(CachedFilter[Any]):
         return [key for key in keys if test(key)]
 
 
+@pytest.mark.slow
 def test_cached_and_uncached_replicas_agree():
     """Also while nodes come, go and change what they can hold."""
     causes = set()

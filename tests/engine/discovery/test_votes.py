@@ -119,6 +119,7 @@ FACTS = st.fixed_dictionaries(
 )
 
 
+@pytest.mark.slow
 @given(st.booleans(), st.lists(FACTS, max_size=8), st.sampled_from([1, 3, 5]))
 def test_the_steps_end_and_never_remove_the_leader_or_add_a_stopping_replica(stops, others, wanted):
     peers = [voter("a", stopping=stops), *(Peer(f"n{number}", **facts) for number, facts in enumerate(others))]

@@ -21,6 +21,8 @@ from pydrm.errors import ConfigurationError
 from tests.engine.journals import DATA, NO_OP, contents, opened, segment, segments
 from tests.engine.memory_disk import MemoryDisk
 
+pytestmark = [pytest.mark.pure, pytest.mark.slow]
+
 ADD, CUT, TERM, COMMIT, SYNC = "add", "cut", "term", "commit", "sync"
 SNAPSHOT, INSTALL, FREE, REOPEN, CRASH = "snapshot", "install", "free", "reopen", "crash"
 

@@ -316,6 +316,7 @@ ATTACKS: list[Attack] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("secured", [True, False], ids=["with TLS", "in plain"])
 @on_a_loop
 async def test_no_attack_has_any_effect_on_a_cluster(

@@ -16,6 +16,8 @@ from pydrm.engine.raft.raft import Raft
 from pydrm.engine.raft.voter_changes import VoterChanges
 from tests.engine.raft_world import World
 
+pytestmark = pytest.mark.pure
+
 
 def led_by_a(names: str = "abc", voters: str = "") -> World:
     """Return a fully connected cluster led by node a."""

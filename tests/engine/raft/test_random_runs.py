@@ -13,6 +13,8 @@ from pydrm.engine.raft import guards, raft
 from tests.engine.raft_world import World, random_run
 from tests.seeds import seeds
 
+pytestmark = [pytest.mark.pure, pytest.mark.slow]
+
 
 @pytest.fixture(autouse=True)
 def _small_messages(monkeypatch: pytest.MonkeyPatch) -> None:

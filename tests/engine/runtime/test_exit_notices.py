@@ -145,6 +145,7 @@ def test_exit_notice_needs_no_privileges(watch):
     assert watched.is_noticed()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     [
@@ -418,6 +419,7 @@ def stripped_option(network: Network) -> str:
     return "10.0.2.2"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", [routed, bridged, vxlan, ipv6, stateful_firewall])
 def test_a_notice_crosses_networks_that_leave_segments_unchanged(network: Network, shape):
     watched = network.watch(shape(network))
@@ -427,6 +429,7 @@ def test_a_notice_crosses_networks_that_leave_segments_unchanged(network: Networ
     assert watched.is_noticed()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", [masquerade, dnat, rewritten_sequence_numbers, stripped_option])
 def test_a_network_that_changes_segments_is_reported_and_passes_no_notice(network: Network, shape):
     watched = network.watch(shape(network), timeout_s=SHORT_S)

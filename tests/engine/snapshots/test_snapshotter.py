@@ -231,6 +231,7 @@ async def test_link_lost_during_a_transfer_is_not_treated_as_connected():
         assert not it.raft._peers.is_connected("b")
 
 
+@pytest.mark.slow
 @on_a_loop
 async def test_slow_follower_has_one_chunk_in_flight():
     """The next chunk is read only when the follower requests it, however large the state is."""

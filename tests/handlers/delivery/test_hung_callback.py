@@ -18,6 +18,7 @@ from tests.servers import redis_server
 from tests.waiting import until
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["websockets", "picows"])
 def test_hanging_callback_blocks_only_its_resource(transport: Any, tmp_path: Path) -> None:
     pytest.importorskip(transport)

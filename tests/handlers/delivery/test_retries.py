@@ -141,6 +141,7 @@ def test_a_failed_message_is_retried_in_order_and_a_poison_message_is_skipped(
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS[:-1])
 def test_a_release_ends_the_backoff_and_the_next_holder_gets_the_message(
     kind: str, tmp_path: Path, caplog: pytest.LogCaptureFixture

@@ -127,6 +127,7 @@ def redirect(connection: ServerConnection, request: Any) -> Any:
     return response
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("each_transport")
 @pytest.mark.parametrize("process", [echo, redirect], ids=["echo", "redirect"])
 def test_echoed_secrets_are_redacted(process: Process, secret_file: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -160,6 +161,7 @@ def test_secrets_in_a_close_reason_are_redacted(secret_file: Path) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("each_transport")
 @pytest.mark.parametrize(
     "fields",

@@ -115,6 +115,7 @@ async def refuse(exchange: Exchange, told: str, transport: Any, least_s: float) 
 
 
 # A 503 without a delay pauses only the webhook that got it, while another webhook at that host is open.
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("told", "refusal"), [pair for pair in itertools.product(TOLD, REFUSALS) if pair != ("webhook", "503")]
 )
@@ -134,6 +135,7 @@ def test_close_code_1013_starts_a_cooldown_for_all(transport: str, monkeypatch: 
     asyncio.run(refuse(Exchange(code=1013), "websocket", transport, 60))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("told", TOLD)
 @pytest.mark.parametrize("status", [429, 503])
 def test_haproxy_rate_limit_is_honoured(status: int, told: str, tmp_path: Path) -> None:

@@ -82,6 +82,7 @@ def row(drm: ResourceManager) -> str:
     return "{state}: {detail}".format(**drm.resources()[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["poll", "webhook", "closed", "handshake"])
 def test_an_expired_token_is_refreshed_and_is_no_failure(
     kind: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch

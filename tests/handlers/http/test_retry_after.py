@@ -111,6 +111,7 @@ def test_absolute_time_is_relative_to_the_servers_clock():
     assert waits == 60.0
 
 
+@pytest.mark.slow
 @given(st.text(), st.text())
 def test_delay_is_bounded_for_any_input(value: str, date: str):
     seconds = retry_after_s(value, date=date, wall=WALL)

@@ -571,6 +571,7 @@ def test_late_poll_is_saved_individually(monkeypatch: pytest.MonkeyPatch) -> Non
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_short_interval_saves_only_changes_and_resumes_by_phase() -> None:
     async def scenario() -> None:
         async with site() as at:

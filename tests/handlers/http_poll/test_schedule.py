@@ -8,6 +8,8 @@ from hypothesis import strategies as st
 
 from pydrm.handlers.http_poll.schedule import SLEW, due_after_s, fresh_s, next_due_s, phase_after_s
 
+pytestmark = pytest.mark.pure
+
 WALL_S = 1_790_000_000.0
 
 

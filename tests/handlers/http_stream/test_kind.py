@@ -245,6 +245,7 @@ async def test_drop_oldest_keeps_the_newest_events() -> None:
     assert app.data == ["0", "4", "5"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("when_full", ["wait", "drop_oldest"])
 @in_loop
 async def test_comments_reset_the_idle_timeout(when_full: str) -> None:

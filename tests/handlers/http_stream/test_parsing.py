@@ -54,6 +54,7 @@ def parsed(parser: Parser, stream: bytes, cuts: Iterable[int] = ()) -> list[tupl
     return events + parser.end(is_complete=True)
 
 
+@pytest.mark.slow
 @settings(max_examples=400)
 @given(STREAMS, CUTS)
 def test_events_are_parsed_as_the_standard_says_at_any_chunk_boundary(stream: bytes, cuts: set[int]) -> None:
@@ -65,6 +66,7 @@ def test_events_are_parsed_as_the_standard_says_at_any_chunk_boundary(stream: by
     assert (events, found[-1][2] if found else "", parser.retry_ms) == by_the_standard(stream)
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(st.sampled_from([SseParser, NdjsonParser]), STREAMS, CUTS, st.integers(1, 30))
 def test_the_size_limit_does_not_depend_on_the_chunks(

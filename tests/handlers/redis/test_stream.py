@@ -423,6 +423,7 @@ def test_invalid_field_is_named(field: str, value: Any) -> None:
     assert refused.value.field == field
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("waits_s", [0.0, 0.05])
 def test_server_at_its_client_limit_gets_a_cooldown(
     waits_s: float, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

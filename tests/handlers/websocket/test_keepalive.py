@@ -56,6 +56,7 @@ def test_text_keepalives_are_answered_and_not_delivered() -> None:
     assert messages == [{"n": 1}, {"n": 2}]
 
 
+@pytest.mark.slow
 def test_pings_behind_a_burst_are_answered_while_the_callback_is_slow() -> None:
     """Otherwise the third party closes, and sends the burst again on the next connection, for ever."""
     closes: list[int | None] = []

@@ -363,6 +363,7 @@ def test_messages_reset_the_idle_timeout_and_pings_do_not() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_running_callback_does_not_count_as_idle_time() -> None:
     async def scenario() -> None:
         async with server(says("one")) as url:
@@ -528,6 +529,7 @@ def test_full_queue_can_disconnect_and_deliver_its_backlog() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 def test_no_task_leaks_if_a_hold_ends_with_a_lost_connections_backlog() -> None:
     """asyncio would log it as destroyed, and it would keep the messages."""
 

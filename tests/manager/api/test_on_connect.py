@@ -45,6 +45,7 @@ class Tickets:
         await connection.wait_closed()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["websockets", "picows"])
 def test_ticket_is_fetched_only_after_the_budget_wait(transport: Any) -> None:
     pytest.importorskip(transport)

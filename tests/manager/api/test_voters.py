@@ -14,6 +14,8 @@ from pydrm.system.clock import Clock
 from pydrm.testing.simulation import SimulatedCluster
 from tests.simulation.build import leader
 
+pytestmark = pytest.mark.pure
+
 
 def ask(cluster: SimulatedCluster, name: str, request: Callable[[ResourceManager], Awaitable[None]]) -> str:
     """Make a request on node *name*; return "done", or its error."""
@@ -112,6 +114,7 @@ def test_nothing_changes_without_quorum(cluster: SimulatedCluster):
     assert voters(cluster, "a") == ["a", "b", "c"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["remove", "replace"])
 @pytest.mark.parametrize(("dead_s", "why"), [(0.1, "unreachable"), (5.0, "down")])
 def test_a_vote_that_the_quorum_needs_is_kept(cluster: SimulatedCluster, change: str, dead_s: float, why: str):
@@ -129,6 +132,7 @@ def test_a_vote_that_the_quorum_needs_is_kept(cluster: SimulatedCluster, change:
     assert voters(cluster, "a") == ["a", other]
 
 
+@pytest.mark.slow
 def test_a_removal_without_quorum_is_not_committed_by_the_voter_that_returns(cluster: SimulatedCluster):
     cluster.kill("b")
     cluster.kill("c")
@@ -162,6 +166,7 @@ def test_the_error_after_a_committed_removal_says_that_it_is_done(
     assert voters(cluster, "a") == ["a", "b"]
 
 
+@pytest.mark.slow
 def test_two_changes_at_the_same_time_both_take_effect(cluster: SimulatedCluster):
     """The slower one is refused, and made again from the new list."""
     for via, name in (("a", "b"), ("c", "b")):
@@ -182,6 +187,7 @@ def test_a_node_does_not_replace_its_own_vote(cluster: SimulatedCluster):
     assert voters(cluster, "a") == ["a", "b", "c"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["bb", "w1"])
 def test_a_name_that_never_was_a_voter_is_not_replaced(cluster: SimulatedCluster, name: str):
     """A typo fails immediately, not after a minute of waiting for that node."""
@@ -218,6 +224,7 @@ def test_a_change_shows_on_the_node_that_made_it(cluster: SimulatedCluster):
     assert seen == [["a", "b"]] * 2
 
 
+@pytest.mark.slow
 def test_a_voter_is_changed_within_two_seconds_on_every_node(cluster: SimulatedCluster):
     """Also when the change before it is still under way, and the log is long."""
     cluster.run(40.0)

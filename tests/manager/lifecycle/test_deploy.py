@@ -44,6 +44,7 @@ def defined(cluster: SimulatedCluster) -> set[Resource | None]:
     return {manager(cluster).get(row["id"]) for row in manager(cluster).resources()}
 
 
+@pytest.mark.slow
 def test_a_rolling_deploy_applies_once_and_a_rollback_reverts_it(cluster: SimulatedCluster) -> None:
     deploy(cluster, "abc", OLD)
     cluster.add(mine := Resource("mine", kind="held"), via="a")
@@ -63,6 +64,7 @@ def test_a_rolling_deploy_applies_once_and_a_rollback_reverts_it(cluster: Simula
     assert defined(cluster) == {*OLD, mine}
 
 
+@pytest.mark.slow
 def test_an_aborted_deploy_changes_nothing_in_the_end(cluster: SimulatedCluster) -> None:
     deploy(cluster, "abc", OLD)
     state = cluster.nodes["b"].state
@@ -76,6 +78,7 @@ def test_an_aborted_deploy_changes_nothing_in_the_end(cluster: SimulatedCluster)
     assert state.records["changed"].revision == revision
 
 
+@pytest.mark.slow
 def test_a_replica_that_died_does_not_block_the_deploy(cluster: SimulatedCluster) -> None:
     deploy(cluster, "abc", OLD)
     deploy(cluster, "ab", NEW)
@@ -86,6 +89,7 @@ def test_a_replica_that_died_does_not_block_the_deploy(cluster: SimulatedCluster
     assert defined(cluster) == {*NEW}
 
 
+@pytest.mark.slow
 def test_nothing_is_removed_while_a_voter_lacks_the_setting(cluster: SimulatedCluster) -> None:
     deploy(cluster, "ab", NEW)
     deploy(cluster, "c", OLD, applies=False)
@@ -95,6 +99,7 @@ def test_nothing_is_removed_while_a_voter_lacks_the_setting(cluster: SimulatedCl
     assert defined(cluster) == {*NEW}
 
 
+@pytest.mark.slow
 def test_without_the_setting_a_deploy_only_adds_and_names_it(
     cluster: SimulatedCluster, caplog: pytest.LogCaptureFixture
 ) -> None:

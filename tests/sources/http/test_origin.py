@@ -555,6 +555,7 @@ def test_server_rate_limit_is_honoured() -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("max_retry", [60, 0])
 @pytest.mark.parametrize("refusal", ["return 429", "return 403", "add_header Retry-After 1 always; return 503"])
 def test_rate_limit_never_shortens_the_fetch_interval(refusal: str, max_retry: float) -> None:

@@ -140,6 +140,7 @@ def apply_in_two_steps(state: State, request: Request) -> Outcome:
         return apply(state, request)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("newest", [False, True])
 @pytest.mark.parametrize("step_max", [STEP_MAX, placement.STEP_ASSIGNMENTS_MAX])
 def test_admission_fast_path_matches_normal_placement(step_max: int, monkeypatch: pytest.MonkeyPatch, *, newest: bool):

@@ -284,6 +284,7 @@ def test_slow_move_does_not_make_other_resources_oscillate():
     assert machine.loads() == {"a": 10, "b": 3}
 
 
+@pytest.mark.slow
 @given(
     weights=st.lists(st.integers(1, 12), max_size=30),
     joining=st.lists(st.sampled_from("bcdef"), unique=True, min_size=1),
@@ -428,6 +429,7 @@ class LooksThroughAll(evening_out._Movable):
             del self._queues[weight]
 
 
+@pytest.mark.slow
 def test_cached_scan_moves_the_same_resources_as_a_full_scan(monkeypatch: pytest.MonkeyPatch):
     """Versions with and without the cache can follow the same log under protocol 1, where nodes report no traits."""
     monkeypatch.setattr(RandomLog, "_describe", RandomLog._renew)

@@ -337,6 +337,7 @@ def test_ownership_is_rebuilt_from_a_snapshot():
     assert other.apply(Place()).changes == machine.apply(Place()).changes
 
 
+@pytest.mark.slow
 def test_random_logs_cover_all_source_cases(monkeypatch: pytest.MonkeyPatch):
     """Otherwise they would prove nothing about sources on different replicas."""
     monkeypatch.setattr(placement, "STEP_ASSIGNMENTS_MAX", STEP_MAX)
@@ -356,6 +357,7 @@ def test_random_logs_cover_all_source_cases(monkeypatch: pytest.MonkeyPatch):
     assert seen >= corners
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_index_matches_the_records_at_every_step(seed: int):
     log = RandomLog(seed)

@@ -54,6 +54,7 @@ WORDS = st.sampled_from(["a", "b"])
 PATTERNS = st.lists(st.sampled_from(["a", "b", "*", "#"]), min_size=1, max_size=5)
 
 
+@pytest.mark.slow
 @given(st.lists(PATTERNS, max_size=12), st.lists(WORDS, min_size=1, max_size=5), st.sets(st.integers(0, 11)))
 def test_index_matches_a_linear_scan_of_the_patterns(patterns: list[list[str]], topic: list[str], gone: set[int]):
     """Also after subscriptions are removed."""

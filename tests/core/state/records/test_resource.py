@@ -190,6 +190,7 @@ field_names = st.text(min_size=1, max_size=10).filter(
 )
 
 
+@pytest.mark.slow
 @given(
     weight=st.integers(1, 1_000_000),
     overlap=st.booleans(),

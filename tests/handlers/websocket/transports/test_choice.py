@@ -95,6 +95,7 @@ def test_fence_closes_a_tls_connection(tmp_path: Path) -> None:
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 @each_transport
 @pytest.mark.parametrize("politely", [True, False])
 def test_connection_closes_while_reading_is_paused(politely: bool) -> None:
@@ -151,6 +152,7 @@ def test_messages_are_sent_with_tls_although_the_server_answers_none(tmp_path: P
     run_scenario(scenario)
 
 
+@pytest.mark.slow
 @each_transport
 @pytest.mark.parametrize("tls", [False, True])
 def test_bursts_arrive_whole_both_ways_while_each_side_stops_reading(tmp_path: Path, tls: bool) -> None:
