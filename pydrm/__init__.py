@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from pydrm.agent.handles.message import Message
     from pydrm.client.client import Client
     from pydrm.core.state.records.resource import Resource
-    from pydrm.handlers.http.connect_hook import Connect
+    from pydrm.handlers.http.connect_hook import Connect, Failure
     from pydrm.handlers.http.request_hook import OutgoingRequest
     from pydrm.handlers.http_poll.response import Response
     from pydrm.handlers.http_stream.event import StreamEvent
@@ -94,6 +94,7 @@ __all__ = [
     "EventStoreRow",
     "Explanation",
     "FailedDelivery",
+    "Failure",
     "Fenced",
     "FileSource",
     "Founded",
@@ -164,6 +165,7 @@ _HOMES = {
     "Message": "pydrm.agent.handles.message",
     "MessageCounts": "pydrm.results",
     "NodeRow": "pydrm.results",
+    "Failure": "pydrm.handlers.http.connect_hook",
     "OutgoingRequest": "pydrm.handlers.http.request_hook",
     "Plan": "pydrm.results",
     "ProtocolRow": "pydrm.results",

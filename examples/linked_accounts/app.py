@@ -10,11 +10,11 @@ from psycopg.types.json import Jsonb
 from psycopg_pool import AsyncConnectionPool
 from pydantic import BaseModel, HttpUrl
 
-from pydrm import DrmError, Permanent, ResourceManager, Webhook, Websocket, event_id
+from pydrm import DrmError, Permanent, Reconnect, ResourceManager, Webhook, Websocket, event_id
 
 PROVIDER = os.environ["PROVIDER_URL"]
 STREAM = PROVIDER.replace("http", "ws", 1) + "/stream?after={checkpoint}"
-SEQ = {"decode": "json", "checkpoint_field": "seq", "checkpoint_start": "0"}  # the stream resumes after "seq"
+SEQ = {"decode": "json", "checkpoint_field": "seq", "checkpoint_start": "0"}  # each event has a sequence number
 ALLOW = os.environ.get("WEBHOOK_NETWORKS", "").split()  # private networks that webhooks may reach
 
 pool = AsyncConnectionPool(os.environ["DATABASE_URL"], kwargs={"autocommit": True}, open=False)
@@ -46,7 +46,9 @@ class Links:
 
 @drm.on_connect("login")
 async def login(connect):
-    [(token,)] = await sql("select refresh_token from links where account = %(id)s", id=connect.resource["account"])
+    query = "select refresh_token, position from links where account = %(id)s"
+    [(token, position)] = await sql(query, id=connect.resource["account"])
+    connect.hold.resume_from(position)  # still right after the database was restored, or pydrm's state was lost
     form = {"grant_type": "refresh_token", "refresh_token": token}
     async with aiohttp.request("POST", f"{PROVIDER}/token", data=form) as response:
         grant = await response.json()
@@ -60,13 +62,16 @@ async def login(connect):
 @drm.on_message("store", on_error="retry")
 async def store(message):
     account, seq = message.resource["account"], message.data["seq"]
+    # Publish first, because the stream never returns to a stored event. The id rejects a repeated one.
+    await message.publish(f"link-{account}", message.data, event_id=event_id(account, seq))
     # The position rejects a repeated event, and the fencing token rejects a former holder.
     query = """with link as (update links set position = %(seq)s, fence = %(token)s
-                             where account = %(id)s and position < %(seq)s and fence <= %(token)s returning account)
-               insert into events (account, seq, data, token) select account, %(seq)s, %(data)s, %(token)s from link"""
-    await sql(query, id=account, seq=seq, data=Jsonb(message.data), token=message.token)
-    # Publish a repeated event too: the former holder may have crashed between these two steps.
-    await message.publish(f"link-{account}", message.data, event_id=event_id(account, seq))
+                             where account = %(id)s and position = %(seq)s - 1 and fence <= %(token)s returning 1),
+               event as (insert into events (account, seq, data, token)
+                         select %(id)s, %(seq)s, %(data)s, %(token)s from link)
+               select position from links where account = %(id)s and position < %(seq)s - 1"""
+    if await sql(query, id=account, seq=seq, data=Jsonb(message.data), token=message.token):
+        raise Reconnect("the database lacks earlier events")
 
 
 @drm.on_request("sign")

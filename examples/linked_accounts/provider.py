@@ -18,6 +18,7 @@ class Provider:
         self.events = defaultdict(list)  # all of these are by account
         self.sockets = defaultdict(set)
         self.connects = Counter()
+        self.resumed_after = {}  # the position at which the latest connection started
         self.rejections = defaultdict(list)  # HTTP statuses
         self.webhooks = defaultdict(list)  # (headers, body)
         self.overlaps = []  # accounts that connected while they had a connection
@@ -74,7 +75,8 @@ class Provider:
             self.overlaps.append(account)
         self.connects[account] += 1
         self.sockets[account].add(socket)
-        sender = asyncio.create_task(self._send(socket, account, int(request.query["after"]), expires_at))
+        self.resumed_after[account] = position = int(request.query["after"])
+        sender = asyncio.create_task(self._send(socket, account, position, expires_at))
         try:
             async for _ in socket:
                 pass

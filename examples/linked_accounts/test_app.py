@@ -77,7 +77,7 @@ async def test_an_event_is_stored_and_forwarded_with_the_customers_signature(cli
     await link(client, provider, 1)
 
     provider.emit(1, text="hello")
-    await until(lambda: provider.webhooks[1])
+    await until(lambda: provider.webhooks[1] and app.drm.get_checkpoint("link-1"))
 
     [(headers, body)] = provider.webhooks[1]
     assert Webhook(SECRET).verify(body, headers) == {"seq": 1, "text": "hello"}

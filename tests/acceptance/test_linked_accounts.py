@@ -10,6 +10,7 @@ import contextlib
 import itertools
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -27,7 +28,7 @@ from examples.linked_accounts.provider import Provider
 from pydrm import Client
 from pydrm.testing.ports import Ports
 from tests.acceptance.forks import CODE_AFTER_IMPORTS, Forks
-from tests.servers import Server, postgres
+from tests.servers import Server, postgres, program
 from tests.waiting import PATIENCE_S
 
 ROOT = Path(__file__).parents[2]
@@ -76,6 +77,7 @@ class Replica:
         self._environment = os.environ | settings | own
         self.url = f"http://127.0.0.1:{self._port}"
         self.client = Client(admin, timeout=PATIENCE_S)
+        self.data_dir = directory / name
         self.log = directory / f"{name}.log"
 
     def start(self) -> None:
@@ -188,8 +190,12 @@ class Service:
             receivers = wanted.keys() - self.provider.dead_receivers
             return [account for account in receivers if len(self._webhook_ids(account)) < wanted[account]]
 
+        def incomplete() -> list[int]:
+            stored = self.rows(*wanted)
+            return [account for account, count in wanted.items() if len(stored[account]) < count]
+
         await until(behind, "webhooks are missing")
-        await until(lambda: len(self.rows(DEAD_RECEIVER)[DEAD_RECEIVER]) < wanted[DEAD_RECEIVER], "rows are missing")
+        await until(incomplete, "rows are missing")
         stored = self.rows(*wanted)
         for account, count in wanted.items():
             assert [data for data, _ in stored[account]][:count] == self.provider.events[account][:count], account
@@ -336,6 +342,41 @@ async def the_three_customers_recover(service: Service) -> None:
     service.emit([RATE_LIMITED, REVOKED])
 
 
+async def an_older_dump_is_restored(service: Service) -> None:
+    """The replicas keep running. A link notices the gap at its next event, or when the operator reconnects it."""
+
+    async def run(name: str, *arguments: str, dump: bytes | None = None) -> bytes:
+        command = [program(name, "postgresql"), "--dbname", url_of(service.database), *arguments]
+        return (await asyncio.to_thread(subprocess.run, command, input=dump, capture_output=True, check=True)).stdout
+
+    busy, quiet = CUSTOMERS[10::20], CUSTOMERS[11::20]
+    dump = await run("pg_dump", "--format=custom")
+    service.emit([*busy, *quiet] * 2)
+    await service.catches_up()
+
+    await run("pg_restore", "--clean", "--single-transaction", dump=dump)
+
+    assert len(service.rows(quiet[0])[quiet[0]]) == len(service.provider.events[quiet[0]]) - 2
+    service.emit(busy)
+    for account in quiet:
+        await asyncio.to_thread(service.replicas[0].client.reconnect, f"link-{account}")
+
+
+async def all_state_of_pydrm_is_lost(service: Service) -> None:
+    provider = service.provider
+    for replica in service.replicas:
+        replica.kill()
+        shutil.rmtree(replica.data_dir)
+    service.emit(CUSTOMERS)
+    for replica in service.replicas:
+        replica.start()
+    await service.catches_up()
+
+    # The streams resumed from the database, and not from their beginning.
+    resumed = {account: provider.resumed_after[account] for account in CUSTOMERS if account not in SHORT_LIVED}
+    assert all(after >= len(provider.events[account]) - 1 for account, after in resumed.items()), resumed
+
+
 def test_no_event_is_lost_or_doubled_and_no_customer_disturbs_another(tmp_path: Path, database: Server) -> None:
     faults = [postgres_restarts, a_replica_is_killed, a_replica_freezes, a_deploy_rolls]
     steps: list[Callable[[Service], Awaitable[None]]] = [
@@ -343,6 +384,8 @@ def test_no_event_is_lost_or_doubled_and_no_customer_disturbs_another(tmp_path: 
         three_customers_get_into_trouble,
         *faults * (3 if os.environ.get("PYDRM_ACCEPTANCE") == "long" else 1),
         the_three_customers_recover,
+        an_older_dump_is_restored,
+        all_state_of_pydrm_is_lost,
     ]
 
     async def scenario() -> None:

@@ -77,6 +77,7 @@ class Hold:
         "_lease",
         "_ledger",
         "_owner",
+        "_position",
         "_redactors",
         "_revoked",
         "_sender",
@@ -141,6 +142,8 @@ class Hold:
         self._sender: Sender | None = None
         self._connection: Connection | None = None
         self._revoked = False
+        # The encoded argument of `resume_from`, until the handler has taken it or saved a checkpoint.
+        self._position: bytes | None = None
 
     @property
     def valid(self) -> bool:
@@ -222,9 +225,31 @@ class Hold:
 
     @property
     def last_checkpoint(self) -> Any:
-        """The latest checkpoint saved for this resource by this holder or a previous one, or None."""
+        """The latest checkpoint saved by this holder or a previous one, or None; see `resume_from`."""
+        return self._saved_checkpoint() if self._position is None else decode_checkpoint(self._position)
+
+    def _saved_checkpoint(self) -> Any:
         newest = self._owner.checkpoints.newest(self._key, self.token)
         return decode_checkpoint(newest) if newest is not None else None
+
+    def resume_from(self, position: Json | bytes) -> None:
+        """
+        Resume from *position* instead of the checkpoint. Call it in `on_assigned`, `on_connect` or `on_request`.
+
+        If an `on_connect` or `on_request` hook changes the position, it is called once more, with the new URL.
+
+        Args:
+            position: For websockets, HTTP streams and custom kinds, the value of `last_checkpoint`. For a poll, a
+                result of `next_request`. For Redis streams, the last entry id, or a mapping of them by stream. None
+                starts like a new resource.
+
+        Raises:
+            InvalidResource: *position* is too long or cannot be encoded, or the resource is a webhook or a source.
+        """
+        kind = self.resource.kind
+        if kind == "webhook" or kind.startswith("source."):
+            raise InvalidResource(f"{kind} has no position to resume from", resource=self.resource.id, field="kind")
+        self._position = checked_checkpoint(self.resource.id, position)
 
     async def checkpoint(self, value: Json | bytes, *, patience: float = 0.0) -> None:
         """
@@ -299,6 +324,7 @@ class Hold:
 
     def _save(self, value: Json | bytes, patience_s: float, waiter: Waiter | None = None) -> None:
         self._owner.note_checkpoint(checked_checkpoint(self.resource.id, value), patience_s, waiter)
+        self._position = None
 
     async def publish(
         self, topic: str, payload: bytes | str | Json, *, event_id: str | None = None, timeout: float = 10

@@ -19,9 +19,10 @@ import attrs
 
 from pydrm.agent.handles.running_call import Releasing
 from pydrm.errors import Temporary
+from pydrm.handlers.fields.checkpoint import checkpoint_text
 from pydrm.handlers.fields.reader import InvalidField, plain_headers
 from pydrm.handlers.fields.secrets import Secrets
-from pydrm.handlers.http.connect_hook import Connect, HookRun
+from pydrm.handlers.http.connect_hook import Connect, HookRun, Repositioned, last_failure_of
 from pydrm.text.redaction import REDACTED_CHARACTERS_MAX, redact
 
 # Shorter strings, such as "1", would match too much unrelated text.
@@ -57,7 +58,7 @@ def checked_max_age(value: object) -> float | None:
 
 
 async def run_connect_hook(
-    hook: HookRun, connect: Connect, secrets: Secrets, timeout_s: float, apply: Callable[[Connect], T]
+    hook: HookRun, connect: Connect, secrets: Secrets, timeout_s: float, apply: Callable[[Connect], T], is_repeat: bool
 ) -> tuple[T, Secrets]:
     """
     Let *hook* change *connect*. Always call `hook.leave` afterwards.
@@ -67,15 +68,22 @@ async def run_connect_hook(
 
     Raises:
         HandlerError: The hook or *apply* failed, or a cooldown began meanwhile.
+        Repositioned: The hook has changed the position. It isn't raised again for the call that *is_repeat*.
     """
+    hold = connect.hold
+    connect.last_failure, position = last_failure_of(hold), hold.last_checkpoint
     known = (*connect.headers.values(), *connect.subscribe)
     secrets = HookSecrets.of(secrets, "on_connect", lambda: (connect.url, [connect.headers, connect.subscribe]), known)
-    connect.hold.redact_with("on_connect", secrets.redact)
+    hold.redact_with("on_connect", secrets.redact)
     with secrets.redacted():
         try:
             await hook.enter(connect, timeout_s)
         except Releasing:
             await asyncio.Event().wait()
+        if hold._position is not None and not is_repeat:
+            before, after = (checkpoint_text(hold.resource, one) for one in (position, hold.last_checkpoint))
+            if before != after:
+                raise Repositioned
         applied = apply(connect)
     hook.check_cooldown()
     return applied, secrets

@@ -278,7 +278,7 @@ class HttpClient:
             response.close()
             remedy = "to decode br or zstd, set the header Accept-Encoding"
             raise RequestFailed(f"the response has the unrequested Content-Encoding {coding:.40}; {remedy}", sent=True)
-        streamed = StreamedResponse(response, decompress=not sending.unpacked)
+        streamed = StreamedResponse(response, request.url, decompress=not sending.unpacked)
         if is_redirect(streamed):
             streamed.close()
         return streamed
@@ -360,9 +360,11 @@ class StreamedResponse:
 
     Attributes:
         headers: A case-insensitive mapping.
+        url: The URL of its request, which differs from the original one after a redirect. It may contain a secret.
     """
 
-    def __init__(self, response: aiohttp.ClientResponse, *, decompress: bool) -> None:
+    def __init__(self, response: aiohttp.ClientResponse, url: str, *, decompress: bool) -> None:
+        self.url = url
         self.status = response.status
         self.headers: Mapping[str, str] = response.headers
         self._response = response

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TypeVar
+from urllib.parse import urlsplit
 
 import attrs
 
@@ -108,6 +109,14 @@ def redirected(request: Request, response: ResponseHead, *, has_certificate: boo
             raise not_followed(f"the {'request body' if body else 'client certificate'} is not sent to another origin")
         headers = {name: value for name, value in headers.items() if name.lower() in _PUBLIC_HEADERS}
     return Request(method, url, headers, body)
+
+
+def redirect_note(requested: str, responded: str) -> str:
+    """Return text to append to an error if a request for one URL ended at another origin, or else ""."""
+    if responded in ("", requested) or server_of(responded) == server_of(as_sent(requested)):
+        return ""
+    parts = urlsplit(responded)
+    return f", after a redirect to {parts.scheme}://{parts.netloc}, which gets no credentials; use its URL instead"
 
 
 def target_of(url: str, response: ResponseHead) -> str:

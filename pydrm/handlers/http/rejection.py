@@ -19,7 +19,7 @@ import attrs
 
 from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.agent.handles.hold import Hold
-from pydrm.errors import HandlerError, Permanent, Temporary
+from pydrm.errors import HandlerError, Permanent, Reconnect, Temporary
 from pydrm.handlers.http.response import ResponseHead
 from pydrm.handlers.http.retry_after import RETRY_AFTER_S_MAX, requested_delay_s
 from pydrm.system.clock import Clock, Random
@@ -50,11 +50,15 @@ def refusal(response: ResponseHead, clock: Clock) -> FailedAttempt:
     return failed_response(f"refused with HTTP status {response.status}{redirect}", response, clock)
 
 
-def error_for(attempt: FailedAttempt, hold: Hold, random: Random) -> HandlerError:
+def error_for(attempt: FailedAttempt, hold: Hold, random: Random, *, has_hook: bool = False) -> HandlerError:
     """Return the redacted error for a connection that failed, and start a cooldown if it was rate limited."""
     cause, asked_s = hold.redact(attempt.cause), attempt.asked_s
     attempt = attrs.evolve(attempt, close_reason=hold.redact(attempt.close_reason))
     if attempt.is_gone:
+        was_gone = hold.last_failure is not None and hold.last_failure.is_gone
+        if has_hook and hold.last_checkpoint is not None and not was_gone:
+            # The position may have expired, so the hook gets one chance to set another.
+            return attempt.attach(Reconnect(cause))
         return attempt.attach(permanent(f"{cause}: permanently gone", hold))
     if asked_s:
         cause, asked_s = f"{cause}, retrying after {asked_s:g} s", asked_s * (1 + SPREAD * random.random())

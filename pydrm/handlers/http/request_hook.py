@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 
 import attrs
 
+from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import InvalidResource, Temporary
@@ -23,7 +24,8 @@ from pydrm.handlers.fields.hook_values import HookSecrets, checked_headers
 from pydrm.handlers.fields.reader import FieldReader, callback_name
 from pydrm.handlers.fields.secrets import Secrets
 from pydrm.handlers.fields.table import Field, FieldTable
-from pydrm.handlers.http.connect_hook import ConnectHooks, HookArgument
+from pydrm.handlers.http.connect_hook import ConnectHooks, Failure, HookArgument, last_failure_of
+from pydrm.handlers.http.redirects import redirect_note
 
 if TYPE_CHECKING:
     from pydrm.handlers.http.client import HttpClient
@@ -46,6 +48,7 @@ class OutgoingRequest(HookArgument):
         hold: The hold for which the request is sent.
         secret: For a webhook: the signing key (`whsec_...`), or a list of keys. None uses those of the definition.
         rejected: Whether the previous request got 401 Unauthorized. If so, refresh a cached access token.
+        last_failure: Why this holder's previous request failed, or None.
     """
 
     url: str = attrs.field(repr=False)
@@ -53,6 +56,7 @@ class OutgoingRequest(HookArgument):
     hold: Hold = attrs.field(repr=False)
     secret: str | Sequence[str] | None = attrs.field(default=None, repr=False)
     rejected: bool = False
+    last_failure: Failure | None = None
 
 
 class _Response(Protocol):
@@ -112,7 +116,7 @@ class RequestHook:
             Releasing: The hold is being released. Nothing was sent, except for a request that got 401.
         """
         while True:
-            request = OutgoingRequest(url, dict(headers), self._hold)
+            request = OutgoingRequest(url, dict(headers), self._hold, last_failure=last_failure_of(self._hold))
             secrets = _secrets_of(request)
             self._hold.redact_with("on_request", secrets.redact)
             try:
@@ -123,13 +127,15 @@ class RequestHook:
                 error.args = (secrets.redact(str(error)),)
                 error.__cause__ = error.__context__ = None
                 raise
-            if response.status != HTTPStatus.UNAUTHORIZED:
+            # Another origin never saw the credentials.
+            if response.status != HTTPStatus.UNAUTHORIZED or redirect_note(request.url, getattr(response, "url", "")):
                 return response
             if refreshes == self._refreshes:
                 self._hold.rejected = True
             if rejected or not may_repeat or self._hold.held_back:
                 return response
             may_repeat = False
+            self._hold.last_failure = FailedAttempt(f"HTTP status {response.status}", response.status, reached=True)
             await self._hold.may_request()
 
     async def _prepare(self, request: OutgoingRequest, timeout_s: float) -> tuple[bool, int]:
@@ -150,10 +156,16 @@ class RequestHook:
 
 
 class HookedClient:
-    """An `HttpClient` for one resource that runs its hook before each request."""
+    """
+    An `HttpClient` for one resource that runs its hook before each request.
+
+    Attributes:
+        after_hook: Called between the hook and the request, which it may prevent by raising an exception.
+    """
 
     def __init__(self, client: HttpClient, hook: RequestHook) -> None:
         self.route = client.route
+        self.after_hook: Callable[[], None] = lambda: None
         self._client = client
         self._hook = hook
 
@@ -172,6 +184,7 @@ class HookedClient:
         """See `HttpClient.send` and `RequestHook.send`."""
 
         async def send(request: OutgoingRequest) -> HttpResponse:
+            self.after_hook()
             if hold.held_back:  # a cooldown began while the hook ran
                 await hold.may_request()
             return await self._client.send(

@@ -12,12 +12,13 @@ from, and is moved back on another one.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import attrs
 
 from pydrm.core.state.records.resource import Json
+from pydrm.errors import Temporary
 
 # Lower than any entry id.
 NONE = "0-0"
@@ -176,6 +177,19 @@ class StreamPosition:
                 }
                 return cls(definition, marks, primary, confirmed_ms, starts)
         return cls(definition, marks)
+
+    def moved_to(self, given: object, streams: Sequence[str]) -> StreamPosition:
+        """Return this position with the argument of `Hold.resume_from`. Raises Temporary if that is invalid."""
+        ids = {} if given is None else {streams[0]: given} if isinstance(given, str) and len(streams) == 1 else given
+        if not isinstance(ids, Mapping) or not all(isinstance(id, str) and is_entry_id(id) for id in ids.values()):
+            expected = 'an entry id such as "0-0", or a mapping of them by stream'
+            raise Temporary(f"the position passed to resume_from must be {expected}, not {given!r:.60}")
+        if unknown := ids.keys() - streams:
+            raise Temporary(f"the position passed to resume_from names unknown streams: {sorted(unknown)}")
+        same = {stream: mark for stream, mark in self.marks.items() if ids.get(stream) == mark.id}
+        marks = {stream: same.get(stream, Mark(id, 0)) for stream, id in ids.items()}
+        starts = {stream: min(self.starts.get(stream, NONE), id, key=_order) for stream, id in ids.items()}
+        return attrs.evolve(self, definition="", marks=marks, starts=starts)
 
     def to_json(self) -> dict[str, Json]:
         saved: dict[str, Json] = {
