@@ -61,8 +61,6 @@ class Release:
 
         class Manager(package.ResourceManager):
             def __init__(self, **settings: Any) -> None:
-                if "discover" in settings:
-                    settings.pop("data_dir", None)  # only the new release's pod template has it
                 super().__init__(**{name: value for name, value in settings.items() if name in known})
 
             async def add(self, *resources: Resource, **options: Any) -> Any:
@@ -72,16 +70,10 @@ class Release:
 
 
 class Mixed:
-    """
-    A mixin for simulated clusters.
-
-    Attributes:
-        versions: Each process that starts runs one of these, chosen at random.
-    """
+    """A mixin for simulated clusters that sets up the nodes of *release*."""
 
     def __init__(self, release: Release, seed: int, **options: Any) -> None:
         self.release = release
-        self.versions = [release.version]
         super().__init__(seed, **options)
 
     def protocols(self) -> set[int]:
@@ -89,7 +81,6 @@ class Mixed:
 
     def _make_node(self, name: str) -> SimulatedNode:
         node = super()._make_node(name)
-        node.version = self.random.choice(self.versions)
         if self.release.protocol < 3:
             node.host._engine_stepped = lambda: None  # the election checks read internals that these releases lack
         return node
@@ -102,6 +93,12 @@ class Mixed:
 
 
 class MixedCluster(Mixed, SimulatedCluster):
+    """Each process that starts runs one of `versions`, chosen at random."""
+
+    def __init__(self, release: Release, seed: int, **options: Any) -> None:
+        self.versions = [release.version]
+        super().__init__(release, seed, **options)
+
     def start(self, name: str, version: Version | None = None) -> None:
         super().start(name, version or self.random.choice(self.versions))
 
@@ -116,4 +113,7 @@ class MixedCluster(Mixed, SimulatedCluster):
 
 
 class MixedReplicas(Mixed, SimulatedReplicas):
-    pass
+    def deploy(self, version: Version, *, directories: bool = False) -> None:
+        """Change the pod template, and start a rollout."""
+        self.version, self.directories = version, directories
+        self.roll_out(surge=self.random.choice([1, 3]))

@@ -11,9 +11,10 @@ import pytest
 
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.testing.simulation.faults import RandomFaults
+from pydrm.testing.simulation.profiles import PROFILES
 from tests.released.stored_cluster import RELEASES
 from tests.seeds import seeds
-from tests.simulation.releases import CURRENT, MixedCluster, Release
+from tests.simulation.releases import CURRENT, MixedCluster, MixedReplicas, Release
 
 # The faults of 0.1.0 that later releases fixed, such as those of voter changes, are left out.
 FAULTS = {"kill": 0.1, "stop": 0.15, "power_cut": 0.03, "isolate": 0.05, "reset": 0.1, "pause": 0.05, "refuse": 0.03}
@@ -54,3 +55,27 @@ def test_random_upgrades_and_rollbacks(release: Release, seed: int):
         assert cluster.verify() == []
         assert cluster.protocols() == {PROTOCOL}
         assert cluster.acknowledged
+
+
+@pytest.mark.parametrize("seed", seeds(2))
+@pytest.mark.parametrize("release", ["c916763"], indirect=True)
+def test_rollout_of_identical_replicas(release: Release, seed: int):
+    """A rollout is rolled back halfway, and then completed. In half the runs, the new pods have directories."""
+    with MixedReplicas(release, seed) as cluster:
+        cluster.version, cluster.zones, cluster.is_calm = release.version, ("x", "y", "z"), True
+        cluster.run(0.1)
+        faults = RandomFaults(cluster, {"stale_dns": 0.05, "update": 1.0})
+        while not cluster.acknowledged:
+            faults.run(1.0)
+        for version in (CURRENT, release.version, CURRENT):
+            cluster.deploy(version, directories=version is CURRENT and seed % 2 == 1)
+            faults.run(cluster.random.uniform(0.5, 3.0))
+        cluster.settle()
+        assert (cluster.verify(), cluster.protocols()) == ([], {release.protocol})
+
+        # Under the old protocol, the new version must already heal itself.
+        cluster.is_calm = False
+        RandomFaults(cluster, {**PROFILES["directories" if seed % 2 else "replicas"], "rollout": 0.0}).run(10.0)
+        cluster.settle()
+
+        assert cluster.verify() == []

@@ -129,6 +129,7 @@ class RandomFaults:
 
     def run(self, seconds: float) -> None:
         """Advance time by *seconds* while making app requests and injecting faults."""
+        self._over = False
         end = self._cluster.scheduler.now + seconds
         while self._cluster.scheduler.now < end - _SLICE_S / 2:
             self._use()

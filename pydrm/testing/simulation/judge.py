@@ -83,7 +83,8 @@ class Judge:
 
     def _lost(self, state: State) -> str:
         """Return a node whose log ends before the entry that it confirmed according to *state*, or "" if none does."""
-        confirmed = {voter.replica_id: voter.confirmed for voter in state.settings.voters} if state.settings else {}
+        voters = state.settings.voters if state.settings else ()
+        confirmed = {voter.replica_id: getattr(voter, "confirmed", 0) for voter in voters}  # 0.1.0 lacks it
         for node in self._nodes:
             if not node.is_old_copy and confirmed.get(node.replica_id, 0) > (node.log_end or math.inf):
                 return node.name

@@ -93,7 +93,7 @@ class SimulatedNode:
     def log_end(self) -> int | None:
         """The last index of its Raft log, or None while it is not participating in the cluster."""
         replica = self._replica
-        return replica._storage.directory.journal.last_index if replica is not None and replica.status.formed else None
+        return replica._storage.directory.journal[-1][1] if replica is not None and replica.status.formed else None
 
     @property
     def _replica(self) -> Replica | None:

@@ -122,7 +122,7 @@ class SimReceiver:
                 delivery = there.get(key)
                 if not self.arrived[key] and delivery is None:
                     found.append(f"{key[1]} was never delivered to {key[0]} and is missing from the event store")
-                if delivery is not None and not once and delivery.state is DeliveryState.DEAD:
+                if delivery is not None and not once and delivery.state.value == DeliveryState.DEAD.value:
                     found.append(f"{key[1]} is a dead letter of {key[0]}: {delivery.reason}")
         return found
 
@@ -131,10 +131,10 @@ class SimReceiver:
         waiting = {d.resource for d in state.ledger.deliveries() if d.delay_ms > 0}
         for delivery in state.ledger.deliveries():
             ordered = resource_of(state.records[delivery.resource].definition).get("ordered")
-            if ordered and delivery.resource in waiting and delivery.state is DeliveryState.DUE:
+            if ordered and delivery.resource in waiting and delivery.state.value == DeliveryState.DUE.value:
                 continue  # It is waiting for an earlier event that will be retried later.
-            waits = delivery.state is DeliveryState.DUE and delivery.delay_ms > 0
-            if delivery.state is not DeliveryState.DEAD and not waits:
+            waits = delivery.state.value == DeliveryState.DUE.value and delivery.delay_ms > 0
+            if delivery.state.value != DeliveryState.DEAD.value and not waits:
                 return f"event {delivery.event} is {delivery.state.value} at {delivery.resource}"
         return ""
 
