@@ -372,7 +372,7 @@ def test_recover_continues_with_the_longest_log_even_on_a_spare():
     (spare,), behind = spares(cluster), followers(cluster)[0]
     dead = [name for name in cluster.voting() if name != behind]
     cluster.pause(behind)
-    cluster.run(4.0)
+    cluster.run(8.0)  # a crash right after the takeover would delay the recovery
     cluster.add(Resource("late", kind="held"), via=spare)
     cluster.run(0.5)
     names = {name: status(cluster, name)["node"] for name in cluster.nodes}

@@ -8,7 +8,9 @@ from msgspec.structs import replace
 from pydrm.core.commands.resources import Move, Place
 from pydrm.core.decide.placement.isolation import suspected
 from pydrm.core.decide.placement.rebalance_delay import passed_over
+from pydrm.core.state.changes import NodeChanged
 from pydrm.core.state.records.rebalancing import Evenness
+from pydrm.core.state.state import evolve
 from pydrm.manager.views.unassigned import Unassigned
 from tests.core.build import LEASE_TTL_MS, VOTERS, add
 from tests.core.timed_cluster import TimedCluster, timed_cluster
@@ -144,3 +146,38 @@ def test_isolation_is_disabled_under_protocol_1():
     crash_holders(built, "deadly", 4)
 
     assert built.state.evenness == Evenness()
+
+
+def in_memory(protocol: int = 4) -> TimedCluster:
+    """Like `long_held`, with voters that have no directory."""
+    built = long_held()
+    built.state.set_settings(replace(built.state.settings, protocol=protocol))
+    for node in list(built.state.nodes.values()):
+        evolve(built.state, NodeChanged(replace(node, directory="")))
+    return built
+
+
+@pytest.mark.parametrize(
+    ("protocol", "added", "waits"), [(4, ["new"], True), (4, ["new", "other"], False), (3, ["new"], False)]
+)
+def test_resource_added_alone_waits_after_first_crash_of_voter_in_memory(protocol: int, added: list[str], waits: bool):
+    built = in_memory(protocol)
+    built.apply(add(*added))
+
+    built.crash(built.holder("new"), after_ms=1000)
+
+    unassigned = [key[0] for key, one in built.state.assignments.items() if one.holder is None]
+    assert unassigned == (["new"] if waits else [])
+    assert ("went down right after receiving it" in Unassigned(built.state).why("new")) == waits
+
+
+def test_wait_after_first_crash_is_bounded():
+    built = in_memory()
+    built.apply(add("new"))
+    built.crash(built.holder("new"), after_ms=1000)
+
+    built.wall_ms += 15_000
+    built.tell_time()
+    built.apply(Place())
+
+    assert built.holder("new")
