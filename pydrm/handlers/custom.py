@@ -37,6 +37,9 @@ from pydrm.agent.handles.guard_ports import checked_ports
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.kind import Kind
 from pydrm.agent.reports.backoff import Backoff
+from pydrm.agent.reports.bugs import log_bug
+from pydrm.agent.reports.redaction import loggable, without_secrets
+from pydrm.agent.reports.truncation import message_of
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import ConfigurationError, Fenced, InvalidResource
 from pydrm.handlers.delivery.log_fields import log_fields
@@ -155,9 +158,13 @@ class HookKind:
             return
         try:
             await _call(hook, hold, error)
-        except Exception:
+        except Exception as raised:
             # Only log this error, because the caller re-raises the error from `open`.
-            logger.exception("the open_failed hook also failed", extra=event("handler.open_failed", log_fields(hold)))
+            logger.error(
+                "the open_failed hook also failed",
+                exc_info=loggable(hold, raised),
+                extra=event("handler.open_failed", log_fields(hold)),
+            )
 
     async def _close(self, hooks: Any, hold: Hold) -> None:
         """
@@ -174,10 +181,11 @@ class HookKind:
                 error: Exception = TimeoutError("close timed out and was cancelled")
             except Exception as raised:  # noqa: BLE001 (application code may raise anything)
                 error = raised
+                log_bug(hold, "close", error)
             logger.warning(
                 "close failed: %s: %s",
                 type(error).__name__,
-                error,
+                without_secrets(hold, message_of(error)),
                 extra=event("handler.close_failed", log_fields(hold)),
             )
             try:
@@ -194,10 +202,10 @@ class HookKind:
             return False
         try:
             await _call(hook, hold, error)
-        except Exception:
-            # Application code may raise anything. `close` will be retried.
-            logger.exception(
+        except Exception as raised:
+            logger.error(
                 "the close_failed hook also failed; retrying close",
+                exc_info=loggable(hold, raised),
                 extra=event("handler.close_failed", log_fields(hold)),
             )
             return False

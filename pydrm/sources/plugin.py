@@ -21,6 +21,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Protocol
 
 from pydrm.agent.handles.hold import Hold
+from pydrm.agent.reports.bugs import log_bug
+from pydrm.agent.reports.redaction import without_secrets
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import ConfigurationError, Fenced
 from pydrm.handlers.fields.reader import FieldReader, table
@@ -63,13 +65,14 @@ class PluginOrigin:
         return options
 
     def fetcher(self, hold: Hold) -> Fetcher:
-        return _PluginFetcher(self._plugin, FieldReader(hold.resource).field("config", table), self._clock)
+        return _PluginFetcher(self._plugin, hold, self._clock)
 
 
 class _PluginFetcher:
-    def __init__(self, plugin: Callable[[], Any], config: Mapping[str, Json], clock: Clock) -> None:
+    def __init__(self, plugin: Callable[[], Any], hold: Hold, clock: Clock) -> None:
         self._make = plugin
-        self._config = config
+        self._hold = hold
+        self._config = FieldReader(hold.resource).field("config", table)
         self._clock = clock
         self._plugin: Any = None
         # One thread for each instance: objects such as sqlite3 connections must be used in the thread that made them.
@@ -86,8 +89,9 @@ class _PluginFetcher:
             await self._tear_down()
             raise
         except Exception as error:  # application code may raise anything
+            failure = self._failed("setup", error)
             await self._tear_down()
-            raise FetchFailed(f"setup raised {type(error).__name__}: {error}") from error
+            raise failure from error
 
     async def fetch(self, known: Mapping[str, Json]) -> FetchedList:
         try:
@@ -95,7 +99,7 @@ class _PluginFetcher:
         except (FetchFailed, Fenced):
             raise
         except Exception as error:  # application code may raise anything
-            raise FetchFailed(f"fetch_resources raised {type(error).__name__}: {error}") from error
+            raise self._failed("fetch_resources", error) from error
         if entries is not None and (isinstance(entries, (str, bytes, Mapping)) or not hasattr(entries, "__iter__")):
             raise FetchFailed(f"fetch_resources returned {type(entries).__name__} instead of a list")
         return FetchedList(entries if entries is None or isinstance(entries, list) else [*entries])
@@ -108,6 +112,10 @@ class _PluginFetcher:
             await self._tear_down()
         finally:
             self._thread.shutdown(wait=False, cancel_futures=True)
+
+    def _failed(self, method: str, error: Exception) -> FetchFailed:
+        log_bug(self._hold, method, error)
+        return FetchFailed(without_secrets(self._hold, f"{method} raised {type(error).__name__}: {error}"))
 
     async def _tear_down(self) -> None:
         plugin, self._plugin = self._plugin, None

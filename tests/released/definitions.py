@@ -281,6 +281,16 @@ RESOURCES += [
 ]
 RESOURCES += [
     {"id": "mtls", "kind": "source.http", "url": "https://api.example.com", "tls_cert": "/a.pem", "tls_key": "/a.key"},
+    {
+        "id": "sheet",
+        "kind": "source.http",
+        "url": "https://api.example.com",
+        "format": "csv",
+        "encoding": "cp1252",
+        "follow_redirects": True,
+        "keep_checkpoints": 60,
+    },
+    {"id": "export", "kind": "source.file", "path": "/a.csv", "encoding": "cp1252", "keep_checkpoints": 60},
 ]
 
 # Each field refuses one of these, unless it may be anything.

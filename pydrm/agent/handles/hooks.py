@@ -14,6 +14,7 @@ import inspect
 from collections.abc import Awaitable, Callable
 
 from pydrm.agent.handles.hold import Hold
+from pydrm.agent.reports.redaction import loggable
 from pydrm.errors import ConfigurationError
 from pydrm.system.log import event, get_logger
 
@@ -61,8 +62,10 @@ class HoldHooks:
                 for hook in self._released:
                     try:
                         await hook(hold)
-                    except Exception:  # application code may raise anything
-                        logger.exception("on_released failed", extra=event("callback.failed", fields))
+                    except Exception as error:
+                        logger.error(
+                            "on_released failed", exc_info=loggable(hold, error), extra=event("callback.failed", fields)
+                        )
         except TimeoutError:
             logger.warning(
                 "on_released took longer than %.3g s and was cancelled",

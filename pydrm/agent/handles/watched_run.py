@@ -22,6 +22,8 @@ from pydrm.agent.handles.leftovers import Leftovers
 from pydrm.agent.handles.run import CURRENT_RUN, Run
 from pydrm.agent.lease.early_close import EarlyClose
 from pydrm.agent.lease.fence import Fence
+from pydrm.agent.reports.bugs import log_bug
+from pydrm.agent.reports.redaction import loggable
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 from pydrm.text.doc_pages import see
@@ -75,7 +77,8 @@ class WatchedRun:
             if not self.is_cancelled:
                 raise
             if isinstance(error, Exception):
-                logger.warning("close failed", exc_info=error, extra=event("handler.close_failed", self._run.fields))
+                logged = None if log_bug(self._hold, "the handler", error) else loggable(self._hold, error)
+                logger.warning("close failed", exc_info=logged, extra=event("handler.close_failed", self._run.fields))
         finally:
             # The task refers to this object through the traceback of its exception.
             del self._task

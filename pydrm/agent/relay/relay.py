@@ -21,6 +21,7 @@ from pydrm.agent.cluster import Cluster
 from pydrm.agent.relay.messages import TIMEOUT_S_MAX, Order, OrderAnswer, answer_of, encoded, order_of
 from pydrm.agent.relay.refresh import Refreshes, refresh
 from pydrm.agent.relay.send_queue import SendQueues
+from pydrm.agent.reports.bugs import log_bug
 from pydrm.core.codec import UNREADABLE
 from pydrm.core.state.records.assignments import Condition, Holder, Phase
 from pydrm.core.state.state import State
@@ -235,6 +236,7 @@ class Relay:
                 raise
             return OrderAnswer("unknown", "an operation awaited by the handler was cancelled")
         except Exception as error:  # noqa: BLE001 (handler code may raise anything)
+            log_bug(hold, "the handler's sender", error)
             # Omit the error message, which may contain the secrets used to open the connection.
             if not isinstance(error, DrmError):
                 logger.info(

@@ -15,8 +15,9 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.text.redaction import redact
 from pydrm.text.tracebacks import redacted_error
 
-# Matches the names of headers that carry a credential. Shorter values would match unrelated text.
-_CREDENTIAL = re.compile("auth|cookie|key|secret|token", re.IGNORECASE)
+# Matches the names of headers and source settings that carry a credential.
+# Shorter values would match unrelated text.
+_CREDENTIAL = re.compile("auth|cookie|key|password|secret|token", re.IGNORECASE)
 _SECRET_CHARACTERS_MIN = 4
 
 
@@ -34,9 +35,15 @@ def loggable(hold: Hold, error: BaseException) -> BaseException:
 
 def _literal_secrets(resource: Resource) -> Iterator[str]:
     """Yield the credentials that the definition contains directly, rather than by reference."""
-    headers = resource.get("headers")
-    lines = [line for name, line in headers.items() if _CREDENTIAL.search(name)] if isinstance(headers, dict) else []
+    headers, config = (value if isinstance(value, dict) else {} for value in map(resource.get, ("headers", "config")))
+    lines = [line for name, line in (*headers.items(), *config.items()) if _CREDENTIAL.search(name)]
     urls = [url for url in map(resource.get, ("url", "proxy")) if "@" in str(url) or "?" in str(url)]
-    for value in (resource.get("password"), *urls, *[str(line).rpartition(" ")[2] for line in lines]):
+    urls += [url for url in config.values() if "://" in str(url) and "@" in str(url)]
+    for value in (
+        resource.get("password"),
+        resource.get("secret"),
+        *urls,
+        *[str(line).rpartition(" ")[2] for line in lines],
+    ):
         if isinstance(value, str) and len(value) >= _SECRET_CHARACTERS_MIN and not REFERENCE.search(value):
             yield value

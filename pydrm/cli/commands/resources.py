@@ -46,8 +46,9 @@ def run_add(arguments: argparse.Namespace) -> Exit:
 
     client = client_of(arguments)
     found = read_definitions(arguments.file, arguments.format, arguments.encoding)
-    for warning in found.warnings:
-        print(f"warning: {warning}", file=sys.stderr)
+    if warnings := found.warnings:
+        more = f" (and {len(warnings) - 1} more)" if warnings[1:] else ""
+        print(f"warning: {warnings[0]}{more}", file=sys.stderr)
     if not found.resources:
         print(f"{found.name} contains no resources", file=sys.stderr)
     print_count(arguments, "added", send_definitions(found, client.add))

@@ -118,9 +118,8 @@ class RequestHook:
         while True:
             request = OutgoingRequest(url, dict(headers), self._hold, last_failure=last_failure_of(self._hold))
             secrets = _secrets_of(request)
-            self._hold.redact_with("on_request", secrets.redact)
             try:
-                rejected, refreshes = await self._prepare(request, timeout_s)
+                rejected, refreshes = await self._prepare(request, secrets, timeout_s)
                 response = await send(request)
             except Exception as error:
                 # Hooks and HTTP clients quote URLs and credentials in their messages.
@@ -138,10 +137,12 @@ class RequestHook:
             self._hold.last_failure = FailedAttempt(f"HTTP status {response.status}", response.status, reached=True)
             await self._hold.may_request()
 
-    async def _prepare(self, request: OutgoingRequest, timeout_s: float) -> tuple[bool, int]:
+    async def _prepare(self, request: OutgoingRequest, secrets: Secrets, timeout_s: float) -> tuple[bool, int]:
         """Run the hook. Return whether it was asked to refresh the credentials, and how often it has been."""
         url = request.url
         async with self._lock:
+            # Under the lock, so that an exception is redacted with the values of its own request.
+            self._hold.redact_with("on_request", secrets.redact)
             rejected = request.rejected = self._hold.rejected
             run = self._hooks.enclosing(self._hold, self._name)
             assert run is not None

@@ -4,7 +4,8 @@
     Rule 1.  The header is the first row with the column `id`. It determines the delimiter. Rows above it are a title.
     Rule 2.  Empty rows are skipped, and an empty cell omits its field.
     Rule 3.  A number, TRUE, FALSE, or a JSON array or object is parsed, and keeps its text for `Readings`. Ids, numbers
-             with leading zeros, and numbers that may have a thousands separator stay text.
+             with leading zeros, and numbers that may have a thousands separator stay text. In a comma-separated file,
+             1.125 is a decimal fraction, with a warning.
     Rule 4.  The column `headers.Accept` is the member `Accept` of the field `headers`, as text.
     Rule 5.  A row is invalid if a spreadsheet has damaged a cell: with an error value, by rounding, or by what may be a
              thousands separator in a built-in number field. `Readings` rejects such a row, so the others can be used.
@@ -163,8 +164,13 @@ def _entry(names: Sequence[str], cells: Sequence[str], line: int, delimiter: str
         elif formula or name == "id":
             entry[name] = text
         elif _THOUSANDS.fullmatch(text):
-            entry[name] = text
-            entry.ambiguous.append(name)
+            entry[name] = entry.ambiguous[name] = text
+            if delimiter == "," and "." in text:
+                entry[name], entry.written[name] = float(text), text
+                entry.warning = entry.warning or (
+                    f"line {line} has {text} in the column {name[:80]!r}, which is read as a decimal fraction; "
+                    f"write {text.replace('.', '')} or {text}0"
+                )
         else:
             # In a comma-separated file, "1,5" is more likely a list, unless the field needs a number.
             value = entry[name] = _value(text, has_decimal_comma=delimiter != "," or name in number_fields())

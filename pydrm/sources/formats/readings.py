@@ -8,7 +8,8 @@ In YAML 1.1, `00123` is the number 83, `12:30` is 750 and `NO` is false. An acco
     Rule 2.  Other fields are numbers or booleans, unless the kind rejects that; then they keep their source text.
     Rule 3.  A resource that is already held with the parsed value keeps it, because changing the definition would close
              the resource. Such values are listed in `kept`.
-    Rule 4.  A CSV row with a damaged cell is invalid. So is one that would turn a held number into ambiguous text.
+    Rule 4.  A CSV row with a damaged cell is invalid. So is one whose ambiguous cell would replace a held
+             number with another type, such as 1200 with "1,200" or 1.2.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ class CsvRow(WrittenDict):
 
     Attributes:
         problems: Why a cell is unusable, by column. The entry doesn't have such a field.
-        ambiguous: The fields that stay text, because they may have a thousands separator.
+        ambiguous: The cells that may have a thousands separator, by field.
         warning: Describes a valid cell that may be a mistake, or is empty.
     """
 
@@ -52,7 +53,7 @@ class CsvRow(WrittenDict):
     def __init__(self, line: int) -> None:
         super().__init__(line)
         self.problems: dict[str, str] = {}
-        self.ambiguous: list[str] = []
+        self.ambiguous: dict[str, str] = {}
         self.warning = ""
 
 
@@ -150,9 +151,9 @@ class Readings:
             raise InvalidResource(problem, resource=id or "?", field=name)
         if row.ambiguous and (held := self._held(id)) is not None:
             resource = resource_of(held)
-            for name in row.ambiguous:
-                if isinstance(resource.get(name), int | float):
-                    raise InvalidResource(ambiguity_of(row[name]), resource=id, field=name)
+            for name, cell in row.ambiguous.items():
+                if isinstance(value := resource.get(name), int | float) and type(value) is not type(row[name]):
+                    raise InvalidResource(ambiguity_of(cell), resource=id, field=name)
 
     def _texts(self, id: str, flat: Mapping[str, Any], entry: Mapping[Any, Any]) -> dict[str, str]:
         """Return the source text of the fields that are used in templates."""

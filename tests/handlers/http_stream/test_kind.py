@@ -408,7 +408,7 @@ async def test_content_encoding_that_is_no_compression_is_ignored() -> None:
 
 @pytest.mark.parametrize("half", [b'{"n": 2', b"12", b"half a li"])
 @in_loop
-async def test_truncated_last_line_is_not_delivered(half: bytes) -> None:
+async def test_truncated_last_line_is_not_delivered(half: bytes, caplog: pytest.LogCaptureFixture) -> None:
     ndjson = "application/x-ndjson"
     truncated, whole = (streams(body, then="ends", content_type=ndjson) for body in (b"1\n" + half, b'{"n": 2}'))
     async with serving(truncated, whole, says(b"known length", Content_Type=ndjson)) as app:
@@ -416,3 +416,4 @@ async def test_truncated_last_line_is_not_delivered(half: bytes) -> None:
 
         assert "in the middle of a line" in (await app.failure())[1]
         await until(lambda: app.data[:3] == ["1", '{"n": 2}', "known length"])
+        assert caplog.text.count("in the middle of a line, which is not delivered") == 1

@@ -47,7 +47,7 @@ def test_add_rejects_a_damaged_cell(row: str, problem: str, tmp_path: Path) -> N
         ('id,kind,interval,rooms\na,idle,"2,5","2,5"', {"interval": 2.5, "rooms": "2,5"}),
         (
             "id,kind,interval,jitter,version\na,idle,1.1250,0.125,1.125",
-            {"interval": 1.125, "jitter": 0.125, "version": "1.125"},
+            {"interval": 1.125, "jitter": 0.125, "version": 1.125},
         ),
         ('id,kind,a,b,c\na,idle,="#N/A",="1E+10",#HELP!', {"a": "#N/A", "b": "1E+10", "c": "#HELP!"}),
     ],
@@ -105,5 +105,20 @@ def test_source_skips_a_damaged_row_and_keeps_its_resource(row: str, problem: st
 
             await until(lambda: problem in detail(drm) and "line 3 lists the resource '#büro'" in detail(drm))
             assert (sorted(ids(drm)), drm.get("a")) == (["#büro", "a"], before)
+
+    asyncio.run(scenario())
+
+
+def test_decimal_in_a_custom_column_keeps_its_value_and_gets_a_warning(tmp_path: Path) -> None:
+    (path := tmp_path / "feeds.csv").write_text("id,kind,rate\na,idle,1.125\n")
+
+    async def scenario() -> None:
+        async with manager() as drm:
+            await drm.add(FileSource("feed", path=str(path), poll=0.02))
+            await until(lambda: "line 2 has 1.125 in the column 'rate'" in detail(drm))
+            assert drm.get("a")["rate"] == 1.125
+
+            path.write_text("id,kind,rate\na,idle,11.375\n")
+            await until(lambda: drm.get("a")["rate"] == 11.375)
 
     asyncio.run(scenario())
