@@ -35,17 +35,17 @@ _EVERYTHING = {
 }
 
 _REPLICAS = {
-    "rollout": 0.15,
-    "scale": 0.1,
+    "rollout": 0.06,
+    "scale": 0.06,
     "stale_dns": 0.05,
-    "init_again": 0.5,
-    "crash": 0.05,
-    "kill_process": 0.08,
+    "init_again": 0.3,
+    "crash": 0.07,
+    "kill_process": 0.1,
     "lose_machine": 0.01,
     "block_loops": 0.03,
     "poison": 0.02,
     "freeze": 0.05,
-    "split": 0.06,
+    "split": 0.05,
 }
 
 PROFILES: Mapping[str, Mapping[str, float]] = {

@@ -20,6 +20,7 @@ class ReplicaFaults:
         cluster.restart_after_s = random.choice([0.5, 4.0] if cluster.directories else [None, 0.5, 4.0])
         # Handlers that refuse to close keep old pods running for `drain_timeout`, which makes a run much slower.
         cluster.third_party.moody = random.random() < 0.2
+        cluster.third_party.quiet = random.random() < 0.7  # busy handlers do so too
 
     def rollout(self) -> None:
         if self._cluster.cluster_ids:
@@ -28,14 +29,14 @@ class ReplicaFaults:
 
     def scale(self) -> None:
         if self._cluster.cluster_ids:
-            self._cluster.replicas = self._random.choice([1, 2, 3, 3, 3, 4, 4, 5, 6])
+            self._cluster.replicas = self._random.choice([1, 2, 3, 3, 3, 3, 4, 4, 5])
 
     def stale_dns(self) -> None:
         self._cluster.dns_ttl_s = self._random.choice([0.0, 5.0, 30.0])
 
     def crash(self) -> None:
         """Destroy one pod, or sometimes two, with their directories."""
-        for name in self._pods(1 if self._random.random() < 0.8 else 2):
+        for name in self._pods(1 if self._random.random() < 0.9 else 2):
             self._random.choice([self._cluster.kill, self._cluster.power_cut])(name)
             self._cluster.delete(name)
 
@@ -100,4 +101,8 @@ class ReplicaFaults:
         if cluster.scheduler.now < cluster.repairs_until or not cluster.cluster_ids:
             return []
         running = cluster.running()
+        # Faults that overlap soon destroy a majority, which proves nothing about healing. So most wait their turn.
+        is_whole = len(running) >= max(cluster.replicas or 0, 3) and not any(map(cluster.unready, cluster.nodes))
+        if not is_whole and self._random.random() < 0.85:
+            return []
         return self._random.sample(running, min(count, len(running)))
