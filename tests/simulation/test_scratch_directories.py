@@ -223,6 +223,17 @@ def test_planted_fault_old_directories_that_do_not_wait_hold_resources_twice(mon
     assert "is held by" in " ".join(CLUSTERS[-1].verify())
 
 
+def test_slow_name_servers_do_not_delay_the_news_of_a_recovery():
+    hosts = recovered_by_a()
+    for name in "ab":
+        hosts.nodes[name].host.resolve = lambda *_: asyncio.Event().wait()
+
+    hosts.start("b")
+    hosts.run(4.0)
+
+    assert "was replaced" in str(hosts.nodes["b"].failure)
+
+
 def test_a_sole_voter_waits_too():
     hosts = recovered_by_a()
     hosts.kill_all("a")
@@ -269,7 +280,7 @@ def test_recover_ends_the_wait_and_keeps_the_state():
 def test_a_pending_recovery_delays_a_restarted_replica(monkeypatch: pytest.MonkeyPatch):
     hosts = Hosts().form()
     hosts.kill_all("bc")
-    monkeypatch.setattr(founding, "_commit", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr(founding, "commit", lambda *_: asyncio.sleep(0))
     hosts.recover("a")
 
     hosts.start_all("bc")
@@ -282,14 +293,14 @@ def test_a_pending_recovery_delays_a_restarted_replica(monkeypatch: pytest.Monke
 def test_recover_is_rejected_if_a_replica_returns_before_the_promises(monkeypatch: pytest.MonkeyPatch):
     hosts = Hosts().form()
     hosts.kill_all("bc")
-    collect = founding._collect
+    collect = founding.collect
 
     async def returns_first(*arguments: Any) -> None:
         hosts.start("b")
         await asyncio.sleep(0.05)
         await collect(*arguments)
 
-    monkeypatch.setattr(founding, "_collect", returns_first)
+    monkeypatch.setattr(founding, "collect", returns_first)
     error = hosts.recover("a")
 
     assert isinstance(error, ClusterRefused)
@@ -411,10 +422,10 @@ def test_a_crash_during_init_is_completed_by_repeating_it(monkeypatch: pytest.Mo
     hosts = Hosts()
     hosts.start_all("abc")
     hosts.run(1.5)
-    commit = founding._commit
+    commit = founding.commit
 
     with monkeypatch.context() as patch:
-        patch.setattr(founding, "_commit", lambda via, charter, founders: commit(via, charter, founders[:1]))
+        patch.setattr(founding, "commit", lambda via, charter, founders, _: commit(via, charter, founders[:1], ()))
         hosts.command("a", "init", replicas=3)
     hosts.kill_all("abc")
 
