@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import compileall
 import os
+import re
 import secrets
 import shutil
 import signal
@@ -157,19 +158,6 @@ def test_first_install_forms_the_cluster_and_reports_it(orders: Orders) -> None:
     assert any('pydrm_founded_timestamp_seconds{how="formed"}' in pod.get(PROBES_PORT, "/metrics")[1] for pod in pods)
 
 
-def test_api_server_outage_closes_nothing(orders: Orders) -> None:
-    began = time.monotonic()
-
-    orders.lab.stop_api_server()
-    try:
-        assert orders.witness.watch(15).ended(began) == []
-        # Even a restarted container returns without the API.
-        orders.kill(orders.pods()[0])
-        orders.wait_healthy()
-    finally:
-        orders.lab.start_api_server()
-
-
 def test_two_containers_killed_at_once(orders: Orders) -> None:
     before = orders.foundings()
 
@@ -311,3 +299,30 @@ def test_command_from_the_status_ends_the_wait_for_crashing_pods(orders: Orders)
     orders.client(good).replicas.init(1)
 
     orders.wait_rolled_out()
+
+
+def test_documented_renewal_replaces_only_the_certificate(orders: Orders) -> None:
+    page = (DEPLOY.parents[1] / "docs/kubernetes.md").read_text().replace("\\\n", "")
+    [(renew, create, apply)] = re.findall(r"pydrm (certs .*)\nkubectl (.*)\| kubectl (.*)", page)
+    before = orders.lab.api("GET", "/api/v1/namespaces/default/secrets/orders")["data"]
+
+    subprocess.run([sys.executable, "-m", "pydrm", *renew.split()], cwd=orders.lab.directory, check=True)
+    orders.lab.kubectl(apply, stdin=orders.lab.kubectl(create))
+
+    after = orders.lab.api("GET", "/api/v1/namespaces/default/secrets/orders")["data"]
+    assert {name for name in before if after.get(name) != before[name]} == {"replicas.pem", "replicas.key"}
+    assert after.keys() == before.keys()
+
+
+def test_api_server_outage_closes_nothing(orders: Orders) -> None:
+    """It comes last, because the controllers are slow for a while afterwards."""
+    began = time.monotonic()
+
+    orders.lab.stop_api_server()
+    try:
+        assert orders.witness.watch(15).ended(began) == []
+        # Even a restarted container returns without the API.
+        orders.kill(orders.pods()[0])
+        orders.wait_healthy()
+    finally:
+        orders.lab.start_api_server()

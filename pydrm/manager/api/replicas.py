@@ -1,4 +1,4 @@
-"""The operator's commands for a cluster of identical replicas, which never creates a cluster by itself."""
+"""The operator's commands for identical replicas, which create no cluster by themselves without `pod_selector`."""
 
 from __future__ import annotations
 

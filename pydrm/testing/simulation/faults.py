@@ -18,6 +18,7 @@ from pydrm.core.state.records.resource import Resource
 from pydrm.manager.manager import ResourceManager
 from pydrm.testing.simulation.cluster import SimulatedCluster
 from pydrm.testing.simulation.host import SimHost
+from pydrm.testing.simulation.kubernetes import KubernetesFaults, SimulatedKubernetes
 from pydrm.testing.simulation.listing import LIES, REMOVED, TAKEN
 from pydrm.testing.simulation.profiles import PROFILES
 from pydrm.testing.simulation.replica_faults import ReplicaFaults
@@ -71,7 +72,10 @@ def live(
     nodes = voter_count(nodes, profile)
     cluster: SimulatedCluster
     is_fast = "exit_notices" in PROFILES[profile]
-    if "rollout" in PROFILES[profile]:
+    if "api_trouble" in PROFILES[profile]:
+        cluster = SimulatedKubernetes(seed, replicas=nodes + workers, voters=min(nodes | 1, 7), set_up=set_up)
+        cluster.run(cluster.random.choice([_SLICE_S, 20.0, 20.0]))
+    elif "rollout" in PROFILES[profile]:
         cluster = SimulatedReplicas(
             seed,
             replicas=nodes + workers,
@@ -121,7 +125,9 @@ class RandomFaults:
         self._forgotten = ""
         self._takes: bool | None = None
         self._voter_faults: object = VoterFaults(cluster, self._random) if "resize" in rates else None
-        if isinstance(cluster, SimulatedReplicas):
+        if isinstance(cluster, SimulatedKubernetes):
+            self._voter_faults = KubernetesFaults(cluster, self._random)
+        elif isinstance(cluster, SimulatedReplicas):
             self._voter_faults = ReplicaFaults(cluster, self._random)
         if "change_traits" in rates:
             for name in sorted(cluster.nodes):

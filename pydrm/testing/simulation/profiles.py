@@ -129,6 +129,19 @@ PROFILES: Mapping[str, Mapping[str, float]] = {
     # With a `data_dir` in each pod.
     "directories": {**_REPLICAS, "kill_process": 0.15, "long_outage": 0.02},
     "fast_directories": {**_REPLICAS, "kill_process": 0.15, "long_outage": 0.02, "exit_notices": 1.0},
+    "kubernetes": {
+        "api_trouble": 0.05,
+        "lose_majority": 0.03,
+        "crash_loop": 0.02,
+        "cut_off_machines": 0.03,
+        "force_delete": 0.01,
+        "rollout": 0.03,
+        "scale": 0.02,
+        "stale_dns": 0.05,
+        "kill_process": 0.05,
+        "freeze": 0.05,
+        "split": 0.02,
+    },
     "takeover": {
         "exit_notices": 1.0,
         "kill": 0.1,
