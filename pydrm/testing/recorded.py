@@ -97,7 +97,7 @@ class _Recorder:
     def report(self, condition: Condition, detail: str) -> None:
         self._hold.states.append((condition.value, detail))
 
-    def stalled(self, detail: str) -> None:
+    def stalled(self, detail: str, delay_s: float) -> None:
         self.report(Condition.RETRYING if detail else Condition.OPEN, detail)
 
     def note_checkpoint(self, value: bytes, patience_s: float, waiter: Waiter | None) -> None:

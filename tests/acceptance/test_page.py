@@ -179,7 +179,7 @@ def test_a_checkpoint_is_shown_as_it_is_stored(node: tuple[FakeManager, str], pa
     page.unroute_all(behavior="ignoreErrors")
 
 
-def test_a_failed_resource_is_resumed(node: tuple[FakeManager, str], page: Any) -> None:
+def test_a_failed_resource_is_retried(node: tuple[FakeManager, str], page: Any) -> None:
     manager, url = node
     manager.kept = {"btc": Resource("btc", kind="websocket")}
     manager.failed = {"btc": "revoked"}
@@ -187,12 +187,12 @@ def test_a_failed_resource_is_resumed(node: tuple[FakeManager, str], page: Any) 
     details = page.locator("#details")
     details.get_by_text("Failing since").wait_for()
 
-    details.get_by_role("button", name="Resume").click()
-    page.locator("#confirmation").get_by_role("button", name="Resume").click()
+    details.get_by_role("button", name="Retry now").click()
+    page.locator("#confirmation").get_by_role("button", name="Retry now").click()
 
     details.get_by_text("open", exact=True).wait_for()
     assert manager.failed == {}
-    assert not details.get_by_role("button", name="Resume").is_visible()
+    assert not details.get_by_role("button", name="Retry now").is_visible()
 
 
 def test_action_needs_confirmation_and_works_by_keyboard(node: tuple[FakeManager, str], page: Any) -> None:

@@ -263,6 +263,7 @@ class FakeManager:
         self._note(timeout)
         if id not in self.kept:
             raise ClusterRefused(f"there is no resource {id!r}", reason="not-found")
+        self.failed.pop(id, None)
         self.reconnected.append((id, reason))
 
     def history(

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from contextlib import nullcontext
 from itertools import pairwise
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -97,7 +97,9 @@ def test_each_poll_of_a_node_that_drops_packets_is_less_than_a_minute_late(polls
 
         # Due times need clocks that agree.
         host.clock.wall = lambda: 1_800_000_000.0 + host.scheduler.now
-        drm._kinds.get("http_poll")._shared_client = lambda route: nullcontext(SimpleNamespace(send=send, route=DIRECT))
+        drm._kinds.get("http_poll")._client_class = lambda route: SimpleNamespace(
+            send=send, close=AsyncMock(), route=DIRECT
+        )
 
     with SimulatedCluster(1, lease_ttl=10.0, set_up=set_up) as cluster:
         cluster.run(2.0)

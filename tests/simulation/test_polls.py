@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from random import Random
 
 import attrs
@@ -13,7 +13,7 @@ import pytest
 
 from pydrm import Hold, Resource, ResourceManager
 from pydrm.core.state.state import State
-from pydrm.handlers.fields.route import DIRECT, Route
+from pydrm.handlers.fields.route import DIRECT
 from pydrm.handlers.http.response import HttpResponse
 from pydrm.handlers.http_poll.kind import HttpPollKind
 from pydrm.handlers.http_poll.poller import Poller
@@ -71,11 +71,7 @@ class ThirdParty:
         kind = drm._kinds.get("http_poll")
         assert isinstance(kind, HttpPollKind)
 
-        @contextlib.asynccontextmanager
-        async def client(route: Route) -> AsyncIterator[Line]:
-            yield Line(self, host)
-
-        kind._shared_client = client  # type: ignore[assignment,method-assign]
+        kind._client_class = lambda route: Line(self, host)  # type: ignore[assignment]
         # Due times ask for a time of day that is right.
         host.clock.wall = lambda: EPOCH_S + host.scheduler.now  # type: ignore[method-assign]
 
@@ -104,6 +100,9 @@ class Line:
         self._host = host
         self.route = DIRECT
         self.due_s = self.next_s = 0.0
+
+    async def close(self) -> None:
+        pass
 
     async def send(
         self, hold: Hold, method: str, url: str, headers: Mapping[str, str], body: object, **limits: float

@@ -24,6 +24,13 @@ export const reconnect = ({ id, holder }) => confirm({
   run: (reason) => ask("v1/resources/reconnect", { body: { id, reason } }),
 });
 
+export const retry = ({ id }) => confirm({
+  title: `Retry ${id} now?`,
+  text: "It tries again without waiting for its backoff. Budgets and a delay that the server asked for still apply.",
+  verb: "Retry now",
+  run: () => ask("v1/resources/reconnect", { body: { id } }),
+});
+
 export const release = ({ id, holder }) => confirm({
   title: `Force-release ${id} from ${holder}?`,
   text: `Another node opens it immediately. If ${holder} still has it open, the third party sees two connections. ` +

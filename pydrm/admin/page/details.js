@@ -1,11 +1,11 @@
-import { pause, reconnect, release, resume } from "./actions.js";
+import { pause, reconnect, release, resume, retry } from "./actions.js";
 import { ask } from "./ask.js";
 import { chip, element, part, setText } from "./elements.js";
 import { count, duration, escapeInvisible, lastMessage, NONE, rate, timeOf } from "./format.js";
 import { toUrl } from "./url.js";
 
 const HISTORY_MAX = 30;
-const PARKED = ["paused", "quarantined"];
+const FAILING = ["retrying", "failed", "quarantined"];
 const FAILING = ["retrying", "failed", "stuck", "quarantined"];
 const NOTHING = { why: null, history: [] };
 
@@ -136,9 +136,9 @@ function actions(row) {
   const button = (name, run, attributes = {}) =>
     element("button", { "data-action": name, onclick: () => run(row), ...attributes }, name);
   return [
-    ...(row.state === "failed" ? [button("Resume", resume)] : []),
-    PARKED.includes(row.state) ? button("Resume", resume) : button("Pause", pause),
-    button("Reconnect", reconnect, { disabled: row.state !== "open" }),
+    FAILING.includes(row.state) ? button("Retry now", retry) :
+      button("Reconnect", reconnect, { disabled: row.state !== "open" }),
+    row.state === "paused" ? button("Resume", resume) : button("Pause", pause),
     button("Force release", release, { disabled: !row.holder, class: "danger" }),
     button("Close", closeDetails),
   ];

@@ -150,10 +150,14 @@ class DeliveryAccess:
 
     @property
     def was_given_up(self) -> bool:
-        """Whether a node recently gave the subscription up, which allows early attempts."""
-        state = self._deliveries.cluster.state
-        assignment = state.assignments.get((self.resource, 0))
-        return assignment is not None and bool(assignment.failed) and in_force(state.settings, 3)
+        """Whether a node recently gave the subscription up."""
+        assignment = self._deliveries.cluster.state.assignments.get((self.resource, 0))
+        return assignment is not None and bool(assignment.failed)
+
+    @property
+    def allows_early(self) -> bool:
+        """Whether an early attempt leaves a delivery's number of attempts unchanged."""
+        return in_force(self._deliveries.cluster.state.settings, 3)
 
     async def claim(self, event: int, attempt: int, *, once: bool) -> bool:
         """

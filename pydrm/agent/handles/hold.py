@@ -17,6 +17,7 @@ import msgspec
 from pydrm.agent.checkpoints.waiters import Waiter
 from pydrm.agent.events.deliveries import DeliveryAccess
 from pydrm.agent.events.publishing import Publication
+from pydrm.agent.handles.early_attempts import EarlyAttempts, PendingRefreshes
 from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.agent.handles.running_call import RunningCall, lost_sends
 from pydrm.agent.handles.services import GroupBudget, HoldOwner, LedgerAccess
@@ -28,7 +29,6 @@ from pydrm.core.state.records.assignments import AssignmentKey, Condition
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Fenced, InvalidResource, Permanent
 from pydrm.monitoring.meters import Meter
-from pydrm.results import Refreshed
 from pydrm.system.clock import Clock
 
 Sender = Callable[[str | bytes], Awaitable[None]]
@@ -81,12 +81,13 @@ class Hold:
         "_redactors",
         "_revoked",
         "_sender",
+        "early",
         "incarnation",
         "last_failure",
         "meter",
         "node",
         "probe",
-        "refresher",
+        "refreshes",
         "rejected",
         "resource",
         "retry_s",
@@ -118,8 +119,10 @@ class Hold:
         self.stays = False
         # Internal. Repeats the last connection attempt, unless it succeeded.
         self.probe: Probe | None = None
-        # Internal. Set by a source: fetches and applies its list. The argument is `force`.
-        self.refresher: Callable[[bool], Awaitable[Refreshed]] | None = None
+        # Internal. The `refresh` calls that wait for a source or a poll.
+        self.refreshes: PendingRefreshes | None = None
+        # Internal. Every wait between two attempts goes through it.
+        self.early = EarlyAttempts(clock)
         # Internal. Whether `ready` was called before any response from the third party.
         self.untested = False
         # Internal. Whether the third party rejected the latest credentials that a hook supplied.
@@ -181,13 +184,13 @@ class Hold:
         """Count messages from the third party, for the admin page, `pydrm top` and `ResourceManager.activity`."""
         self.meter.note(self._clock.now(), count)
 
-    def stalled(self, detail: str) -> None:
+    def stalled(self, detail: str, delay_s: float = 0.0) -> None:
         """
-        Show the resource as retrying because a callback is being retried. An empty *detail* ends that.
+        Show the resource as retrying in *delay_s* seconds, without counting a failure. An empty *detail* ends that.
 
         :meta private:
         """
-        self._owner.stalled(detail)
+        self._owner.stalled(detail, delay_s)
 
     def redact_with(self, key: object, redactor: Callable[[str], str]) -> None:
         """
@@ -435,6 +438,7 @@ class Hold:
             return self.refused(attempt.cause, spares_others=attempt.is_overload)
         if attempt.asked_s is not None:
             self.hold_back(attempt.asked_s, attempt.cause)
+            self.early.postpone(attempt.asked_s)
         return attempt.asked_s
 
     def refused(self, reason: str, *, spares_others: bool = False) -> float | None:

@@ -42,8 +42,8 @@ class HoldOwner(Protocol):
     def report(self, condition: Condition, detail: str) -> None:
         """Report the condition of the resource to the cluster."""
 
-    def stalled(self, detail: str) -> None:
-        """Report that a callback is being retried, or with "" that it no longer is."""
+    def stalled(self, detail: str, delay_s: float) -> None:
+        """Report that the handler retries something in *delay_s* seconds, or with "" that it no longer does."""
 
     def note_checkpoint(self, value: bytes, patience_s: float, waiter: Waiter | None) -> None:
         """Save *value*, batching it with others for up to *patience_s* seconds. Resolve *waiter* once it is saved."""

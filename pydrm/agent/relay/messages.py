@@ -17,15 +17,16 @@ Outcome = Literal["delivered", "not-held", "not-open", "no-send", "no-reconnect"
 
 class Order(msgspec.Struct, frozen=True, array_like=True):
     """
-    A request to send data, to reconnect or to refresh a source.
+    A request to send data, to reconnect, to retry or to refresh.
 
     Attributes:
         token: The holder's fencing token, or 0 unless this is a send request. Version 0.1.0 treats unknown requests as
             sends, and never holds anything with token 0.
         content: The data, or the reason for reconnecting. Text is encoded as UTF-8.
         reconnects: The token of the connection to replace, or 0.
-        refreshes: The token of the source to refresh, or 0.
+        refreshes: The token of the source or poll to refresh, or 0.
         force: Whether the refresh confirms removals that the mass-deletion guard would withhold.
+        retries: The token of the resource whose wait to end, or 0. Unlike `reconnects`, it leaves a connection open.
     """
 
     resource: str
@@ -36,6 +37,7 @@ class Order(msgspec.Struct, frozen=True, array_like=True):
     reconnects: int = 0
     refreshes: int = 0
     force: bool = False
+    retries: int = 0
 
     @property
     def data(self) -> str | bytes:

@@ -1,5 +1,5 @@
 """
-Implements `drm.refresh`: asks the holder of a source, from any node, to fetch its list now.
+Implements `drm.refresh`: asks the holder of a source or a poll, from any node, to fetch now.
 
     Rule 1.  The holder responds once it has applied a fetch that began after the request arrived.
     Rule 2.  The request is idempotent, so it is repeated whenever the holder changes or doesn't respond.
@@ -17,6 +17,7 @@ import attrs
 
 from pydrm.agent.agent import Agent
 from pydrm.agent.cluster import ANSWER_TIMEOUT_S, Cluster
+from pydrm.agent.handles.early_attempts import PendingRefreshes
 from pydrm.agent.relay.messages import TIMEOUT_S_MAX, Order, OrderAnswer
 from pydrm.core.commands.resources import RemoveResources
 from pydrm.core.state.answers import Refused
@@ -26,6 +27,8 @@ from pydrm.results import Refreshed
 
 # The first fetch after a database restart often fails on a stale connection, so a failed fetch is retried.
 _FETCH_DELAYS_S = (0.1, 0.5)
+
+_POLL = "http_poll"
 
 # How often the caller checks for a new holder.
 _POLL_S = 0.05
@@ -61,7 +64,8 @@ class Refreshes:
     async def request(self, source: str, *, force: bool, timeout: float) -> Refreshed:
         """See `ResourceManager.refresh`."""
         deadline = asyncio.get_running_loop().time() + timeout
-        delays_s = list(_FETCH_DELAYS_S)
+        # A poll's third party would see the additional requests.
+        delays_s = [] if self._is_poll(source) else list(_FETCH_DELAYS_S)
         problem = ""
         try:
             async with asyncio.timeout_at(deadline):
@@ -70,12 +74,12 @@ class Refreshes:
                     if answer.outcome == "delivered":
                         return Refreshed(answer.withheld, answer.detail)
                     if answer.outcome == "refused" and not delays_s:
-                        raise ClusterRefused(f"source {source!r} {answer.detail}", reason="not-open")
+                        raise ClusterRefused(f"{self._name(source)} {answer.detail}", reason="not-open")
                     problem = answer.detail or problem
                     await asyncio.sleep(delays_s.pop(0) if answer.outcome == "refused" else _POLL_S)
         except TimeoutError:
             raise Unavailable(
-                f"source {source!r} was not refreshed within {timeout:g} s: {self._delay(source, problem)}"
+                f"{self._name(source)} was not refreshed within {timeout:g} s: {self._delay(source, problem)}"
             ) from None
 
     async def _share(self, source: str, force: bool, deadline: float) -> OrderAnswer:
@@ -144,6 +148,13 @@ class Refreshes:
         if isinstance(answer, Refused):
             raise Unavailable(f"this node is rejoining the cluster: {answer.detail or answer.reason.value}")
 
+    def _is_poll(self, resource: str) -> bool:
+        record = self._cluster.state.records.get(resource)
+        return record is not None and (record.following or record.definition).kind == _POLL
+
+    def _name(self, resource: str) -> str:
+        return f"{'poll' if self._is_poll(resource) else 'source'} {resource!r}"
+
     def _holder(self, source: str) -> Holder | None:
         assignment = self._cluster.state.assignments.get((source, 0))
         return assignment.holder if assignment is not None else None
@@ -154,23 +165,23 @@ class Refreshes:
         record, assignment = state.records.get(source), state.assignments.get((source, 0))
         if record is None or assignment is None or (assignment.phase is Phase.REMOVING and not record.following):
             return ClusterRefused(f"there is no source {source!r}", reason="not-found")
-        if not (record.following or record.definition).is_source:
+        if not (record.following or record.definition).is_source and not self._is_poll(source):
             owner = f"; refresh its source, {record.owner!r}" if record.owner else ""
-            return ClusterRefused(f"resource {source!r} is not a source{owner}", reason="no-refresh")
+            return ClusterRefused(f"resource {source!r} is not a source or a poll{owner}", reason="no-refresh")
         if record.parked is not None:
             return ClusterRefused(
-                f"source {source!r} is {record.parked.cause.value}; first: pydrm resume {quote(source)}",
+                f"{self._name(source)} is {record.parked.cause.value}; first: pydrm resume {quote(source)}",
                 reason="not-held",
             )
         if holder is None or assignment.phase is not Phase.HELD:
             return None
         if holder.condition is Condition.FAILED:
-            return ClusterRefused(f"source {source!r} has failed: {holder.detail}", reason="not-open")
+            return ClusterRefused(f"{self._name(source)} has failed: {holder.detail}", reason="not-open")
         node = state.nodes.get(holder.node)
-        if node is not None and node.protocol < 3:
+        if node is not None and node.protocol < (4 if self._is_poll(source) else 3):
             return ClusterRefused(
-                f"source {source!r} is held by {holder.node}, whose version of pydrm cannot refresh it: upgrade that "
-                "node, or wait for the next poll",
+                f"{self._name(source)} is held by {holder.node}, whose version of pydrm cannot refresh it: upgrade "
+                "that node, or wait for the next poll",
                 reason="unsupported",
             )
         return None
@@ -182,18 +193,23 @@ class Refreshes:
             return problem or f"no node holds it; to see why: pydrm why {quote(source)}"
         if holder.condition is not Condition.OPEN and holder.detail:
             return f"it is {holder.condition.value} on {holder.node}: {holder.detail}"
-        return problem or f"{holder.node} has not finished fetching and applying its list"
+        work = "polling" if self._is_poll(source) else "fetching and applying its list"
+        return problem or f"{holder.node} has not finished {work}"
 
 
 async def refresh(agent: Agent, order: Order) -> OrderAnswer:
-    """The holder's side: refresh the source that *order* identifies, and return the response."""
+    """The holder's side: refresh the resource that *order* identifies, and return the response."""
     handle = agent.handle(order.resource, order.refreshes)
-    refresher = handle.hold.refresher if handle is not None and handle.hold is not None else None
-    if refresher is None:
+    hold = handle.hold if handle is not None else None
+    if handle is not None and hold is not None and hold.resource.kind == _POLL:
+        # Created on demand, because a node may hold tens of thousands of polls.
+        hold.refreshes = hold.refreshes or PendingRefreshes()
+        hold.early.request(works=handle.works)
+    if hold is None or hold.refreshes is None:
         return OrderAnswer("not-held")
     try:
         async with asyncio.timeout(min(order.timeout_s, TIMEOUT_S_MAX)):
-            result = await refresher(order.force)
+            result = await hold.refreshes.request(order.force)
     except TimeoutError:
         return OrderAnswer("unknown")
     except Permanent as error:

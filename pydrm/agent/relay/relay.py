@@ -13,18 +13,18 @@ request, so the sender waits and retries. `send_queue` preserves the order of th
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Protocol
 
 from pydrm.agent.agent import Agent
 from pydrm.agent.cluster import Cluster
 from pydrm.agent.relay.messages import TIMEOUT_S_MAX, Order, OrderAnswer, answer_of, encoded, order_of
+from pydrm.agent.relay.reconnect import Reconnects, reconnect
 from pydrm.agent.relay.refresh import Refreshes, refresh
 from pydrm.agent.relay.send_queue import SendQueues
 from pydrm.agent.reports.bugs import log_bug
 from pydrm.core.codec import UNREADABLE
 from pydrm.core.state.records.assignments import Condition, Holder, Phase
-from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused, ConfigurationError, DrmError, Fenced, HandlerError, Unavailable
 from pydrm.results import Delivered
 from pydrm.system.log import event, get_logger
@@ -63,7 +63,7 @@ class Relay:
 
     Attributes:
         reconnects: Sends reconnect requests to holders.
-        refreshes: Sends refresh requests to the holders of sources.
+        refreshes: Sends refresh requests to the holders of sources and polls.
         is_stopping: Whether waiting sends fail as `unsent`, so that a client can try another node.
     """
 
@@ -73,7 +73,7 @@ class Relay:
         self._agent = agent
         self._send_queues = SendQueues()
         self.is_stopping = False
-        self.reconnects = Reconnects(lambda: messenger.state, self._ask)
+        self.reconnects = Reconnects(messenger, agent, self._ask)
         self.refreshes = Refreshes(messenger, self._ask)
 
     async def send(self, resource: str, data: str | bytes, *, timeout: float) -> Delivered:
@@ -206,7 +206,7 @@ class Relay:
     # --- the holder's side -------------------------------------------------------------------------------------------
 
     async def _deliver(self, order: Order) -> OrderAnswer:
-        if order.reconnects:
+        if order.reconnects or order.retries:
             return reconnect(self._agent, order)
         if order.refreshes:
             return await refresh(self._agent, order)
@@ -278,68 +278,3 @@ def _content(data: object) -> bytes:
     if len(content) > DATA_BYTES_MAX:
         raise ClusterRefused(f"data has {len(content)} bytes, more than {DATA_BYTES_MAX}", reason="too-large")
     return content
-
-
-class Reconnects:
-    """
-    Implements `drm.reconnect`: asks the holder of a resource, from any node, to open a new connection.
-
-    Concurrent calls for the same resource share one request, so the connection is replaced only once.
-
-    Use it only on the application's event loop.
-
-    Args:
-        state: Returns this node's copy of the state.
-        ask: Sends a request to a holder and returns the response.
-    """
-
-    def __init__(self, state: Callable[[], State], ask: Callable[[Holder, Order], Awaitable[OrderAnswer]]) -> None:
-        self._state = state
-        self._ask = ask
-        self._under_way: dict[str, asyncio.Task[None]] = {}
-
-    async def request(self, resource: str, reason: str, *, timeout: float) -> None:
-        """See `ResourceManager.reconnect`."""
-        order = self._under_way.get(resource)
-        if order is None:
-            order = asyncio.create_task(self._order(resource, reason, timeout), name=f"pydrm reconnect {resource}")
-            self._under_way[resource] = order
-            order.add_done_callback(lambda _: self._under_way.pop(resource))
-        # Other callers keep waiting for the request if this call is cancelled.
-        await asyncio.shield(order)
-
-    async def _order(self, resource: str, reason: str, timeout: float) -> None:
-        assignment = self._state().assignments.get((resource, 0))
-        if assignment is None:
-            raise ClusterRefused(f"there is no resource {resource!r}", reason="not-found")
-        holder = assignment.holder
-        if holder is None:
-            raise ClusterRefused(f"no node holds resource {resource!r} now", reason="not-held")
-        answer = await self._ask(holder, Order(resource, 0, True, reason.encode(), timeout, holder.token))
-        match answer.outcome:
-            case "delivered":
-                return
-            case "unknown":
-                raise Unavailable(f"{answer.detail}; it is unknown whether resource {resource!r} has reconnected")
-            case "not-held":
-                raise ClusterRefused(
-                    f"{holder.node} cannot reconnect resource {resource!r}: the node is stopping, or its pydrm version "
-                    "is too old. Pause the resource and resume it instead",
-                    reason="unsupported",
-                )
-        raise ClusterRefused(f"resource {resource!r} on {holder.node}: {answer.detail}", reason=answer.outcome)
-
-
-def reconnect(agent: Agent, order: Order) -> OrderAnswer:
-    """Replace the connection identified by *order* if it is open on this node, and return the response."""
-    handle = agent.handle(order.resource, order.reconnects)
-    hold = handle.hold if handle is not None else None
-    if handle is None or hold is None or handle.condition not in (Condition.OPEN, Condition.FAILED):
-        # There is no connection, or another holder has its own, so the next connection is a new one anyway.
-        return OrderAnswer("delivered")
-    if handle.condition is Condition.FAILED:
-        return OrderAnswer("not-open", f"it has failed: {handle.detail}")
-    if not hold.reconnects:
-        return OrderAnswer("no-reconnect", f"kind {hold.resource.kind!r} has no connection that can be replaced")
-    hold.reconnect(order.content.decode(errors="replace"))
-    return OrderAnswer("delivered")

@@ -99,12 +99,17 @@ class ReportQueue(Generic[T]):
         self._any_awaited = False
         self._deferred_until: float | None = None
         self._items: dict[int, T] = {}
+        # For each token whose item must not be replaced, the latest item.
+        self._kept: dict[int, T] = {}
         self._batch: list[T] = []
         self._any = asyncio.Event()
 
-    def put(self, item: T) -> None:
-        """Queue *item*, replacing any older item with the same token."""
-        if self._items.get(item.token) != item:
+    def put(self, item: T, *, keep: bool = False) -> None:
+        """Queue *item*, replacing any older item with the same token. With *keep*, later items wait for this one."""
+        waits = item.token in self._kept
+        if waits or keep:
+            self._kept[item.token] = item
+        if not waits and self._items.get(item.token) != item:
             self._items[item.token] = item
             self._any_awaited = self._any_awaited or self._is_awaited(item)
             self._any.set()
@@ -120,10 +125,13 @@ class ReportQueue(Generic[T]):
     def clear(self) -> None:
         """Drop all items, because their incarnation has ended."""
         self._items.clear()
+        self._kept.clear()
 
     async def run(self) -> None:
         """Propose items until cancelled or until the node stops."""
         while True:
+            for token in [token for token in self._kept if token not in self._items]:
+                self.put(self._kept.pop(token))
             if not self._items:
                 self._any.clear()
                 await self._any.wait()

@@ -102,9 +102,9 @@ class Reporter:
         """Propose the release of *handle*, which is closed or was never opened, and never will be again."""
         self._releases.put(handle)
 
-    def report(self, report: HandleReport) -> None:
-        """Report the condition of a handle."""
-        self._reports.put(report)
+    def report(self, report: HandleReport, *, keep: bool = False) -> None:
+        """Report the condition of a handle. With *keep*, a later report doesn't replace this one."""
+        self._reports.put(report, keep=keep)
 
     def report_new(self, report: HandleReport) -> None:
         """Report a new handle, unless the state already shows the same condition, which is the common case."""

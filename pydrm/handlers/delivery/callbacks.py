@@ -165,20 +165,22 @@ async def _call_until_done(
             except (Exception, asyncio.CancelledError) as error:
                 if _is_cancelled(error) or (reconnects and isinstance(error, Reconnect)):
                     raise
-                counts.callback_failures += 1
                 hold.meter.errors += 1
                 if isinstance(error, Permanent):
+                    counts.callback_failures += 1
                     _log_failure(hold, logger, error, f"{describe(message)} is skipped, because the error is permanent")
                     return None
                 if reconnects and any(token == hold.token and _is_caused(error, by) for token, by in lost):
                     # No retry could succeed, because the connection is only replaced after this call.
+                    counts.callback_failures += 1
                     _log_failure(hold, logger, error, f"its connection is lost, so {describe(message)} and {_DROPPED}")
                     raise Reconnect("a callback cannot send on a lost connection") from None
                 retries = retries or Retries(callback, hold, describe(message), logger)
                 delay_s = retries.failed(error)
             finally:
                 _end(hold, counts, begun)
-            await callback.clock.sleep(delay_s)
+            await hold.early.wait(callback.clock.sleep(delay_s))
+            hold.early.served()
         await _until_cancelled()
     except (Fenced, asyncio.CancelledError):
         if retries is not None:

@@ -19,6 +19,7 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.redaction import loggable, without_secrets
 from pydrm.agent.reports.truncation import message_of
+from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
 from pydrm.handlers.delivery.log_fields import log_fields
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import event
@@ -30,6 +31,8 @@ DELAY_MIN_S = 0.01
 
 # The failures of one message are logged at ERROR level at most once in this interval.
 LOG_AGAIN_S = 60.0
+
+_REMEDY = "; to skip it, raise Permanent or set the checkpoint"
 
 
 @attrs.frozen
@@ -80,8 +83,12 @@ class Retries:
         )
         message = message_of(error, lambda text: without_secrets(self._hold, text))
         cause = ": ".join(filter(None, (type(error).__name__, message)))
-        self._hold.stalled(f"callback {self._callback.name!r} is stuck on {self._subject}: {cause}")
+        detail = f"callback {self._callback.name!r} is stuck on {self._subject}: {cause}"
         asked_s = delay_of(error)
+        self._hold.early.postpone(asked_s or 0.0)
+        # A short delay isn't shown, because each change of the status is a Raft log entry.
+        shown_s = asked_s if asked_s is not None and asked_s > BACKOFF_MAX_S else 0.0
+        self._hold.stalled(detail[: REASON_CHARACTERS_MAX - len(_REMEDY)] + _REMEDY, shown_s)
         return max(self._backoff.next_s() if asked_s is None else asked_s, DELAY_MIN_S)
 
     def abandon(self) -> None:

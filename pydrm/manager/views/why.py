@@ -123,7 +123,8 @@ def _held(state: State, assignment: Assignment, holder: Holder) -> tuple[str, st
             return holder.detail or f"{holder.node} is opening it", _budget(state, assignment.group, holder)
         case Condition.RETRYING:
             because = f"it failed on {holder.node} and will be retried: {holder.detail}"
-            return because, _budget(state, assignment.group, holder)
+            now = f"to retry now: pydrm reconnect {quote(assignment.resource)}" if holder.next_try_ms else ""
+            return because, _budget(state, assignment.group, holder) or now
         case Condition.FAILED:
             remedy = _redefine(state, assignment.resource)
             if in_force(state.settings, 3):

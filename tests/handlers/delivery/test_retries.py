@@ -131,6 +131,8 @@ def test_a_failed_message_is_retried_in_order_and_a_poison_message_is_skipped(
             assert stuck["detail"].startswith("callback 'store' is stuck on ")
             assert "database" in stuck["detail"]
             assert set(attempts) == {1, 2}
+            assert "to skip it, raise Permanent" in at.drm.why(stuck["id"])["because"]
+            assert at.drm.status()["messages"]["callback_failures"] == 0
 
             is_down = False
             await until(lambda: LAST in stored and at.row["state"] == "open")

@@ -1,0 +1,48 @@
+"""Requests for an early attempt are merged, spaced, and never dropped."""
+
+from __future__ import annotations
+
+import asyncio
+
+from pydrm.agent.handles.early_attempts import SPACING_S, EarlyAttempts
+
+
+class ManualClock:
+    now_s = 0.0
+
+    def now(self) -> float:
+        return self.now_s
+
+
+async def ends_wait(early: EarlyAttempts) -> bool:
+    return await early.wait(asyncio.sleep(0.01))
+
+
+def test_requests_are_merged_and_spaced() -> None:
+    async def scenario() -> None:
+        early = EarlyAttempts(clock := ManualClock())
+        for _ in range(100):
+            early.request()
+        assert [await ends_wait(early), early.is_wanted] == [True, False]
+
+        early.request()
+        assert not await ends_wait(early)
+
+        clock.now_s += SPACING_S
+        assert await ends_wait(early)
+
+    asyncio.run(scenario())
+
+
+def test_request_waits_for_the_delay_of_the_server() -> None:
+    async def scenario() -> None:
+        early = EarlyAttempts(clock := ManualClock())
+        early.postpone(600)
+
+        early.request()
+
+        assert not await ends_wait(early)
+        clock.now_s += 600
+        assert await ends_wait(early)
+
+    asyncio.run(scenario())
