@@ -19,6 +19,7 @@ from pydrm.agent.budgets.limiter import Limiter
 from pydrm.agent.budgets.shares import Shares
 from pydrm.agent.checkpoints.checkpoints import Checkpoints
 from pydrm.agent.cluster import Cluster
+from pydrm.agent.handles.early_attempts import has_schedule
 from pydrm.agent.handles.handle import CUT_TIMEOUT_S, Handle
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.hooks import HoldHooks
@@ -499,6 +500,10 @@ class Agent:
             budget=gate if gate is not None and gate.held_back_as else None,
             meter=Meter(self.timeline),
         )
+        # Tokens and revisions come from one counter, so this checkpoint's schedule is that of an older definition.
+        saved = state.checkpoints.get(key) if has_schedule(resource.kind) else None
+        if saved is not None and saved.token < record.revision:
+            hold.early.request()
         if self._secret_policy.is_limited:
             kind = Guarded(kind, self._secret_policy)
         self._scheduler.opening(token, now)
@@ -543,26 +548,30 @@ class Agent:
         if handle.stage is HandleStage.CLOSING:
             self._scheduler.stuck(handle.token)
             self._woken.set()
+        # However quickly the connection is replaced, the history must get the server's close code.
+        failure = handle.hold.last_failure if handle.hold is not None else None
+        keep = handle.condition is Condition.OPENING and failure is not None and failure.close_code is not None
         self._reporter.report(
             HandleReport(
                 *handle.key,
                 handle.token,
                 *self._status_of(handle),
-                next_try_ms=handle.next_try_ms,
+                next_try_ms=handle.stall_ms or handle.next_try_ms,
                 proven=handle.proven,
-            )
+            ),
+            keep=keep,
         )
         if handle.condition is Condition.OPEN and not handle.proven:
             self._stability.opened(handle)
 
     def _status_of(self, handle: Handle) -> tuple[Condition, str]:
-        """Return the condition and detail to report. An open resource shows as retrying while a callback is retried."""
-        if not handle.stall or handle.condition is not Condition.OPEN:
+        """Return the condition and detail to report. It is retrying while the handler retries something."""
+        if not handle.stall or handle.condition not in (Condition.OPEN, Condition.OPENING):
             return handle.condition, handle.detail
         # With overlap, the previous holder only closes the resource once this one is reported as open.
         assignment = self._cluster.state.assignments.get(handle.key)
         is_next = assignment is not None and assignment.target is not None and assignment.target.token == handle.token
-        return Condition.OPEN if is_next else Condition.RETRYING, handle.stall
+        return handle.condition if is_next else Condition.RETRYING, handle.stall
 
     def _gave_up(self, handle: Handle) -> None:
         state = self._cluster.state

@@ -50,6 +50,7 @@ from pydrm.core.decide.kept_checkpoints import expire_kept, trim_kept
 from pydrm.core.decide.ledger import clear
 from pydrm.core.decide.placement import placement
 from pydrm.core.decide.placement.rebalance_delay import forget_cleared
+from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.answers import Answer, Reason, Refused
 from pydrm.core.state.changes import Answered, Change, FloorRaised
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
@@ -101,6 +102,7 @@ def apply(state: State, request: Request) -> Outcome:
             state.parked_for,
             lease=_expired_ttl(state, request),
             errors=_errors(request),
+            explains_reopening=in_force(state.settings, 4),
         )
     return Outcome(decision.answer, tuple(changes), bug)
 

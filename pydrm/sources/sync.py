@@ -22,6 +22,7 @@ import attrs
 from msgspec.structs import replace
 
 from pydrm.agent.cluster import Cluster
+from pydrm.agent.handles.early_attempts import PendingRefreshes
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.commands.handles import HandleRef
@@ -42,7 +43,6 @@ from pydrm.sources.entries import SourceEntries
 from pydrm.sources.fetching import NO_SECRETS, FetchedList, Fetcher, FetchFailed, Origin
 from pydrm.sources.formats.readings import Readings
 from pydrm.sources.options import SourceOptions
-from pydrm.sources.refresh import PendingRefreshes
 from pydrm.system.clock import Clock, Random
 from pydrm.system.incremental_free import free_in_parts
 from pydrm.system.log import event, get_logger
@@ -139,9 +139,13 @@ class SourceSync:
                     # If the server gave a retry time, no node may fetch before it.
                     raise Temporary(problem, delay=least_s or None) from error
                 self._report(problem)
-                pause = self._clock.sleep(max(backoff.next_s(), least_s))
+                pause_s = max(backoff.next_s(), least_s)
+                self._hold.stalled(problem, pause_s)
+                self._hold.early.postpone(delay_s)
+                pause = self._clock.sleep(pause_s)
                 # A refresh cuts the backoff short, but not a delay that the server has caused.
-                await (pause if least_s else _first_of(pause, self.refreshes.wanted.wait()))
+                await self._hold.early.wait(pause if least_s else _first_of(pause, self.refreshes.wanted.wait()))
+                self._hold.stalled("")
                 if gives_up:
                     # The server may accept another node, but only after the same delay.
                     raise Temporary(problem) from error
@@ -153,6 +157,7 @@ class SourceSync:
     async def _agree(self) -> None:
         """Fetch the list once and write the changes. Raises FetchFailed, Unavailable and Fenced."""
         self._soon.clear()
+        self._hold.early.served()
         if self.refreshes.begin():
             # Catch up with the Raft log: the caller may just have removed a resource through another node.
             await self._propose(RemoveResources((), self._handle))
@@ -446,11 +451,11 @@ class SourceKind:
         options = self._origin.check(hold.resource)
         fetcher = self._origin.fetcher(hold)
         sync = SourceSync(hold, options, fetcher, self._intake, self._cluster(), self._clock)
-        hold.refresher = sync.refreshes.request
+        hold.refreshes = sync.refreshes
         try:
             await sync.run(self._backoff(options.poll_s))
         finally:
-            hold.refresher = None
+            hold.refreshes = None
             sync.refreshes.close()
             await fetcher.close()
 

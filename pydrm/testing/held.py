@@ -67,6 +67,7 @@ class Held:
     ) -> None:
         token, incarnation = (cluster.token, cluster.incarnation) if cluster is not None else (token, 3)
         self.told: list[tuple[Condition, str]] = []
+        self._stall = ("", 0)
         self.fence = Fence()
         self.lease = Lease()
         self.lease.incarnation = incarnation
@@ -82,7 +83,7 @@ class Held:
             early_close=EarlyClose(self.lease, clock),
             leftovers=Leftovers(clock),
             give_up_after=0,
-            on_change=lambda handle: self.told.append((handle.condition, handle.detail)),
+            on_change=self._note_change,
             on_give_up=lambda handle: None,
         )
         self.checkpoint = checkpoint
@@ -104,6 +105,12 @@ class Held:
         )
         self.task = asyncio.create_task(self.handle.run(kind, self.hold))
         self.handle.run_by(self.task)
+
+    def _note_change(self, handle: Handle) -> None:
+        # A stall changes neither the condition nor the detail.
+        before, self._stall = self._stall, (handle.stall, handle.stall_ms)
+        if before == self._stall:
+            self.told.append((handle.condition, handle.detail))
 
     def newest(self, key: AssignmentKey, token: int) -> bytes | None:
         """Return the latest checkpoint. Implements `CheckpointStore`."""

@@ -45,7 +45,7 @@ def test_the_page_names_of_earlier_releases_keep_working() -> None:
     ("words", "page"),
     [
         ("quorum", "concepts"),
-        ("backoff", "callbacks"),
+        ("backoff", "failures"),
         ("idempotent", "webhooks"),
         ("dead-letter", "webhooks"),
         ("rate limit", "rate-limits"),

@@ -136,7 +136,7 @@ def run_resume(arguments: argparse.Namespace) -> Exit:
 
 
 def configure_refresh(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("id", metavar="SOURCE")
+    parser.add_argument("id", metavar="ID")
     parser.add_argument("--force", action="store_true", help="confirm removals that the mass-deletion guard withholds")
     add_client_options(parser)
 

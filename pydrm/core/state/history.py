@@ -52,8 +52,8 @@ class HistoryRow(msgspec.Struct, frozen=True, gc=False, array_like=True):
         cause: The reason for the event.
         by: The node that joined, stopped, died or received the request; "" if there is none.
         node, token: The holder and its token; "" and 0 without one.
-        detail: The error, all errors that made a node give up, the reason for a pause, or the duration of an expired
-            lease.
+        detail: The error, all errors that made a node give up, the reason for a pause or for a new connection, or
+            the duration of an expired lease.
     """
 
     number: int
@@ -121,6 +121,7 @@ class History:
         *,
         lease: str,
         errors: Mapping[str, str],
+        explains_reopening: bool = False,
     ) -> None:
         """
         Turn the recorded changes into rows.
@@ -129,6 +130,7 @@ class History:
             parked_for: Returns the reason for which a resource is parked.
             lease: The duration of the lease that *by* failed to renew; "" if it ended for another reason.
             errors: The errors that made a node give up, by resource.
+            explains_reopening: Whether to record why a connection was replaced without a failure. Since protocol 4.
         """
         noted, self._noted = self._noted, {}
         for (resource, _), (old, new, cause) in noted.items():
@@ -143,6 +145,9 @@ class History:
                 detail = errors.get(resource, "")
             if happened is Happened.FAILS and holder is not None:
                 detail = holder.detail
+            if explains_reopening and happened is Happened.OPEN and old is not None and old.holder is not None:
+                reopens = any(row.happened is Happened.OPEN for row in self.of(resource)[-1:])
+                detail = old.holder.detail if reopens else detail
             node, token = (holder.node, holder.token) if holder is not None else ("", 0)
             self.add(HistoryRow(self.next_number, at_ms, resource, happened, cause, by, node, token, detail))
 

@@ -68,8 +68,16 @@ def _entry(row: HistoryRow, *, reopens: bool) -> HistoryEntry:
         "node": row.node or None,
         "token": row.token or None,
         "detail": row.detail,
-        "text": f"reopened on {row.node}" if reopens else _describe(row),
+        "text": _reopened(row) if reopens else _describe(row),
     }
+
+
+def _reopened(row: HistoryRow) -> str:
+    return (
+        f"reopened on {row.node}: {row.detail.removeprefix('reconnecting: ')}"
+        if row.detail
+        else f"reopened on {row.node}"
+    )
 
 
 def _missing(first: int, last: int) -> HistoryEntry:

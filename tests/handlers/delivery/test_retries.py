@@ -347,7 +347,7 @@ def test_the_detail_of_a_retried_message_shows_no_part_of_a_secret(
             headers = {"X-Feed": "{env:FEED_KEY}", "Authorization": f"Bearer {literal}"}
             await at.drm.add(Resource.from_dict({**at.resource.to_dict(), "headers": headers}))
             await until(lambda: "stuck" in at.row["detail"])
-            assert at.row["detail"].endswith("ValueError: rejected {env:FEED_KEY}, {env:FEED_KEY} and {redacted}")
+            assert "ValueError: rejected {env:FEED_KEY}, {env:FEED_KEY} and {redacted};" in at.row["detail"]
 
     asyncio.run(scenario())
 
@@ -380,7 +380,7 @@ def test_a_repeated_failure_is_reported_to_the_cluster_once(tmp_path: Path, monk
     attempts: list[int] = []
     details: list[str] = []
     report = Reporter.report
-    monkeypatch.setattr(Reporter, "report", lambda self, one: (details.append(one.detail), report(self, one)))
+    monkeypatch.setattr(Reporter, "report", lambda self, one, keep: (details.append(one.detail), report(self, one)))
 
     async def store(message: Message) -> None:
         attempts.append(len(details))
