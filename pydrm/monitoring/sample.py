@@ -43,6 +43,7 @@ class Reading:
     Attributes:
         cluster, node: The names of the cluster and the node.
         is_leader, has_majority, has_lease, tolerated_voter_failures: As in `ResourceManager.status`.
+        is_impaired: Whether the node cannot open resources that work on other nodes.
         held: The number of resources that the node holds, by condition.
         moves: The number of resources moved to this node from another, by reason.
         reconnects, refusals: The numbers of reconnection attempts and of rate-limit responses, by third party.
@@ -57,6 +58,7 @@ class Reading:
     is_leader: bool
     has_majority: bool
     has_lease: bool
+    is_impaired: bool
     tolerated_voter_failures: int
     held: Mapping[str, int]
     moves: Mapping[str, int]

@@ -108,7 +108,7 @@ def test_a_node_that_does_not_run_says_that_it_has_no_lease():
 
     read = values(asyncio.run(drm.probes().answer("/metrics")).body)
 
-    assert read["pydrm_has_lease"] == read["pydrm_has_majority"] == 0
+    assert read["pydrm_has_lease"] == read["pydrm_has_majority"] == read["pydrm_is_impaired"] == 0
     assert not any(name.startswith("pydrm_cluster") for name in read)
 
 

@@ -31,7 +31,7 @@ from zlib import crc32
 
 import msgspec
 
-from pydrm.agent.budgets.holdbacks import DEFAULT_BACKOFF_FIRST_S, Holdbacks, default_backoff_s
+from pydrm.agent.budgets.holdbacks import Holdbacks, default_backoff_s
 from pydrm.agent.budgets.outages import HostHealth, Outages
 from pydrm.agent.budgets.permits import Permits
 from pydrm.agent.budgets.queues import (
@@ -46,7 +46,7 @@ from pydrm.agent.budgets.queues import (
 from pydrm.agent.budgets.reconnect_spread import ReconnectSpread
 from pydrm.agent.budgets.shares import Shares, TokenBucket
 from pydrm.agent.budgets.wait_notice import Detailed, WaitNotice
-from pydrm.agent.budgets.widening import Widening
+from pydrm.agent.budgets.widening import WIDE_S, Widening
 from pydrm.agent.cluster import Cluster
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.commands.budgets import Take
@@ -81,6 +81,7 @@ class Gate(msgspec.Struct, eq=False):
         answers: Whether the open resource proves that the third party is healthy.
         pause_s: The minimum delay before the next attempt, after the third party dropped many connections at once.
         refused: Whether this resource has been rate limited since its last success.
+        untried: Whether it has yet to succeed. False for a webhook or a moved poll, which open without a request.
         refusals: The number of consecutive rate-limit responses without a delay, while other resources were open.
         inside: Whether the handle may have an open connection.
         gives_back: Whether the next attempt is too far off for the handle to keep its permit.
@@ -101,6 +102,7 @@ class Gate(msgspec.Struct, eq=False):
     answers: bool = False
     pause_s: float = 0.0
     refused: bool = False
+    untried: bool = True
     refusals: int = 0
     inside: bool = False
     gives_back: bool = False
@@ -112,6 +114,7 @@ class Gate(msgspec.Struct, eq=False):
     def follow(self, *, overlaps: bool, only_requests: bool = False) -> None:
         """Also wait for the previous holder. Call `is_holder` once it has closed the resource."""
         self.overlaps, self.only_requests = overlaps, only_requests
+        self.untried = self.untried and not only_requests
         self.former = asyncio.get_running_loop().create_future()
 
     def is_holder(self) -> None:
@@ -138,7 +141,7 @@ class Gate(msgspec.Struct, eq=False):
 
     def succeeded(self) -> None:
         """Record that the third party accepted a connection or a request."""
-        self.refused, self.refusals = False, 0
+        self.untried, self.refused, self.refusals = False, False, 0
         self._limiter.widening.succeeded(self.held_back_as, self.scope or self.key[0])
 
     def lost(self) -> None:
@@ -167,6 +170,11 @@ class Gate(msgspec.Struct, eq=False):
         Return None if other resources at the third party are open, since the failure is then specific to this one.
         """
         return self._limiter.works_again(self)
+
+    @property
+    def wide(self) -> str:
+        """The name of its third party's wide cooldown, or "" if that doesn't apply to it; see `widening`."""
+        return _scope_at("*", self.held_back_as) if self.scope and (self.untried or self.refused) else ""
 
     @property
     def limits(self) -> bool:
@@ -214,7 +222,7 @@ class Limiter:
         permits: The connections and sessions that the cluster grants to this node.
         reconnects: The number of handler retries, by third party.
         refusals: The number of rate-limit responses, by third party.
-        widening: Decides when the cooldowns of scopes widen to their third party.
+        widening: Decides when the rate limits of several scopes start a wide cooldown.
     """
 
     def __init__(
@@ -293,8 +301,8 @@ class Limiter:
         priority = priority if isinstance(priority, int) else 0
         scope = group if names_group and held_back_as and group not in (held_back_as, host_of(held_back_as)) else ""
         if is_webhook and held_back_as and not group:
-            scope = _scope_of_webhook(key[0], held_back_as)
-        gate = Gate(self, key, token, group, priority, held_back_as or group, scope)
+            scope = _scope_at(key[0], held_back_as)
+        gate = Gate(self, key, token, group, priority, held_back_as or group, scope, untried=not is_webhook)
         self._gates[token] = self._of_group.setdefault(group, {})[token] = gate
         return gate
 
@@ -350,7 +358,7 @@ class Limiter:
             await self._until_holder(gate, on_ready)
             if await self._take_permit(gate):
                 return
-        if self._may_wait_for(gate.group) or self._may_wait_for(gate.held_back_as):
+        if self._may_wait_for(gate.group) or self._may_wait_for(gate.held_back_as) or self._may_wait_for(gate.wide):
             await self._until_turn(gate, on_wait, takes_permit=True)
 
     async def _until_holder(self, gate: Gate, on_ready: Callable[[], None]) -> None:
@@ -369,7 +377,7 @@ class Limiter:
     async def _take_permit(self, gate: Gate) -> bool:
         """Take a permit and a session if they are counted, without waiting; return whether the handle may connect."""
         state = self.permits.state_of(gate.group)
-        if self.held_back(gate.held_back_as) or (state is not None and state.held_back):
+        if self._host_is_held_back(gate) or (state is not None and state.held_back):
             return False
         if state is None or not (state.budget.connections or state.budget.sessions_per_day):
             return True
@@ -388,14 +396,19 @@ class Limiter:
             return
         may_connect = False
         while not may_connect:
-            if self.held_back(gate.held_back_as):
+            if self._host_is_held_back(gate):
                 # Let other handles in the group use the permit in the meantime.
                 gate.gives_back = True
                 self.left(gate)
             await wait_in_queue(gate.held_back_as, self._held_back_queues, self._holdback_state)
+            if gate.wide:
+                await wait_in_queue(gate.wide, self._held_back_queues, self._holdback_state)
             gate.gives_back = False
             may_connect = not gate.group or await wait_in_queue(gate.group, self._queues, self.permits.state_of)
-            may_connect = may_connect and not self.held_back(gate.held_back_as)
+            may_connect = may_connect and not self._host_is_held_back(gate)
+
+    def _host_is_held_back(self, gate: Gate) -> bool:
+        return self.held_back(gate.held_back_as) or self.held_back(gate.wide)
 
     def _holdback_state(self, name: str) -> GroupState | None:
         """Return the state of third party *name* without the limits of a group that has the same name (rule 5)."""
@@ -429,7 +442,7 @@ class Limiter:
         number, since = next(self._numbers), self._clock.now()
 
         def held_back() -> bool:
-            return gate.held_back_as != group and self.held_back(gate.held_back_as)
+            return queues is self._queues and gate.held_back_as != group and self._host_is_held_back(gate)
 
         order = (-gate.priority, gate.refused, number)
         waiter = QueuedHandle(gate.key, gate.token, *order, since, done, on_wait, held_back, takes_permit)
@@ -493,6 +506,8 @@ class Limiter:
                 if gate.scope:
                     await self._request_queues.until_not_held_back(gate.scope)
                 await self._request_queues.until_not_held_back(gate.held_back_as)
+                if gate.wide:
+                    await self._request_queues.until_not_held_back(gate.wide)
                 if gate.group:
                     await self._within_rate(gate.group)
                 if not gate.held_back:
@@ -506,7 +521,7 @@ class Limiter:
 
     def cooldown_of(self, gate: Gate) -> str:
         """Return the name of an active cooldown that applies to *gate*, or ""."""
-        for name in (gate.scope, gate.group, gate.held_back_as):
+        for name in (gate.scope, gate.group, gate.held_back_as, gate.wide):
             if name and self.held_back(name):
                 return name
         return ""
@@ -548,7 +563,7 @@ class Limiter:
         """See `Gate.hold_back`."""
         host = gate.held_back_as
         name = gate.scope or host
-        again, gate.refused = gate.refused, True
+        gate.refused = True
         self.refusals.note(host)
         if seconds is not None:
             self.holdbacks.begin(name, seconds, reason)
@@ -557,27 +572,17 @@ class Limiter:
                 gate.refusals += 1
                 return default_backoff_s(gate.refusals - 1, self._random)
             self.holdbacks.begin_default(name, reason)
-        if gate.scope:
-            self._widen(gate, seconds, reason, again=again)
+        # Responses during a wide cooldown don't extend it, or the resources that wait for it might never get a turn.
+        if gate.wide and not self.held_back(gate.wide) and self.widening.refused(host, gate.scope):
+            reason = f"{reason} (several groups or webhooks are rate limited, and none succeeds)"
+            self.holdbacks.begin(gate.wide, min(seconds or WIDE_S, WIDE_S), reason)
         if seconds is not None:
             return seconds
         return max(self.holdbacks.left_s(name) - _BEFORE_THE_END_S, _BEFORE_THE_END_S)
 
-    def _widen(self, gate: Gate, seconds: float | None, reason: str, *, again: bool) -> None:
-        """Start a cooldown for the whole host if the limit seems to apply to every scope (rule 7)."""
-        host, requested_s = gate.held_back_as, DEFAULT_BACKOFF_FIRST_S if seconds is None else seconds
-        wide_s = self.widening.refused(host, gate.scope, requested_s, again=again, now=self._clock.now())
-        if not wide_s:
-            return
-        reason = f"{reason} (several groups or webhooks are rate limited, and none succeeds)"
-        if seconds is not None:
-            self.holdbacks.begin(host, wide_s, reason)
-        elif not self.held_back(host):
-            self.holdbacks.begin_default(host, reason)
 
-
-def _scope_of_webhook(resource: str, third_party: str) -> str:
-    """Return the name of a webhook's own cooldown. It includes the host, so it doesn't apply after a move elsewhere."""
+def _scope_at(resource: str, third_party: str) -> str:
+    """Return the name of a webhook's own cooldown, or of the wide one for "*". It applies only at *third_party*."""
     name = f"{resource}@{third_party}"
     if len(name) > GROUP_CHARACTERS_MAX:
         return f"{name[: GROUP_CHARACTERS_MAX - 9]}~{crc32(name.encode()):08x}"

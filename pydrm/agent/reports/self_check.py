@@ -7,18 +7,22 @@ node once it works on another node, unless the third party has recovered in the 
 - If the node couldn't connect, it probes the same address again. The evidence only counts if the probe fails too.
 - Otherwise, such as after HTTP 403, the evidence doesn't count if the third party was also failing for other nodes, or
   if this node has since opened another resource there.
+- A failure in the application's own code, such as a hook whose database is down, usually affects all nodes. It counts
+  only if it began while a resource that had failed that way here was already working elsewhere.
 
-One tenant must not take a node out of service, so more evidence is needed if other resources work on the node.
+One customer must not take a node out of service. So the evidence must come from several third parties, and a later
+success at any other refutes it. The exception is a dominant third party: one with so many resources that the rest
+cannot fill this node's share, so that rebalancing would keep moving its resources here.
 
 An impaired node recovers through a trial, in which it takes over one resource successfully. Because a trial interrupts
-the resource, none is started while the probe fails, and the interval between trials doubles.
+the resource, none is started at a third party whose probe fails, and the interval between trials doubles.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from itertools import islice
 
 import attrs
@@ -48,13 +52,15 @@ TRIAL_INTERVAL_MAX_S = 3600.0
 EVIDENCE_S = 300.0
 ASSESS_MIN_S = 20.0
 
-# A node on which other resources work is impaired once its failures reach both this count and this fraction.
+# A node is impaired by failures at this many third parties. If other resources work on it, at least as many resources
+# must fail, and this fraction of those that it holds.
 FAILURES_MIN = 3
 FAILURES_PART = 0.1
 
 # Limits on the work of one check.
 _CASES_MAX = 100
 _SAMPLE = 200
+_SCAN_MAX = 20_000
 _PROBES_MAX = 3
 
 
@@ -64,6 +70,8 @@ class _Case:
     A resource that this node gave up.
 
     Attributes:
+        in_app: Whether it failed in the application's own code.
+        counts: False if that may have been an outage of the application on all nodes.
         works_since: When it was opened on another node, or None if it isn't open.
         is_pending: Whether its next holder has yet to show that it works or fails.
     """
@@ -73,6 +81,8 @@ class _Case:
     reason: str
     probe: Probe | None
     at: float
+    in_app: bool
+    counts: bool
     works_since: float | None = None
     is_pending: bool = True
 
@@ -130,9 +140,13 @@ class SelfCheck:
         # A resource that has already failed on every node is no new evidence, unless it has worked since.
         if resource == self.trial or (self._node, self._incarnation()) not in assignment.failed:
             third_party = self._third_party_of(record.definition)
+            now, failure = self._clock.now(), handle.hold.last_failure
+            in_app = failure is not None and failure.in_app
+            began = now - handle.failing_s
+            counts = not in_app or any(case.in_app and _works_elsewhere(case, began) for case in self._cases.values())
             self._cases.pop(resource, None)
             self._cases[resource] = _Case(
-                resource, third_party, handle.detail or "failed", handle.hold.probe, self._clock.now()
+                resource, third_party, handle.detail or "failed", handle.hold.probe, now, in_app, counts
             )
             if len(self._cases) > _CASES_MAX:
                 del self._cases[next(iter(self._cases))]
@@ -176,7 +190,7 @@ class SelfCheck:
             record = state.records.get(case.resource)
             fails = record is None or record.parked is not None or (holder is not None and _fails(holder))
             case.works_since = None if not works else now if case.works_since is None else case.works_since
-            case.is_pending = case.is_pending and not fails and not _is_evidence(case, now)
+            case.is_pending = case.is_pending and not fails and not _works_elsewhere(case, now)
             in_outage = case.at >= self._checked_at and case.third_party in down
             if record is None or (case.probe is None and (fails or in_outage)):
                 del self._cases[case.resource]
@@ -187,39 +201,45 @@ class SelfCheck:
         holder = assignment.holder if assignment is not None else None
         return holder if holder is not None and holder.node != self._node else None
 
-    def _recently_changed(self) -> Iterator[tuple[Definition, Holder]]:
-        """Yield resources on other nodes that have recent entries in the history, the newest first."""
+    def _down_elsewhere(self) -> set[str]:
+        """Return the third parties at which recently changed resources of other nodes fail, and none works."""
         state = self._cluster.state
-        rows = state.history.since(state.history.next_number - _SAMPLE)
-        for resource in dict.fromkeys(row.resource for row in reversed(rows)):
+        seen = []
+        for resource in {row.resource for row in state.history.since(state.history.next_number - _SAMPLE)}:
             record, holder = state.records.get(resource), self._other_holder(resource)
             if record is not None and holder is not None:
-                yield record.definition, holder
-
-    def _down_elsewhere(self) -> set[str]:
-        """Return the third parties at which resources of other nodes fail, and none is seen to work."""
-        seen = [(self._third_party_of(definition), holder) for definition, holder in self._recently_changed()]
+                seen.append((self._third_party_of(record.definition), holder))
         working = {name for name, holder in seen if holder.condition is Condition.OPEN}
         return {name for name, holder in seen if _fails(holder)} - working
 
-    def _working_here(self) -> dict[str, float]:
-        """Return when this node last opened a resource that is still open, by third party."""
-        opened: dict[str, float] = {}
+    def _working_here(self, *, stable: bool = False) -> dict[str, float]:
+        """Return when this node last opened a resource that is still open, or delivered an event, by third party."""
+        worked: dict[str, float] = {}
         for handle in islice(self._handles(), _SAMPLE):
-            record = self._cluster.state.records.get(handle.key[0])
-            if record is not None and (since := handle.works_since) is not None:
+            record, since = self._cluster.state.records.get(handle.key[0]), handle.works_since
+            if record is not None and since is not None and (handle.stable or not stable):
+                if record.definition.topics and handle.hold is not None:
+                    since = handle.hold.meter.last_at or since
                 third_party = self._third_party_of(record.definition)
-                opened[third_party] = max(since, opened.get(third_party, since))
-        return opened
+                worked[third_party] = max(since, worked.get(third_party, since))
+        return worked
+
+    def _sample(self) -> list[Definition]:
+        """Return some of the cluster's resources that aren't paused or quarantined."""
+        records = list(islice(self._cluster.state.records.values(), _SCAN_MAX))
+        return [record.definition for record in records[:: len(records) // _SAMPLE + 1] if record.parked is None]
+
+    def _are_dominant(self, third_parties: set[str]) -> bool:
+        """Return whether the resources at all other third parties are too few to fill this node's share."""
+        sample = self._sample()
+        others = sum(self._third_party_of(definition) not in third_parties for definition in sample)
+        return others * sum(node.lives for node in list(self._cluster.state.nodes.values())) < len(sample)
 
     async def _assess(self, now: float) -> None:
         """Report this node as impaired if there is enough evidence, or as healthy if no more is expected."""
         self._cases = {name: case for name, case in self._cases.items() if now - case.at < EVIDENCE_S}
-        evidence = [case for case in self._cases.values() if _is_evidence(case, now)]
-        working = self._working_here() if evidence else {}
-        self._drop(case for case in evidence if case.probe is None and working.get(case.third_party, -1) > case.at)
-        evidence = [case for case in evidence if case.resource in self._cases]
-        if self._is_enough(evidence, works=bool(working)):
+        evidence = self._weigh(now)
+        if self._is_enough(evidence):
             reached = await self._reached(evidence)
             self._drop(case for case in list(self._cases.values()) if case.third_party in reached)
             if reached:
@@ -243,8 +263,22 @@ class SelfCheck:
             if (not waits or now >= self._assess_by) and await self._propose(Assess(self._node, self._incarnation())):
                 self._assess_by = None
 
-    def _is_enough(self, evidence: list[_Case], *, works: bool) -> bool:
-        if not works:
+    def _weigh(self, now: float) -> list[_Case]:
+        """Drop the cases that a later success on this node refutes, and return the others that are evidence."""
+        cases = [case for case in self._cases.values() if _works_elsewhere(case, now)]
+        working = self._working_here() if cases else {}
+        self._drop(case for case in cases if case.probe is None and working.get(case.third_party, -1) > case.at)
+        latest = max(working.values(), default=-1)
+        earlier = [case for case in cases if case.at < latest]
+        if earlier and not self._are_dominant({case.third_party for case in cases if case.counts}):
+            self._drop(earlier)
+        return [case for case in cases if case.counts and case.resource in self._cases]
+
+    def _is_enough(self, evidence: list[_Case]) -> bool:
+        failed = {case.third_party for case in evidence}
+        if not failed or (len(failed) < FAILURES_MIN and not self._are_dominant(failed)):
+            return False
+        if not self._working_here():
             return len(evidence) >= 2 or any(case.probe is not None for case in evidence)
         held = self._cluster.state.held_count(self._node, self._incarnation())
         return len(evidence) >= max(FAILURES_MIN, min(FAILURES_PART * held, _CASES_MAX / 2))
@@ -264,9 +298,10 @@ class SelfCheck:
     # --- recovery
 
     async def _recover(self, impairment: Impairment, now: float) -> None:
-        """End the impairment if the trial succeeded, or start a trial if one is due."""
+        """End the impairment if the trial or another third party works here, or start a trial if one is due."""
         handle = next((one for one in islice(self._handles(), _SAMPLE) if one.key[0] == self.trial), None)
-        if handle is not None and handle.stable and (self._trial_is_probed or handle.works_since is not None):
+        passed = handle is not None and handle.stable and (self._trial_is_probed or handle.works_since is not None)
+        if passed or self._is_refuted(impairment):
             if await self._propose(Assess(self._node, self._incarnation())):
                 logger.info("this node can open resources again", extra=event("node.recovered", node=self._node))
                 self._cases.clear()
@@ -286,9 +321,21 @@ class SelfCheck:
             self._trials += 1
             self._waits_since = self._clock.now()
 
+    def _failed_at(self, impairment: Impairment) -> set[str]:
+        """Return the third parties that this node failed at. After a restart, it only knows the reported one."""
+        record = self._cluster.state.records.get(impairment.resource)
+        reported = [self._third_party_of(record.definition)] if record is not None else []
+        return {*reported, *(case.third_party for case in self._cases.values())}
+
+    def _is_refuted(self, impairment: Impairment) -> bool:
+        """Return whether a resource has succeeded here since the last failure, such as the webhook of an old trial."""
+        failed_at = max((case.at for case in self._cases.values()), default=-1)
+        worked_at = max(self._working_here(stable=True).values(), default=-1)
+        return worked_at > failed_at and not self._are_dominant(self._failed_at(impairment))
+
     async def _choose_trial(self, impairment: Impairment, now: float, *, is_due: bool) -> tuple[str, bool]:
         """Return the resource for a trial now, or ""; and whether a probe has just reached its third party."""
-        cases = [case for case in self._cases.values() if _is_evidence(case, now)]
+        cases = [case for case in self._cases.values() if _works_elsewhere(case, now)]
         # The first successful probe is reason enough for a trial.
         reached = await self._reached(cases) if is_due or not self._trials else set()
         if resource := self._movable(case.resource for case in cases if case.third_party in reached):
@@ -296,12 +343,12 @@ class SelfCheck:
         if not is_due:
             return "", False
         # Webhooks come last, because a webhook proves nothing until it has an event to deliver.
-        others = sorted((one for one, _ in self._recently_changed()), key=lambda definition: bool(definition.topics))
-        if cases and max(impairment.failures, len(cases)) < FAILURES_MIN:
-            # So few failures may be due to one customer, whose firewall will never let this node in.
-            failed = {case.third_party for case in cases}
-            if resource := self._movable(one.id for one in others if self._third_party_of(one) not in failed):
-                return resource, False
+        others = sorted(self._sample(), key=lambda definition: bool(definition.topics))
+        failed = self._failed_at(impairment)
+        # The customers that failed may have firewalls that will never let this node in.
+        elsewhere = (one.id for one in others if self._third_party_of(one) not in failed)
+        if not self._are_dominant(failed) and (resource := self._movable(elsewhere)):
+            return resource, False
         if any(case.probe is not None for case in cases):
             return "", False
         names = [*(case.resource for case in cases), impairment.resource, *(one.id for one in others)]
@@ -335,7 +382,7 @@ def _fails(holder: Holder) -> bool:
     return holder.condition in (Condition.RETRYING, Condition.FAILED)
 
 
-def _is_evidence(case: _Case, now: float) -> bool:
+def _works_elsewhere(case: _Case, now: float) -> bool:
     return case.works_since is not None and now - case.works_since >= STABLE_S
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 from pydrm.config.config import Config
+from pydrm.core.decide.placement.rebalance_delay import impaired
 from pydrm.core.state.state import State
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.manager.lifecycle.node import RunningNode
@@ -39,6 +40,7 @@ def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now:
         is_leader=status is not None and status.leader == config.node,
         has_majority=has_majority,
         has_lease=has_lease,
+        is_impaired=node is not None and node.name in impaired(node.engine.state),
         tolerated_voter_failures=node.quorum.tolerated_failures if node is not None else 0,
         held=_held(node) if node is not None and has_lease else {},
         moves=node.supervisor.moves.taken.by_label() if node is not None else {},

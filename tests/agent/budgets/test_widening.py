@@ -8,7 +8,7 @@ from aiohttp import web
 
 from pydrm import HttpPoll, ResourceManager, Webhook
 from pydrm.agent.budgets.limiter import Gate, Limiter
-from pydrm.agent.budgets.widening import FIRST_S
+from pydrm.agent.budgets.widening import SCOPES, WIDE_S
 from tests.agent.budgets.test_limiter import API, Clock, limiter
 from tests.handlers.http_server import site
 from tests.waiting import until
@@ -31,18 +31,41 @@ def test_a_rate_limit_stops_only_the_group_that_the_resource_names() -> None:
     assert (ann.held_back, bob.held_back, eve.held_back) == (False, True, True)
 
 
-def test_shared_limit_is_detected_before_all_hundred_accounts_hit_it() -> None:
+def test_accounts_behind_one_limit_run_into_it_slowly() -> None:
     clock = Clock()
-    waiting, end = accounts(limiter(clock), 100), clock.time + HOUR_S
+    waiting = accounts(limiter(clock), 100)
 
-    while clock.time < end:
-        if not waiting[-1].held_back:
-            waiting.pop().hold_back(end - clock.time, "429")
+    for _ in range(4):
+        while not waiting[-1].held_back:
+            waiting.pop().hold_back(HOUR_S, "429")
+        clock.time += WIDE_S
+
+    assert 100 - len(waiting) == 4 * SCOPES
+
+
+def test_an_account_that_succeeded_waits_only_after_its_own_rate_limit() -> None:
+    clock = Clock()
+    healthy, *limited = accounts(limiter(clock), 4)
+    healthy.succeeded()
+
+    for gate in limited:
+        gate.hold_back(HOUR_S, "429")
+    assert not healthy.held_back
+
+    healthy.hold_back(1.0, "429")
+    clock.time += 1
+    assert healthy.held_back
+
+
+def test_responses_during_the_wide_cooldown_do_not_extend_it() -> None:
+    clock = Clock()
+    new, *limited = accounts(limiter(clock), 8)
+
+    for gate in limited:
+        gate.hold_back(HOUR_S, "429")
         clock.time += 1
 
-    assert 100 - len(waiting) == 7
-    clock.time += 1
-    assert not waiting[-1].held_back
+    assert not new.held_back
 
 
 def test_a_success_in_between_shows_that_the_limits_are_per_account() -> None:
@@ -54,19 +77,14 @@ def test_a_success_in_between_shows_that_the_limits_are_per_account() -> None:
         healthy.succeeded()
 
 
-def test_three_limited_accounts_delay_the_others_briefly_and_once() -> None:
+def test_three_limited_accounts_delay_the_others_briefly() -> None:
     clock = Clock()
     healthy, *limited = accounts(limiter(clock), 4)
 
     for gate in limited:
         gate.hold_back(60.0, "429")
     assert healthy.held_back
-    clock.time += FIRST_S
-    assert not healthy.held_back
-
-    clock.time += 60
-    for gate in limited:
-        gate.hold_back(60.0, "429")
+    clock.time += WIDE_S
     assert not healthy.held_back
 
 

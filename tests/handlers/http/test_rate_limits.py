@@ -15,7 +15,7 @@ import pytest
 from websockets.utils import accept_key
 
 from pydrm import Resource, ResourceManager
-from pydrm.agent.budgets import holdbacks, widening
+from pydrm.agent.budgets import holdbacks
 from tests.servers import haproxy
 from tests.waiting import until
 
@@ -97,21 +97,22 @@ async def refuse(exchange: Exchange, told: str, transport: Any, least_s: float) 
     """Have a resource of the kind *told* refused, and add one of each kind: at the same port, and at another one."""
     drm = ResourceManager(cluster="orders", node="a", websocket_transport=transport)
     async with served(exchange), served(Exchange()) as other, drm:
-        # The cooldown of a webhook widens to its host only if several are rate limited.
-        first = ["1st", "2nd", "3rd"] if told == "webhook" else ["1st"]
         began = time.monotonic()
-        await drm.add(resource(told, exchange.url, name) for name in first)
+        await drm.add(resource(told, exchange.url, "1st"))
         await drm.publish("x", b"")
-        await until(lambda: any(row["group"] == exchange.url and row["held_back"] for row in drm.budgets.list()))
-        row = max(drm.budgets.list(), key=lambda row: row["held_back"]["seconds"])
+        await until(lambda: any(row["held_back"] for row in drm.budgets.list()))
+        [row] = drm.budgets.list()
         assert least_s - 2 - (time.monotonic() - began) < row["held_back"]["seconds"] < 1.3 * least_s
+        assert row["group"] == (f"1st-webhook@{exchange.url}" if told == "webhook" else exchange.url)
+        if told == "webhook":
+            return  # its cooldown is its own
 
         await drm.add(
             *(resource(kind, at.url, name) for kind in KINDS for name, at in (("no", exchange), ("yes", other)))
         )
         await drm.publish("x", b"")
         await until(lambda: {f"/{kind}" for kind in KINDS} <= set(other.asked))
-        assert exchange.asked == [f"/{told}"] * len(first)
+        assert exchange.asked == [f"/{told}"]
 
 
 # A 503 without a delay pauses only the webhook that got it, while another webhook at that host is open.
@@ -121,7 +122,6 @@ async def refuse(exchange: Exchange, told: str, transport: Any, least_s: float) 
 )
 def test_any_form_of_rate_limit_pauses_all_kinds(told: str, refusal: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(holdbacks, "DEFAULT_BACKOFF_FIRST_S", 60.0)
-    monkeypatch.setattr(widening, "FIRST_S", 60.0)
     words, seconds = REFUSALS[refusal]
 
     asyncio.run(refuse(Exchange(words), *kind_and_transport(told), seconds or 60))
