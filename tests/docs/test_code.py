@@ -14,11 +14,12 @@ from pydrm.config import Config
 from tests.docs.pages import ROOT, Block, blocks
 
 # Their code is a program: see test_readme.py, tests/simulation/test_docs.py, test_guides.py and
-# tests/acceptance/test_sdks.py.
+# tests/acceptance/test_sdks.py. test_recipes.py runs each recipe.
 PROGRAMS = {
     "README.md",
     "docs/testing-your-handlers.md",
     "docs/django-and-flask.md",
+    "docs/recipes.md",
     "docs/several-clusters.md",
     "docs/wrap-an-sdk.md",
 }

@@ -1,0 +1,199 @@
+"""The code of docs/recipes.md, against servers on loopback."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import re
+from collections import defaultdict, deque
+from collections.abc import AsyncIterator, Callable
+from typing import Any
+from unittest.mock import AsyncMock
+
+import aiohttp
+import pytest
+from aiohttp import web
+
+from pydrm import HttpStream, Reconnect, Resource, ResourceManager, Websocket
+from tests.docs.pages import blocks
+from tests.handlers.http_server import Answer, site
+from tests.waiting import until
+
+
+@contextlib.asynccontextmanager
+async def recipe(name: str, answer: Answer, **names: object) -> AsyncIterator[dict[str, Any]]:
+    """Run the block that registers *name* on a node, with a server at `url`. Yield the block's globals."""
+    [code] = [one.code for one in blocks("python") if one.page == "docs/recipes.md" and f'("{name}"' in one.code]
+    async with site() as server:
+        server.answer = answer
+        url = server.url.replace("http", "ws").rstrip("/")
+        drm = ResourceManager(cluster="docs", node="a", lease_ttl=60, stall_timeout=60)
+        page: dict[str, Any] = {one.__name__: one for one in (aiohttp, asyncio, json, defaultdict, deque, Reconnect)}
+        page |= {"drm": drm, "url": url, "http_url": server.url, **names}
+        exec(re.sub(r"wss://\w+\.example\.com", url, code).replace("sleep(1)", "sleep(0.05)"), page)
+        async with drm:
+            yield page
+
+
+class Server:
+    """Sends the messages that *greet* returns for each websocket, and records the messages of each connection."""
+
+    def __init__(self, greet: Callable[[web.Request], list[Any]] = lambda request: []) -> None:
+        self.received: list[list[Any]] = []
+        self._greet = greet
+
+    async def answer(self, request: web.Request) -> web.StreamResponse:
+        socket = web.WebSocketResponse()
+        await socket.prepare(request)
+        self.received.append(received := [])
+        for data in self._greet(request):
+            await socket.send_json(data)
+        async for message in socket:
+            received.append(message.json())
+        return socket
+
+
+def subscriptions(symbols: str) -> list[dict[str, str]]:
+    return [{"subscribe": symbol} for symbol in symbols]
+
+
+def test_fallback_endpoint_is_used_after_a_failure() -> None:
+    server, paths = Server(), []
+
+    async def answer(request: web.Request) -> web.StreamResponse:
+        paths.append(request.path)
+        return web.Response(status=500) if request.path == "/primary" else await server.answer(request)
+
+    async def scenario() -> None:
+        async with recipe("fallback", answer) as page:
+            await page["drm"].add(Websocket("feed", url=page["url"], on_connect="fallback"))
+            await until(lambda: server.received)
+
+    asyncio.run(scenario())
+
+    assert paths == ["/primary", "/backup"]
+
+
+def test_added_subscription_is_sent_now_and_on_the_next_connection() -> None:
+    server, symbols = Server(), ["A"]
+    load, save = AsyncMock(return_value=symbols), AsyncMock(side_effect=lambda id, symbol: symbols.append(symbol))
+
+    async def scenario() -> None:
+        async with recipe("symbols", server.answer, load_symbols=load, save_symbol=save) as page:
+            await page["drm"].add(Websocket("feed", url=page["url"], on_connect="symbols"))
+            await until(lambda: server.received == [subscriptions("A")])
+            await page["add_symbol"]("feed", "B")
+            await until(lambda: server.received == [subscriptions("AB")])
+            await page["drm"].reconnect("feed")
+            await until(lambda: server.received == [subscriptions("AB")] * 2)
+
+    asyncio.run(scenario())
+
+
+def test_paced_subscriptions_start_again_on_each_connection() -> None:
+    server = Server()
+
+    async def scenario() -> None:
+        async with recipe("paced", server.answer, load_symbols=AsyncMock(return_value="ABCD")) as page:
+            await page["drm"].add(Websocket("feed", url=page["url"], on_connect="paced"))
+            await until(lambda: server.received and server.received[0])
+            await page["drm"].reconnect("feed")
+            await until(lambda: len(server.received) == 2 and len(server.received[1]) >= 4)
+
+    asyncio.run(scenario())
+
+    assert server.received[1:] == [subscriptions("ABCD")]
+
+
+def test_message_is_acknowledged_once_its_job_is_saved() -> None:
+    server = Server(lambda request: [{"id": 1}, {"id": 2}])
+    save_job = AsyncMock(side_effect=[OSError("the database is down"), None, None])
+
+    async def scenario() -> None:
+        async with recipe("acknowledge", server.answer, save_job=save_job) as page:
+            await page["drm"].add(Websocket("feed", url=page["url"], decode="json", on_message="acknowledge"))
+            await until(lambda: server.received == [[{"ack": 1}, {"ack": 2}]])
+
+    asyncio.run(scenario())
+
+    assert [call.args[0] for call in save_job.await_args_list] == [1, 1, 2]
+
+
+@pytest.mark.parametrize("kind", ["websocket", "http_stream"])
+def test_unwritten_batch_is_received_again(kind: str) -> None:
+    """The first write fails after the checkpoint has passed its messages."""
+    saved, failures = [{"seq": 1}], [OSError("the database is down")]
+
+    def after(position: str) -> list[dict[str, int]]:
+        return [{"seq": seq} for seq in range(int(position) + 1, 6)]
+
+    async def stream(request: web.Request) -> web.StreamResponse:
+        response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
+        await response.prepare(request)
+        for data in after(request.headers["Last-Event-ID"]):
+            await response.write(f"id: {data['seq']}\ndata: {json.dumps(data)}\n\n".encode())
+        await until(lambda: request.transport is None)
+        return response
+
+    async def save_batch(id: str, batch: list[dict[str, int]], token: int) -> None:
+        if failures:
+            raise failures.pop()
+        saved.extend(batch)
+
+    async def scenario() -> None:
+        answer = stream if kind == "http_stream" else Server(lambda request: after(request.query["after"])).answer
+        load = AsyncMock(side_effect=lambda id: saved[-1]["seq"])
+        async with recipe("batch", answer, load_position=load, save_batch=save_batch) as page:
+            fields: dict[str, Any] = {"decode": "json", "on_connect": "batch", "on_message": "batch"}
+            await page["drm"].add(
+                HttpStream("feed", url=page["http_url"], **fields)
+                if kind == "http_stream"
+                else Websocket("feed", url=page["url"] + "/?after={checkpoint}", checkpoint_field="seq", **fields)
+            )
+            await until(lambda: saved[-1] == {"seq": 5})
+        assert page["batches"] == {}
+
+    asyncio.run(scenario())
+
+    assert saved == after("0")
+
+
+def test_large_cursor_is_sent_in_the_body_and_survives_a_failure() -> None:
+    cursors, items, statuses = [""], [], [200, 500, 200, 200]
+
+    async def answer(request: web.Request) -> web.StreamResponse:
+        number = len((await request.json())["cursor"]) // 5000 + 1
+        page = {"items": [number], "cursor": "x" * 5000 * number, "has_more": number < 3}
+        return web.json_response(page, status=statuses.pop(0))
+
+    async def save_page(id: str, new: list[int], cursor: str, token: int) -> None:
+        items.extend(new)
+        cursors.append(cursor)
+
+    async def scenario() -> None:
+        load = AsyncMock(side_effect=lambda id: cursors[-1])
+        async with recipe("changes", answer, load_cursor=load, save_page=save_page) as page:
+            await page["drm"].add(Resource("feed", kind="changes", url=page["http_url"]))
+            await until(lambda: len(items) == 3)
+
+    asyncio.run(scenario())
+
+    assert items == [1, 2, 3]
+
+
+def test_rejected_token_is_dropped_and_failed_session_is_replaced() -> None:
+    greetings = [{"type": "invalid_token"}, *({"type": "welcome", "session_id": id} for id in (1, 2))]
+    server, cache = Server(lambda request: [greetings.pop(0)]), {"ann": ("rejected", 0)}
+    register = AsyncMock(side_effect=[aiohttp.ClientError(), None])
+
+    async def scenario() -> None:
+        async with recipe("session", server.answer, cache=cache, register_session=register) as page:
+            ann = Websocket("feed", url=page["url"], decode="json", on_message="session", values={"account": "ann"})
+            await page["drm"].add(ann)
+            await until(lambda: register.await_count == 2)
+
+    asyncio.run(scenario())
+
+    assert cache == {}
+    assert [call.args for call in register.await_args_list] == [(1,), (2,)]
