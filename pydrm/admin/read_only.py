@@ -44,7 +44,7 @@ _HIDDEN = "[details hidden]"
 _FAILURES = ("detail", "reason")
 _SENTENCES = ("because", "here", "text", "why")
 
-_SENTENCE = re.compile(r"((?:it is paused: |paused(?: via \S+)?: )?+.*?: )(.*)", re.DOTALL)
+# The fields of a row decide which part of a text is hidden. These only select what to show of that part.
 _HARMLESS = re.compile(r"pydrm balance|pydrm uncordon [\w.-]+|[\w.-]+ is opening it")
 _PHRASE = re.compile(
     r"\b(?:(?:HTTP )?status [1-5]\d\d|cannot connect|cannot be (?:reached|fetched|read|parsed)|timed out|budget"
@@ -84,8 +84,13 @@ def _text(row: Mapping[str, Any], name: str) -> str:
     is_sentence = name in _SENTENCES or "votes" in row or state == "paused" or (name == "reason" and "number" in row)
     if not is_sentence or (name, state) == ("because", "opening"):
         return _summary(text)
-    found = _SENTENCE.fullmatch(text)
-    return text if found is None else found[1] + _summary(found[2])
+    # In a sentence about a pause, the operator's reason follows the first colon.
+    is_pause = (name, state) == ("because", "paused") or (
+        name == "text" and row.get("happened") == "parked" and row["by"]
+    )
+    shown = 2 if is_pause else 1
+    parts = text.split(": ", shown)
+    return ": ".join([*parts[:shown], *map(_summary, parts[shown:])])
 
 
 # Cached because thousands of resources often fail with the same text.

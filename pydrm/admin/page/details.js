@@ -5,7 +5,7 @@ import { count, duration, escapeInvisible, lastMessage, NONE, rate, timeOf } fro
 import { toUrl } from "./url.js";
 
 const HISTORY_MAX = 30;
-const FAILING = ["retrying", "failed", "quarantined"];
+const MAY_RETRY = ["retrying", "failed", "quarantined"];
 const FAILING = ["retrying", "failed", "stuck", "quarantined"];
 const NOTHING = { why: null, history: [] };
 
@@ -136,7 +136,7 @@ function actions(row) {
   const button = (name, run, attributes = {}) =>
     element("button", { "data-action": name, onclick: () => run(row), ...attributes }, name);
   return [
-    FAILING.includes(row.state) ? button("Retry now", retry) :
+    MAY_RETRY.includes(row.state) ? button("Retry now", retry) :
       button("Reconnect", reconnect, { disabled: row.state !== "open" }),
     row.state === "paused" ? button("Resume", resume) : button("Pause", pause),
     button("Force release", release, { disabled: !row.holder, class: "danger" }),
