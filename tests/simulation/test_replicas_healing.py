@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 
 import pytest
 
@@ -10,7 +11,9 @@ from pydrm import Resource
 from pydrm.agent.leader import duties, exits
 from pydrm.core.decide.placement import candidates
 from pydrm.engine.discovery import vote_keeper, votes
+from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.lifecycle.vote_handover import VoteHandover
+from pydrm.testing.simulation.faults import live
 from pydrm.testing.simulation.replicas import SimulatedReplicas
 from tests.simulation.build import CLUSTERS
 from tests.simulation.test_replicas import RESOURCES, all_held, followers, formed, outcome, status, until
@@ -76,6 +79,18 @@ def test_five_voters_survive_three_crashes_in_turn_without_spares():
         cluster.run(TTL_S + 7.0)
 
     assert_healed(cluster)
+
+
+def test_voter_that_returns_on_its_directory_no_longer_counts_as_exited():
+    cluster = aged(deployed(directories=True, fast_takeover=True))
+    restarted = followers(cluster)[0]
+
+    cluster.restart(restarted, after_s=0.5)
+    cluster.run(3.0)
+    cluster.start_pod()
+    cluster.run(3.0)
+
+    assert cluster.nodes["p4"].state.settings.voters_revision == 1
 
 
 def test_judge_accepts_loss_of_majority_at_once():
@@ -247,6 +262,15 @@ def dead_voters_keep_their_votes(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(votes.Peer, "is_dead", property(lambda peer: peer.silent_s >= votes.DEAD_S))
 
 
+def spares_are_ready_at_once(patch: pytest.MonkeyPatch) -> None:
+    delays = RunningNode.delays_rollout
+    patch.setattr(RunningNode, "delays_rollout", lambda node: "" if "take the vote" in (why := delays(node)) else why)
+
+
+def exits_are_never_forgotten(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(vote_keeper.VoteKeeper, "linked", lambda *_: None)
+
+
 def last_voter_waits_only_for_linked_replicas(patch: pytest.MonkeyPatch) -> None:
     init = VoteHandover.__init__
     patch.setattr(vote_keeper.VoteKeeper, "successors", ())
@@ -272,6 +296,8 @@ def recovery_does_not_wait_for_voters(patch: pytest.MonkeyPatch) -> None:
 # The scenario that each fault fails, and the violation that the simulator reports for it.
 FOUND_BY = {
     dead_voters_keep_their_votes: (test_five_voters_survive_three_crashes_in_turn_without_spares, LOST),
+    spares_are_ready_at_once: (partial(test_second_crash_after_replacement_is_ready, in_place=False), LOST),
+    exits_are_never_forgotten: (test_voter_that_returns_on_its_directory_no_longer_counts_as_exited, ""),
     last_voter_waits_only_for_linked_replicas: (test_last_voter_waits_for_new_replica_after_sigterm, LOST),
     votes_stay_where_they_are: (test_vote_moves_to_new_zone, "could be spread over more zones"),
     suspects_go_to_any_voter: (test_old_crashing_resource_does_not_end_five_voters, LOST),
@@ -290,3 +316,11 @@ def test_planted_fault_is_found(plant, monkeypatch: pytest.MonkeyPatch):
 
     assert violation in " ".join(CLUSTERS[-1].verify())
     assert CLUSTERS[-1].scheduler.errors == []
+
+
+def test_random_runs_find_dead_voters_that_keep_their_votes(monkeypatch: pytest.MonkeyPatch):
+    """About one seed in three does."""
+    dead_voters_keep_their_votes(monkeypatch)
+    spares_are_ready_at_once(monkeypatch)
+
+    assert any(LOST in " ".join(live(seed, profile="replicas").violations) for seed in range(1, 30))

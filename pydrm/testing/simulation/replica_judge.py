@@ -9,7 +9,8 @@ A lost quorum is a violation unless the run destroyed half or more of the curren
     Rule 3.  A voter no longer counts as destroyed *at once* when the cluster has had a chance to move its vote: a
              replacement has become ready without it, or for `CHANCE_S` beyond a lease there was no other fault, a
              quorum was running, and the vote had somewhere to go.
-    Rule 4.  A resource may destroy two voters before it can be suspected. After that it counts for one at a time.
+    Rule 4.  A resource may destroy two voters before it can be suspected. After that it counts for one at a time,
+             once protocol 4 is active.
 """
 
 from __future__ import annotations
@@ -64,7 +65,8 @@ class QuorumJudge:
 
     def destroyed(self, name: str, end: End, now: float) -> None:
         ending = self._endings.setdefault(name, _Ending(now))
-        ending.end = ending.end or end
+        if ending.end is None:
+            ending.at, ending.end = now, end
 
     def is_destroyed(self, name: str) -> bool:
         return name in self._endings and self._endings[name].end is not None

@@ -265,10 +265,11 @@ class SimulatedReplicas(SimulatedCluster):
 
     def _crash_holders(self) -> None:
         for id, times in self.crashing.items():
+            is_suspect = times >= _SUSPECTED_AFTER and all(one.protocol >= 4 for one in self._newest.values())
             for connection in self.third_party.held().get(id, ()):
                 if connection.host.alive and not connection.host.app.held_up:
                     self.crashing[id] += 1
-                    self._pods[connection.host.name].end = End.SUSPECT if times >= _SUSPECTED_AFTER else End.RUN
+                    self._pods[connection.host.name].end = End.SUSPECT if is_suspect else End.RUN
                     self._note(f"{id} crashes {connection.host.name}")
                     self.kill(connection.host.name)
 
@@ -350,7 +351,7 @@ class SimulatedReplicas(SimulatedCluster):
             self.recover(via=self.random.choice(self.running()))
         else:
             for name in members:
-                self.delete(name)
+                self.restart(name, keeps_directory=False)
         self._operates_at, self.repairs_until = now + 3.0, now + 10.0
 
     # --- time and checks ---------------------------------------------------------------------------------------------
@@ -380,6 +381,8 @@ class SimulatedReplicas(SimulatedCluster):
 
     def settle(self, within: float = 180.0) -> None:
         self.crashing.clear()
+        if self.replicas and any(one.times > 1 for state in self._states() for one in state.evenness.suspects):
+            self.replicas = max(self.replicas, 3)  # a suspect would wait for minutes
         super().settle(within)
 
     def _look(self) -> None:
@@ -416,7 +419,7 @@ class SimulatedReplicas(SimulatedCluster):
             members = [
                 Member(pod.member, pod.started_at, not self.unready(name), name in self._kill_at)
                 for name, pod in self._pods.items()
-                if self.cluster_id(name) == settings.cluster_id
+                if self.cluster_id(name) == settings.cluster_id and not self._is_waiting(name)
             ]
             judge.look(settings, members, now, self._disturbed_at)
         if now < self._quorum_at + _OUTAGE_S:
@@ -429,7 +432,8 @@ class SimulatedReplicas(SimulatedCluster):
         lists = [newest]
         if self.scheduler.now >= self._disturbed_at + _OUTAGE_S:
             # The surviving voters may never learn of the last change.
-            lists += [one.settings for one in self._states() if one.settings is not None]
+            known = (state.settings for state in self._states())
+            lists += [one for one in known if one is not None and one.cluster_id == newest.cluster_id]
         lost = next((one for one in lists if self._quorum_judge.has_lost_quorum(one)), None)
         if lost is None:
             return any(pod.is_off for pod in self._pods.values())

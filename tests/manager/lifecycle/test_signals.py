@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from pydrm import ConfigurationError, Hold, Resource, ResourceManager, Unavailable
-from pydrm.manager.lifecycle.signals import until_signal
+from pydrm.manager.lifecycle.signals import until_signal, watch_sigterm
 from pydrm.testing.ports import Ports
 from tests.waiting import PATIENCE_S
 
@@ -44,7 +44,10 @@ def test_first_signal_ends_the_block_and_the_program_continues(number: signal.Si
         events.append("goes on")
         return events
 
+    got_sigterm = watch_sigterm()
+
     assert asyncio.run(program()) == ["ended", "goes on"]
+    assert (got_sigterm(), watch_sigterm()()) == (number == signal.SIGTERM, False)
 
 
 def test_a_signal_that_was_ignored_stays_ignored():
