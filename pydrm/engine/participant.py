@@ -35,7 +35,6 @@ class Membership(msgspec.Struct, frozen=True):
     voters: tuple[Voter, ...]
     directory: str  # DataDirectory.on_this_host
     address: str = ""  # of this node, if it was not configured
-    identical: bool = False  # whether the nodes are identical replicas
 
 
 class RaftStatus(msgspec.Struct, frozen=True):

@@ -129,8 +129,8 @@ class LeaderDuties:
         if status.leads_since is None:
             return
         yield from self._form(now, state, membership)
-        yield from self._end_recovery(now, status.leads_since, state, membership)
-        yield from self.exits.due(now, state, identical=membership.identical)
+        yield from self._end_recovery(now, status.leads_since, state)
+        yield from self.exits.due(now, state)
         for duty in self._duties:
             for command in duty.due(now, status.leads_since):
                 if isinstance(command, Expire) and not self.exits.include(state.nodes.get(command.node)):
@@ -156,7 +156,7 @@ class LeaderDuties:
             self._form_at = now
             yield Form(membership.cluster_id, membership.voters, self._lease_ttl_ms)
 
-    def _end_recovery(self, now: float, leads_since: float, state: State, membership: Membership) -> Iterator[Command]:
+    def _end_recovery(self, now: float, leads_since: float, state: State) -> Iterator[Command]:
         settings = state.settings
         if settings is None or not settings.recovering:
             return
@@ -164,7 +164,7 @@ class LeaderDuties:
         wait_s = longest_lease_s(state) + _END_RECOVERY_LATER_S
         if now - leads_since >= wait_s and now - self._end_recovery_at >= _END_RECOVERY_AGAIN_S:
             self._end_recovery_at = now
-            if membership.identical and now - leads_since < wait_s + VOTERS_WAIT_S and may_crash_again(state):
+            if now - leads_since < wait_s + VOTERS_WAIT_S and may_crash_again(state):
                 return
             _log.info(
                 "the leases of any former cluster have expired; cluster %s assigns resources now",

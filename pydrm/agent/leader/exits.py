@@ -6,7 +6,7 @@ the lease expires as usual in these cases:
 
     Rule 1.  The process exited right after the takeover from another one, whose node has not returned yet.
     Rule 2.  The node holds only suspected resources.
-    Rule 3.  Among identical replicas, one more crash would lose the quorum permanently. This ends early, as soon as
+    Rule 3.  Among identical replicas in memory, one more crash would lose the quorum. This ends early, as soon as
              another replica has the missing vote.
 """
 
@@ -60,12 +60,12 @@ class Exits:
         """Return whether the process of this incarnation has exited."""
         return node is not None and any(is_of_process(node, process) for _, process in self._exits)
 
-    def due(self, now: float, state: State, *, identical: bool = False) -> Iterator[Expire]:
+    def due(self, now: float, state: State) -> Iterator[Expire]:
         """Yield an Expire for each exited process that has a lease. Call it on the leader only."""
         for (name, process), (proposed, due_at) in self._exits.items():
             node = state.nodes.get(name)
             if node is not None and node.lives and is_of_process(node, process) and due_at < math.inf:
-                if identical and irreplaceable_voters(state, without=name):
+                if irreplaceable_voters(state, without=name):
                     if due_at > -math.inf:
                         self._exits[name, process] = (proposed, -math.inf)
                         message = "%s's process exited; waiting until its lease ends or another replica gets a vote"

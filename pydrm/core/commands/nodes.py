@@ -7,6 +7,8 @@ import msgspec
 from pydrm.core.commands.request import Command
 from pydrm.core.state.records.nodes import Role
 
+IN_MEMORY = "memory:"
+
 
 class Join(Command, frozen=True):
     """
@@ -15,6 +17,8 @@ class Join(Command, frozen=True):
     While the old lease is live, only a process on the same locked data directory may replace it.
 
     Attributes:
+        directory: Identifies that directory, or is "". An identical replica without one sends `IN_MEMORY` and its
+            nonce, which matches no other Join.
         protocol: `PROTOCOL` of the joining process.
     """
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from pydrm.core.commands.nodes import IN_MEMORY
 from pydrm.core.commands.resources import Move, Place
 from pydrm.core.decide.placement.isolation import suspected
 from pydrm.core.decide.placement.rebalance_delay import passed_over
@@ -149,11 +150,11 @@ def test_isolation_is_disabled_under_protocol_1():
 
 
 def in_memory(protocol: int = 4) -> TimedCluster:
-    """Like `long_held`, with voters that have no directory."""
+    """Like `long_held`, with voters that are identical replicas without a directory."""
     built = long_held()
     built.state.set_settings(replace(built.state.settings, protocol=protocol))
     for node in list(built.state.nodes.values()):
-        evolve(built.state, NodeChanged(replace(node, directory="")))
+        evolve(built.state, NodeChanged(replace(node, directory=IN_MEMORY)))
     return built
 
 
