@@ -94,7 +94,7 @@ class Account:
         if "event-stream" in request.headers.get("Accept", ""):
             await web.StreamResponse(headers={"Content-Type": "text/event-stream"}).prepare(request)
             await asyncio.Event().wait()
-        return web.json_response([])
+        return web.json_response([], headers=self.headers)
 
     async def _custom(self, hold: Hold) -> None:
         self.attempts += 1
@@ -198,6 +198,21 @@ def test_reconnect_leaves_retry_after_alone(kind: str) -> None:
 
             await account.drm.reconnect("r1")
             await asyncio.sleep(0.2)
+
+            assert account.attempts == 1
+
+    asyncio.run(scenario())
+
+
+def test_reconnect_leaves_the_retry_after_of_a_successful_poll_alone() -> None:
+    async def scenario() -> None:
+        account = Account()
+        account.status, account.headers = 200, {"Retry-After": "600"}
+        async with account.holding("http_poll"):
+            await account.until_state("open")
+
+            await account.drm.reconnect("r1")
+            await asyncio.sleep(0.5)
 
             assert account.attempts == 1
 
