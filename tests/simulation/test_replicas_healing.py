@@ -213,6 +213,19 @@ def test_old_crashing_resource_does_not_end_five_voters():
     assert_healed(cluster)
 
 
+def test_crashing_resource_among_many_does_not_end_five_voters():
+    cluster = deployed(pods=5, voters=5)
+    cluster._send("p1", "add", lambda drm: drm.add(Resource(f"many{number}", kind="held") for number in range(300)))
+    aged(cluster).restart_after_s = 7 * TTL_S
+
+    cluster.crashing["r0"] = 0
+    cluster.run(13.0)
+
+    assert "They wait for up to 60 s for a new voter" in status(cluster, cluster.running()[0])["problem"]
+    assert_healed(cluster)
+    assert len(cluster.third_party.held()) == RESOURCES + 300
+
+
 def test_fast_takeover_waits_for_a_new_voter():
     cluster = aged(deployed(fast_takeover=True))
     cluster.restart_after_s = 0.3

@@ -25,7 +25,7 @@ from pydrm.core.commands.nodes import Expire
 from pydrm.core.commands.request import Command, Request
 from pydrm.core.commands.resources import Place
 from pydrm.core.commands.settings import EndRecovery, Form
-from pydrm.core.decide.placement.isolation import VOTERS_WAIT_S, may_crash_again
+from pydrm.core.decide.placement.isolation import VOTERS_WAIT_S, delays_failover, may_crash_again
 from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.decide.recovery import longest_lease_s
 from pydrm.core.decide.timeline import Ages
@@ -133,6 +133,8 @@ class LeaderDuties:
         yield from self.exits.due(now, state)
         for duty in self._duties:
             for command in duty.due(now, status.leads_since):
+                if isinstance(command, Expire) and delays_failover(state, command.node):
+                    continue
                 if isinstance(command, Expire) and not self.exits.include(state.nodes.get(command.node)):
                     _log.info(
                         "the lease of %s expired",

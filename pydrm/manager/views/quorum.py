@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence, Set
 
 import attrs
 
+from pydrm.core.decide.placement.isolation import VOTERS_WAIT_S, delays_failover
 from pydrm.core.state.records.nodes import NodeState, Role
 from pydrm.core.state.state import State
 from pydrm.engine import EngineStatus
@@ -99,6 +100,16 @@ def too_few_voters(status: EngineStatus) -> str:
         return ""
     wanted = len(status.voters) + status.missing_voters
     return f"only {len(status.voters)} of {wanted} voters: start more replicas, or lower the setting `voters`"
+
+
+def delayed_failovers(state: State, quorum: Quorum) -> list[str]:
+    """Return a notice for each voter whose resources wait for its replacement."""
+    return [
+        f"{name} went down right after a takeover, so one of its resources may crash its holders. They wait for up to "
+        f"{VOTERS_WAIT_S:g} s for a new voter, because another crash would lose the quorum"
+        for name, why in quorum.unavailable.items()
+        if why == "unreachable" and delays_failover(state, name)
+    ]
 
 
 def _needed(voters: int) -> int:

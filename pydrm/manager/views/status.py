@@ -15,7 +15,7 @@ from pydrm.core.suspects import suspicion
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.views.event_store import event_store_of
-from pydrm.manager.views.quorum import missing_votes, too_few_voters
+from pydrm.manager.views.quorum import delayed_failovers, missing_votes, too_few_voters
 from pydrm.manager.views.rows import node_rows, recovery_problem, resource_counts
 from pydrm.monitoring.probes import Health
 from pydrm.results import ClusterStatus
@@ -66,6 +66,7 @@ def status_of(config: Config, node: RunningNode | None, counts: Counts, *, now: 
         str(suspicion(state) or ""),
         *(missing_votes(state).values() if has_lease and not node.is_identical else ()),
         too_few_voters(engine),
+        *delayed_failovers(state, quorum),
         engine.crowded if engine.has_majority else "",
         unmet_constraints(state),
     ]
