@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from pydrm.agent.handles.message import Message
     from pydrm.client.client import Client
     from pydrm.core.state.records.resource import Resource
+    from pydrm.handlers.blocking.hold import BlockingHold, BlockingMessage
     from pydrm.handlers.http.connect_hook import Connect, Failure
     from pydrm.handlers.http.request_hook import OutgoingRequest
     from pydrm.handlers.http_poll.response import Response
@@ -79,6 +80,8 @@ __all__ = [
     "ActivityRow",
     "AssignmentView",
     "BacklogRow",
+    "BlockingHold",
+    "BlockingMessage",
     "BudgetRow",
     "ChannelMessage",
     "Client",
@@ -155,6 +158,8 @@ _HOMES = {
     "FileSource": "pydrm.kinds.sources",
     "Founded": "pydrm.results",
     "HistoryEntry": "pydrm.results",
+    "BlockingHold": "pydrm.handlers.blocking.hold",
+    "BlockingMessage": "pydrm.handlers.blocking.hold",
     "Hold": "pydrm.agent.handles.hold",
     "HoldbackRow": "pydrm.results",
     "HttpPoll": "pydrm.kinds.http_poll",

@@ -40,6 +40,7 @@ class Arguments(TypedDict, total=False):
     give_up_after: int | None
     quarantine: float | str | None
     checkpoint_interval: float | str | None
+    callback_threads: int | None
     readable_variables: Iterable[str] | None
     readable_directories: Iterable[Path | str] | None
     websocket_transport: Literal["websockets", "picows"] | None

@@ -85,6 +85,7 @@ class Config:
             node forever. A resource's field of the same name overrides it.
         quarantine: How long to wait before retrying a resource that no node could open.
         checkpoint_interval: The minimum time between two saved checkpoints of a resource.
+        callback_threads: The size of the thread pool for callbacks and hooks that are plain functions.
         readable_variables: Name prefixes of the environment variables that definitions may refer to. None allows all.
         readable_directories: Absolute paths of the directories whose files definitions may refer to. None allows all.
         websocket_transport: The library for websockets: "websockets", or "picows", which needs the extra "fast".
@@ -144,6 +145,7 @@ class Config:
     discover: tuple[str, ...] = attrs.field(default=(), kw_only=True)
     voters: int = attrs.field(default=3, kw_only=True)
     pod_selector: str = attrs.field(default="", kw_only=True)
+    callback_threads: int = 32
     # Not a setting: the names of the settings that were set explicitly.
     _given: frozenset[str] = attrs.field(default=frozenset(), alias="given", kw_only=True, eq=False, repr=False)
 

@@ -156,6 +156,7 @@ READERS: Mapping[str, Callable[[RawSettings, str], Any]] = {
     "give_up_after": partial(RawSettings.count, most=1_000_000),
     "quarantine": partial(RawSettings.seconds, least=0.1, most=7 * 86_400.0),
     "checkpoint_interval": partial(RawSettings.seconds, least=0.0, most=3600.0),
+    "callback_threads": partial(RawSettings.count, least=1, most=10_000),
     "readable_variables": RawSettings.texts,
     "readable_directories": _directories,
     "websocket_transport": partial(RawSettings.one_of, allowed=("websockets", "picows")),

@@ -91,11 +91,11 @@ class RawSettings(dict[str, Any]):
             raise ConfigurationError(f"must be a number from {least:g} to {most:g}, not {self[field]!r}", field=field)
         return number
 
-    def count(self, field: str, *, most: int) -> int:
+    def count(self, field: str, *, most: int, least: int = 0) -> int:
         value = self[field]
         number = int(value) if isinstance(value, str) and value.isdecimal() and len(value) < 100 else whole(value)
-        if isinstance(number, bool) or not isinstance(number, int) or not 0 <= number <= most:
-            raise ConfigurationError(f"must be a whole number from 0 to {most}, not {value!r}", field=field)
+        if isinstance(number, bool) or not isinstance(number, int) or not least <= number <= most:
+            raise ConfigurationError(f"must be a whole number from {least} to {most}, not {value!r}", field=field)
         return number
 
     def texts(self, field: str) -> tuple[str, ...]:

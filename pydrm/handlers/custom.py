@@ -1,9 +1,9 @@
 """
-Application-defined kinds: an async function, a class or object with hooks, or a `Kind`.
+Application-defined kinds: a function, a class or object with hooks, or a `Kind`.
 
 A **function** holds the resource for as long as it runs. It calls `hold.ready()` once the resource is open; until then
 the resource shows as opening. It is cancelled when the hold ends. If it returns or raises, it is run again after a
-backoff.
+backoff. A plain `def` runs in a thread of its own, with a `BlockingHold`, and is asked to stop instead of cancelled.
 
 **Hooks** are `open(hold)` and `close(hold)`, and optionally `open_failed(hold, error)` and `close_failed(hold, error)`,
 as in the Node.js original. Each may be sync or async; a sync hook must not block. A class is instantiated once per
@@ -31,6 +31,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import Any, cast
 
 from pydrm.agent.handles.guard_ports import checked_ports
@@ -42,6 +43,7 @@ from pydrm.agent.reports.redaction import loggable, without_secrets
 from pydrm.agent.reports.truncation import message_of
 from pydrm.core.state.records.resource import Resource
 from pydrm.errors import ConfigurationError, Fenced, InvalidResource
+from pydrm.handlers.blocking.functions import is_blocking, run_handler
 from pydrm.handlers.delivery.log_fields import log_fields
 from pydrm.system.clock import Clock, Random
 from pydrm.system.log import event, get_logger
@@ -64,7 +66,7 @@ def kind_of(
             name instead.
 
     Raises:
-        ConfigurationError: *handler* is neither an async function, nor a class or object with `open` and `close`, nor
+        ConfigurationError: *handler* is neither a function, nor a class or object with `open` and `close`, nor
             a `Kind`, or *guard_ports* is invalid.
     """
     ports = checked_ports(guard_ports)
@@ -81,14 +83,11 @@ def kind_of(
         return HookKind(handler, clock=clock, random=random, guarded=guarded, guard_ports=ports)
     if inspect.isclass(handler):
         raise ConfigurationError(f"the class for kind {name!r} needs the methods open and close", field="handler")
-    if callable(handler) and _is_async(handler):
-        return FunctionKind(handler, guarded=guarded, guard_ports=ports)
     if callable(handler):
-        raise ConfigurationError(
-            f"the function for kind {name!r} must be async: a sync function would block the event loop", field="handler"
-        )
+        function = partial(run_handler, handler) if is_blocking(handler, "handler") else handler
+        return FunctionKind(function, guarded=guarded, guard_ports=ports)
     raise ConfigurationError(
-        f"kind {name!r} needs an async function, or a class or object with open and close, not {handler!r}",
+        f"kind {name!r} needs a function, or a class or object with open and close, not {handler!r}",
         field="handler",
     )
 
@@ -217,8 +216,3 @@ async def _call(hook: Callable[..., object], *arguments: object) -> None:
     result = hook(*arguments)
     if inspect.isawaitable(result):
         await result
-
-
-def _is_async(function: Callable[..., object]) -> bool:
-    # Also accept instances of a class with `async def __call__`.
-    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)

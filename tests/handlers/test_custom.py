@@ -128,10 +128,6 @@ def test_async_callable_object_is_accepted() -> None:
     run_scenario(scenario)
 
 
-def blocking(hold: Hold) -> None:
-    pass
-
-
 class WithoutClose:
     def open(self, hold: Hold) -> None:
         pass
@@ -140,7 +136,7 @@ class WithoutClose:
 @pytest.mark.parametrize(
     ("handler", "complaint"),
     [
-        (blocking, "must be async"),
+        (lambda hold: (yield), "must not yield"),
         (WithoutClose, "open and close"),
         (WithoutClose(), "open and close"),
         ("mqtt", "not 'mqtt'"),

@@ -432,8 +432,8 @@ def test_an_invalid_configured_resource_keeps_the_node_from_starting() -> None:
 def test_an_invalid_handler_is_refused_when_it_is_registered() -> None:
     drm = manager()
 
-    with pytest.raises(ConfigurationError, match="must be async"):
-        drm.handler("mqtt", lambda hold: None)
+    with pytest.raises(ConfigurationError, match="must not yield"):
+        drm.handler("mqtt", lambda hold: (yield))
     with pytest.raises(ConfigurationError, match="already has a handler"):
         drm.handler("websocket", idle_function)
 

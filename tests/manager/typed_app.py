@@ -29,7 +29,7 @@ async def manager(connect: Connect) -> AsyncIterator[None]:
 async def message(message: Message) -> None: ...
 
 
-@drm.on_connect  # type: ignore[type-var]
+@drm.on_connect
 def blocking(connect: Connect) -> None: ...
 
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import Future
 from typing import Any, Protocol
 
 import msgspec
@@ -38,6 +39,10 @@ Probe = Callable[[], Awaitable[None]]
 
 # How far in the future the time passed to `raise_watermark` may be, in case the clock was set back.
 AHEAD_MAX_S = 10.0
+
+# The interval at which `wait_for_threads` polls, and for how many polls it outlasts the lease.
+_THREAD_POLL_S = 0.02
+_THREAD_POLLS_AFTER_LEASE = 50
 
 
 class Connection(Protocol):
@@ -585,6 +590,33 @@ class Hold:
         registered = self._fence.register(SHARED if shared else self.token, self.incarnation, sock)
         if not registered or not self.valid:
             raise self._fenced()
+
+    async def wait_for_threads(self, jobs: Sequence[Future[Any]]) -> None:
+        """
+        Wait until *jobs* have finished, even if the task is cancelled meanwhile. The cancellation is raised afterwards.
+
+        The wait ends early once the lease has ended, since no other node waits any longer and the event loop must be
+        able to stop. An unguarded handler instead stays in the fence, so that the watchdog exits the process.
+
+        :meta private:
+        """
+        cancelled: asyncio.CancelledError | None = None
+        polls = 0
+        self._fence.thread_waits += 1
+        try:
+            while not all(job.done() for job in jobs) and polls < _THREAD_POLLS_AFTER_LEASE:
+                try:
+                    await self._clock.sleep(_THREAD_POLL_S)
+                except asyncio.CancelledError as error:
+                    cancelled = error
+                if not self.valid:
+                    self.cut()  # again, because a socket may have connected after it was shut down
+                has_lease = self._lease.valid(self._clock.now()) and self._lease.incarnation == self.incarnation
+                polls = 0 if has_lease or self._fence.needs_exit(self.token) else polls + 1
+        finally:
+            self._fence.thread_waits -= 1
+        if cancelled is not None:
+            raise cancelled
 
     def revoke(self) -> None:
         """

@@ -39,9 +39,15 @@ class Fence:
     Args:
         resets_at_exit: Whether pydrm's own sockets discard unsent data if the process dies. With `fast_takeover`, that
             data could otherwise arrive after the next holder has connected.
+        exits: Whether the watchdog exits the process if an unguarded handler outlives the lease.
+
+    Attributes:
+        thread_waits: How many tasks are waiting for a thread that was asked to stop. Only used on the app's loop.
     """
 
-    def __init__(self, *, resets_at_exit: bool = False) -> None:
+    def __init__(self, *, resets_at_exit: bool = False, exits: bool = True) -> None:
+        self.thread_waits = 0
+        self._exits = exits
         self._resets_at_exit = resets_at_exit
         self._writing = Lock()
         # Keyed by incarnation and token. Most handles have one socket, and an empty tuple adds no object for the
@@ -133,6 +139,10 @@ class Fence:
     def is_guarded(self, token: int) -> bool:
         """Return whether shutting down the handle's sockets is enough to fence it."""
         return token not in self._unguarded
+
+    def needs_exit(self, token: int) -> bool:
+        """Return whether the process exits if the handle outlives the lease."""
+        return self._exits and token in self._unguarded
 
     def calls(self) -> dict[int, tuple[str]]:
         """Return the resources with a running callback, by token. Each call is a distinct tuple object."""

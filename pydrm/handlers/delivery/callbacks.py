@@ -81,6 +81,10 @@ class Callbacks:
         return iter(sorted(self._callbacks))
 
 
+class NotCalled(Fenced):
+    """The hold ended while a blocking function was waiting for a thread."""
+
+
 class CallbackFailed(Exception):
     """A callback raised an exception, which has already been counted and logged."""
 
@@ -133,6 +137,8 @@ async def call(
     begun = _begin(hold, counts, is_new=not continues)
     try:
         return await callback(message)
+    except NotCalled:
+        raise _late(hold, counts) from None
     except let_through:
         raise
     except Exception as error:  # noqa: BLE001 (application code may raise anything; the connection stays open)
@@ -162,6 +168,8 @@ async def _call_until_done(
             lost_sends.set(lost := list[tuple[int, Exception]]())
             try:
                 return await callback.function(message)
+            except NotCalled:
+                raise _late(hold, counts) from None
             except (Exception, asyncio.CancelledError) as error:
                 if _is_cancelled(error) or (reconnects and isinstance(error, Reconnect)):
                     raise

@@ -85,8 +85,8 @@ def test_in_a_deploy_each_resource_is_flushed_by_one_node_before_the_next_one_lo
     asyncio.run(scenario())
 
 
-def test_non_async_hook_is_rejected() -> None:
+def test_generator_hook_is_rejected() -> None:
     drm = ResourceManager(cluster="orders", node="a")
 
-    with pytest.raises(ConfigurationError, match="must be an async function"):
-        drm.on_assigned(lambda hold: None)  # type: ignore[arg-type,return-value]
+    with pytest.raises(ConfigurationError, match="must not yield"):
+        drm.on_assigned(lambda hold: (yield))

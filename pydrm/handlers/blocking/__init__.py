@@ -1,0 +1,1 @@
+"""Runs handlers, callbacks and hooks that are plain functions in threads."""

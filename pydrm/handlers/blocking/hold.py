@@ -1,0 +1,322 @@
+"""The synchronous views of a `Hold` and a `Message`, for application code that runs in a thread."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import inspect
+import socket
+import threading
+import time
+from collections.abc import Callable, Coroutine
+from concurrent.futures import CancelledError, Future, InvalidStateError
+from functools import partial
+from typing import Any, TypeVar, cast
+
+from pydrm.agent.events.publishing import Publication
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.message import Message
+from pydrm.core.state.records.resource import Json, Resource
+from pydrm.errors import Fenced, Temporary
+from pydrm.system.threads import Pool, attempt
+from pydrm.text.timeouts import Timeout, seconds_of
+
+T = TypeVar("T")
+
+# How often a thread that waits for the event loop checks the lease. Once it is asked to stop, it has little time.
+_CHECK_S = 1.0
+_CHECK_RELEASING_S = 0.02
+
+
+class BlockingHold:
+    """
+    The `Hold` of a handler, callback or hook that is a plain function. Its methods may be called from any thread.
+
+    A thread cannot be cancelled, so the function must return once `releasing` is true. A call that is waiting at that
+    moment, such as `checkpoint`, raises `Fenced`. See `Hold` for the methods that both classes have.
+
+    Attributes:
+        resource: The definition to hold.
+        token: The fencing token.
+        node: This node's name.
+    """
+
+    def __init__(self, hold: Hold) -> None:
+        self.resource: Resource = hold.resource
+        self.token: int = hold.token
+        self.node: str = hold.node
+        self._hold = hold
+        self._loop = asyncio.get_running_loop()
+        self._loop_thread = threading.get_ident()
+        self._context = contextvars.copy_context()
+        self._changed = threading.Condition()
+        self._is_releasing = False
+        self._is_over = False
+        self._on_release: list[Callable[[], object]] = []
+        self._sends_in_wait: list[tuple[Future[Any], Callable[[], Any]]] = []
+        self._calls: set[Future[Any]] = set()
+        self._jobs: set[Future[Any]] = set()
+        self._senders: Pool | None = None
+
+    @property
+    def valid(self) -> bool:
+        """Whether this node currently holds the resource. Check it again at each point of use."""
+        return not self._is_over and self._hold.valid
+
+    @property
+    def releasing(self) -> bool:
+        """Whether the function must close its connections and return. Once true, it stays true."""
+        return self._is_releasing
+
+    def wait(self, timeout: Timeout = None) -> bool:
+        """Block until `releasing` is true or *timeout* seconds have passed, and return `releasing`."""
+        timeout_s = seconds_of(timeout)
+        deadline = time.monotonic() + timeout_s
+        while True:
+            with self._changed:
+                self._changed.wait_for(lambda: self._is_releasing or self._sends_in_wait, timeout_s)
+                sends, self._sends_in_wait = self._sends_in_wait, []
+            for send in sends:
+                attempt(*send)()
+            timeout_s = deadline - time.monotonic()
+            if self._is_releasing or timeout_s <= 0:
+                return self._is_releasing
+
+    def on_release(self, function: Callable[[], object]) -> None:
+        """Call *function* in another thread when `releasing` becomes true, or now if it is. Use it to stop a client."""
+        with self._changed:
+            if not self._is_releasing:
+                self._on_release.append(function)
+                return
+        function()
+
+    def on_send(self, sender: Callable[[Any], object] | None, *, in_wait: bool = False) -> None:
+        """
+        Register *sender* to handle `drm.send` calls; see `Hold.on_send`. It runs in another thread, one call at a time.
+
+        Args:
+            in_wait: Run it inside `wait` instead, for a client that isn't thread-safe. Sends wait for the next `wait`.
+        """
+        if sender is None or inspect.iscoroutinefunction(sender):
+            self._call(self._hold.on_send, sender)
+        else:
+            self._call(self._hold.on_send, partial(self._send, sender, in_wait))
+
+    def on_reconnect(self, reconnector: Callable[[str], None]) -> None:
+        """Register *reconnector* for `drm.reconnect`. It is called on the event loop, so it must not block."""
+        self._call(self._hold.on_reconnect, reconnector)
+
+    def ready(self, detail: str = "") -> None:
+        """Report the resource as open."""
+        self._call(self._hold.ready, detail)
+
+    def retrying(self, detail: str) -> None:
+        """Report that the resource is down and being reopened."""
+        self._call(self._hold.retrying, detail)
+
+    def note_message(self, count: int = 1) -> None:
+        """Count messages from the third party."""
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._hold.note_message, count)
+
+    def guard(self, sock: socket.socket, *, shared: bool = False) -> None:
+        """Register *sock* to be force-closed, before connecting it. Raises `Fenced` if the hold has ended."""
+        if self._is_over:
+            raise self._fenced()
+        self._hold.guard(sock, shared=shared)
+
+    @property
+    def last_checkpoint(self) -> Any:
+        """The latest checkpoint saved by this holder or a previous one, or None."""
+        return self._call(lambda: self._hold.last_checkpoint)
+
+    def resume_from(self, position: Json | bytes) -> None:
+        """Resume from *position* instead of the checkpoint. Call it in a hook."""
+        self._call(self._hold.resume_from, position)
+
+    def checkpoint(self, value: Json | bytes, *, patience: float = 0.0) -> None:
+        """Save *value* as the position, and block until a quorum has stored it."""
+        return self._run(self._hold.checkpoint(value, patience=patience))
+
+    def note_checkpoint(self, value: Json | bytes, *, patience: float = 0.0) -> None:
+        """Save *value* soon, without waiting for a quorum."""
+        self._call(partial(self._hold.note_checkpoint, value, patience=patience))
+
+    def publish(
+        self, topic: str, payload: bytes | str | Json, *, event_id: str | None = None, timeout: Timeout = 10
+    ) -> Publication:
+        """Publish an event, but only while this hold is valid."""
+        return self._run(self._hold.publish(topic, payload, event_id=event_id, timeout=seconds_of(timeout)))
+
+    def send(self, data: str | bytes) -> Any:
+        """Send *data* through the handler, and block until it has left this process."""
+        return self._run(self._hold.send(data))
+
+    def may_request(self) -> None:
+        """Block until the budget allows one more request. Raises `Fenced` once `releasing` is true."""
+        if self._is_releasing:
+            raise self._fenced()
+        return self._run(self._hold.may_request())
+
+    def hold_back(self, seconds: float, reason: str = "") -> None:
+        """Start a cooldown of *seconds* for the resource's group."""
+        self._call(self._hold.hold_back, seconds, reason)
+
+    # --- from a thread to the event loop -----------------------------------------------------------------------------
+
+    def _call(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Call *function* on the event loop. It returns at once, so a release doesn't interrupt it."""
+        if threading.get_ident() == self._loop_thread:
+            return function(*arguments)
+        future: Future[T] = Future()
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(
+                lambda: future.cancel() if self._is_over else attempt(future, partial(function, *arguments))()
+            )
+        return self._result(future)
+
+    def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Run *coroutine* on the event loop."""
+        if threading.get_ident() == self._loop_thread:
+            # The plain function was only a wrapper around an async one, which awaits this.
+            return cast(T, coroutine)
+        if self._is_over or self._loop.is_closed():
+            coroutine.close()
+            raise self._fenced()
+        with self._changed:
+            self._calls.add(future := asyncio.run_coroutine_threadsafe(coroutine, self._loop))
+        try:
+            return self._result(future)
+        finally:
+            with self._changed:
+                self._calls.discard(future)
+
+    def _result(self, future: Future[T]) -> T:
+        while True:
+            try:
+                future.exception(_CHECK_RELEASING_S if self._is_releasing else _CHECK_S)
+            except CancelledError:
+                raise self._fenced() from None
+            except TimeoutError:
+                if not self.valid or self._loop.is_closed():
+                    future.cancel()
+            else:
+                return future.result()
+
+    def _fenced(self) -> Fenced:
+        return Fenced(f"resource {self.resource.id!r} is being released, or no longer held under token {self.token}")
+
+    # --- on the event loop -------------------------------------------------------------------------------------------
+
+    async def _send(self, sender: Callable[[Any], object], in_wait: bool, data: str | bytes) -> Any:
+        def send() -> object:
+            if self._is_releasing or not self.valid:
+                raise self._not_sent()
+            return without_exit(sender, data)
+
+        job: Future[object] = Future()
+        with self._changed:
+            if self._is_releasing:
+                raise self._not_sent()
+            if in_wait:
+                # A handler that never waits must not accumulate the sends that have timed out.
+                self._sends_in_wait = [*(one for one in self._sends_in_wait if not one[0].done()), (job, send)]
+                self._changed.notify_all()
+            else:
+                self._senders = self._senders or Pool(1, f"pydrm {self.resource.id} send")
+                job = self._start(self._senders, send)
+        result = await asyncio.wrap_future(job)
+        return await result if inspect.isawaitable(result) else result
+
+    def _not_sent(self) -> Temporary:
+        return Temporary(f"the handler of resource {self.resource.id!r} is closing; nothing was sent")
+
+    def _start(self, pool: Pool, function: Callable[[], T]) -> Future[T]:
+        self._jobs = {job for job in self._jobs if not job.done()}
+        self._jobs.add(job := pool.submit(self._context.copy().run, function))
+        return job
+
+    def release(self, *, has_returned: bool = False) -> list[Future[Any]]:
+        """
+        Ask the function to stop, unless it *has_returned*. Return the calls that other threads are running for it.
+
+        :meta private:
+        """
+        with self._changed:
+            calls = [] if self._is_releasing else list(self._calls)
+            self._is_releasing = True
+            functions, self._on_release = self._on_release, []
+            sends, self._sends_in_wait = self._sends_in_wait, []
+            self._changed.notify_all()
+        for call in calls:
+            call.cancel()
+        for job, _ in sends:
+            with contextlib.suppress(InvalidStateError):  # its caller has given up
+                job.set_exception(self._not_sent())
+        for function in () if has_returned else functions:
+            # Without a thread for it, the handler is still stopped by the shutdown of its sockets.
+            with contextlib.suppress(RuntimeError):
+                self._start(Pool(1, f"pydrm {self.resource.id} release", idle_s=0), partial(without_exit, function))
+        return list(self._jobs)
+
+    def end(self) -> None:
+        """
+        Invalidate this object, because the hold may be used by another run of the handler.
+
+        :meta private:
+        """
+        self._is_over = True
+
+
+class BlockingMessage:
+    """
+    The `Message` of a callback that is a plain function. It has the same attributes, but its methods block.
+
+    Attributes:
+        hold: The hold under which the data arrived.
+    """
+
+    def __init__(self, message: Message, hold: BlockingHold) -> None:
+        self.hold = hold
+        self._message = message
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        return getattr(self._message, name)
+
+    def __repr__(self) -> str:
+        return repr(self._message)
+
+    def checkpoint(self, value: Json | bytes) -> None:
+        """Save *value* as the position, and block until a quorum has stored it."""
+        return self.hold.checkpoint(value)
+
+    def note_checkpoint(self, value: Json | bytes) -> None:
+        """Save *value* soon, without waiting for a quorum."""
+        self.hold.note_checkpoint(value)
+
+    def reply(self, data: str | bytes) -> None:
+        """Send *data* over the connection on which this message arrived."""
+        return self.hold._run(self._message.reply(data))
+
+    def reconnect(self, why: str = "") -> None:
+        """Close the connection on which this message arrived and open a new one."""
+        self.hold._call(self._message.reconnect, why)
+
+    def publish(
+        self, topic: str, payload: bytes | str | Json, *, event_id: str | None = None, timeout: Timeout = 10
+    ) -> Publication:
+        """Publish an event derived from this message, but only while the hold is valid."""
+        return self.hold.publish(topic, payload, event_id=event_id, timeout=timeout)
+
+
+def without_exit(function: Callable[..., T], *arguments: Any) -> T:
+    """Call *function*. Exceptions such as SystemExit become a RuntimeError, because they would stop the event loop."""
+    try:
+        return function(*arguments)
+    except BaseException as error:
+        if isinstance(error, Exception) and not isinstance(error, StopIteration):
+            raise
+        raise RuntimeError(f"a blocking function raised {type(error).__name__}") from error
