@@ -501,6 +501,22 @@ def broken_watch_counts_as_an_exit(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(ExitWatch, "_watch", hasty)
 
 
+def sources_are_rebalanced(patch: pytest.MonkeyPatch) -> None:
+    """Rebalance sources like other resources, any number of times."""
+    patch.setattr("pydrm.core.decide.placement.rebalance.is_exempt", lambda state, needs: False)
+    patch.setattr("pydrm.core.decide.placement.rebalance.shunned", lambda state, resource: [])
+
+
+def first_list_discards_checkpoints(patch: pytest.MonkeyPatch) -> None:
+    """Keep no checkpoints when a source that has just moved removes resources."""
+    patch.setattr("pydrm.sources.sync.FIRST_KEEP_S", 0.0)
+
+
+def canary_applies_its_configuration(patch: pytest.MonkeyPatch) -> None:
+    """Ignore the configuration of nodes without a lease."""
+    patch.setattr("pydrm.core.decide.configured._differs", lambda state, node, config: False)
+
+
 PLANTS: tuple[Plant, ...] = (
     lease_from_the_time_of_apply,
     lease_from_the_time_of_the_retry,
@@ -531,6 +547,9 @@ PLANTS: tuple[Plant, ...] = (
     unusable_entry_counts_as_missing,
     what_is_gone_from_the_list_stays,
     unchanged_list_is_taken_for_done,
+    sources_are_rebalanced,
+    first_list_discards_checkpoints,
+    canary_applies_its_configuration,
     checkpoint_goes_with_its_holder,
     checkpoint_is_acknowledged_too_early,
     watermark_dies_with_its_node,

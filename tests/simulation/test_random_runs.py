@@ -48,6 +48,9 @@ SEARCH_PROFILES = {
     "unusable_entry_counts_as_missing": "sources",
     "what_is_gone_from_the_list_stays": "sources",
     "unchanged_list_is_taken_for_done": "sources",
+    "sources_are_rebalanced": "releases",
+    "first_list_discards_checkpoints": "releases",
+    "canary_applies_its_configuration": "releases",
     "checkpoint_goes_with_its_holder": "crashes",
     "checkpoint_is_acknowledged_too_early": "crashes",
     "watermark_dies_with_its_node": "crashes",
@@ -58,6 +61,9 @@ SEARCH_PROFILES = {
 }
 # The seed at which to begin, for those that few lives bring to light.
 FIRST_SEED = {
+    "canary_applies_its_configuration": 2,
+    "first_list_discards_checkpoints": 2,
+    "sources_are_rebalanced": 2,
     "acknowledgement_overtakes_the_disk": 17,
     "checkpoint_is_acknowledged_too_early": 5,
     "core_stands_by_its_own_timer": 23,
@@ -78,6 +84,9 @@ FIRST_SEED = {
     "what_waits_is_overtaken": 3,
 }
 FOUND_AS = {
+    "sources_are_rebalanced": "keeps moving",
+    "first_list_discards_checkpoints": "was saved with token",
+    "canary_applies_its_configuration": "most nodes have it",
     "exit_notice_names_the_node": "is held by",
     "closed_link_counts_as_an_exit": "is held by",
     "broken_watch_counts_as_an_exit": "is held by",

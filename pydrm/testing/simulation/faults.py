@@ -21,6 +21,7 @@ from pydrm.testing.simulation.host import SimHost
 from pydrm.testing.simulation.kubernetes import KubernetesFaults, SimulatedKubernetes
 from pydrm.testing.simulation.listing import LIES, REMOVED, TAKEN
 from pydrm.testing.simulation.profiles import PROFILES
+from pydrm.testing.simulation.releases import ReleaseFaults, SimulatedReleases
 from pydrm.testing.simulation.replica_faults import ReplicaFaults
 from pydrm.testing.simulation.replicas import SimulatedReplicas
 from pydrm.testing.simulation.stage import SOURCE
@@ -87,6 +88,10 @@ def live(
         cluster.zones = ("x", "y", "z")
         cluster.is_calm = "crash" not in PROFILES[profile]
         cluster.run(_SLICE_S)
+    elif "canary" in PROFILES[profile]:
+        cluster = SimulatedReleases(seed, nodes=nodes, workers=workers, set_up=set_up)
+        # Sources keep checkpoints only after the new cluster has raised its protocol.
+        cluster.run(3.0)
     else:
         cluster = SimulatedCluster(seed, nodes=nodes, workers=workers, set_up=set_up, fast_takeover=is_fast)
     with cluster:
@@ -107,7 +112,7 @@ class RandomFaults:
 
     Args:
         rates: The average number of times per second that each fault occurs, keyed by the name of its method in this
-            class (without the underscore) or in `VoterFaults` or `ReplicaFaults`.
+            class (without the underscore) or in `VoterFaults`, `ReplicaFaults` or `ReleaseFaults`.
         kind: The kind of the resources that are added.
     """
 
@@ -129,6 +134,8 @@ class RandomFaults:
             self._voter_faults = KubernetesFaults(cluster, self._random)
         elif isinstance(cluster, SimulatedReplicas):
             self._voter_faults = ReplicaFaults(cluster, self._random)
+        if isinstance(cluster, SimulatedReleases):
+            self._voter_faults = ReleaseFaults(cluster, self._random)
         if "change_traits" in rates:
             for name in sorted(cluster.nodes):
                 self._change(name)
@@ -153,6 +160,8 @@ class RandomFaults:
         cluster, random = self._cluster, self._random
         if "publish" in self._rates:
             self._subscribe()
+            return
+        if "canary" in self._rates:
             return
         if "list_changes" in self._rates:
             self._keep_source()

@@ -85,6 +85,15 @@ PROFILES: Mapping[str, Mapping[str, float]] = {
     "repeats": {"update": 10.0, "hold_back": 0.5, "isolate": 0.1, "kill": 0.1},
     "unlike": {"change_traits": 0.15, "stop": 0.1, "kill": 0.05, "isolate": 0.05, "update": 1.0},
     "deploys": {"roll": 0.1, "stop": 0.1, "refuse": 0.05},
+    "releases": {
+        "canary": 0.5,
+        "promote": 0.05,
+        "roll_back": 0.05,
+        "lose_stable": 0.08,
+        "stop_source": 0.15,
+        "kill": 0.03,
+        "isolate": 0.03,
+    },
     "operators": {
         "cordon": 0.3,
         "move": 1.0,
