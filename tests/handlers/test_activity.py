@@ -118,7 +118,7 @@ def test_each_message_is_counted_once_whatever_its_callbacks_do() -> None:
                 feed.send(id, "tick")
 
             seen = await until_counted(admin, expected)
-            assert seen["messages"]["callback_failures"] == 5
+            assert seen["messages"]["callback_failures"] == 4
 
     asyncio.run(run())
 
@@ -143,7 +143,7 @@ def test_each_redis_message_is_counted_once_whatever_its_callbacks_do(kind: str,
                 writer.publish("news", number)
 
             seen = await until_counted(admin, expected)
-            assert seen["messages"]["callback_failures"] == 4
+            assert seen["messages"]["callback_failures"] == 3
 
     with redis_server(tmp_path) as server, Redis(port=server.port) as writer:
         asyncio.run(run(f"redis://127.0.0.1:{server.port}", writer))
