@@ -38,6 +38,7 @@ class Fault(Enum):
     ALLOW_LIST = auto()  # 403, except for node a
     FIREWALL = auto()  # drops packets, except from node a
     HOOK_FAILS = auto()
+    DENY_LIST = auto()  # 403 for node b
 
 
 @attrs.define
@@ -66,6 +67,7 @@ class Customer:
             Fault.LIMITED: Reply(429),
             Fault.UNAVAILABLE: Reply(503),
             Fault.ALLOW_LIST: Reply(200 if node == "a" else 403),
+            Fault.DENY_LIST: Reply(403 if node == "b" else 200),
         }.get(self.fault, Reply(200))
 
 

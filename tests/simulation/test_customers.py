@@ -116,6 +116,19 @@ def test_a_node_that_reaches_no_customer_is_impaired_and_its_metric_shows_it() -
         assert metrics() == [False, False, False]
 
 
+def test_a_node_whose_polls_are_all_rejected_is_impaired() -> None:
+    """The next holder of a poll reports it as retrying before it has tried. That is no sign of an outage."""
+    with Customers(1) as cluster:
+        customers = [cluster.customer(f"c{number}", f"c{number}.example", 1, ("http_poll",)) for number in range(9)]
+        cluster.wait(7)
+
+        for customer in customers:
+            customer.fault = Fault.DENY_LIST
+        cluster.wait(45)
+
+        assert cluster.impaired() == {"b"}
+
+
 def test_a_node_that_three_customers_block_recovers_through_another() -> None:
     with Customers(1) as cluster:
         for name in ("acme", "bob", "eve"):

@@ -73,6 +73,7 @@ class _Case:
         in_app: Whether it failed in the application's own code.
         counts: False if that may have been an outage of the application on all nodes.
         works_since: When it was opened on another node, or None if it isn't open.
+        first_try_ms: The first retry time that another node reported for it, or 0.
         is_pending: Whether its next holder has yet to show that it works or fails.
     """
 
@@ -84,6 +85,7 @@ class _Case:
     in_app: bool
     counts: bool
     works_since: float | None = None
+    first_try_ms: int = 0
     is_pending: bool = True
 
 
@@ -188,7 +190,11 @@ class SelfCheck:
             holder = self._other_holder(case.resource)
             works = holder is not None and holder.condition is Condition.OPEN
             record = state.records.get(case.resource)
-            fails = record is None or record.parked is not None or (holder is not None and _fails(holder))
+            fails = (
+                record is None
+                or record.parked is not None
+                or (holder is not None and self._fails(case.resource, holder))
+            )
             case.works_since = None if not works else now if case.works_since is None else case.works_since
             case.is_pending = case.is_pending and not fails and not _works_elsewhere(case, now)
             in_outage = case.at >= self._checked_at and case.third_party in down
@@ -208,9 +214,18 @@ class SelfCheck:
         for resource in {row.resource for row in state.history.since(state.history.next_number - _SAMPLE)}:
             record, holder = state.records.get(resource), self._other_holder(resource)
             if record is not None and holder is not None:
-                seen.append((self._third_party_of(record.definition), holder))
-        working = {name for name, holder in seen if holder.condition is Condition.OPEN}
-        return {name for name, holder in seen if _fails(holder)} - working
+                seen.append((self._third_party_of(record.definition), resource, holder))
+        working = {name for name, _, holder in seen if holder.condition is Condition.OPEN}
+        return {name for name, resource, holder in seen if self._fails(resource, holder)} - working
+
+    def _fails(self, resource: str, holder: Holder) -> bool:
+        """Return whether *holder* has failed itself. At first, a poll is still retrying after this node's failure."""
+        case = self._cases.get(resource)
+        if case is not None and holder.next_try_ms:
+            case.first_try_ms = case.first_try_ms or holder.next_try_ms
+            if holder.next_try_ms == case.first_try_ms:
+                return False
+        return holder.condition in (Condition.RETRYING, Condition.FAILED)
 
     def _working_here(self, *, stable: bool = False) -> dict[str, float]:
         """Return when this node last opened a resource that is still open, or delivered an event, by third party."""
@@ -376,10 +391,6 @@ class SelfCheck:
         with contextlib.suppress(DrmError):
             return isinstance(await ask(self._cluster, command), Done)
         return False
-
-
-def _fails(holder: Holder) -> bool:
-    return holder.condition in (Condition.RETRYING, Condition.FAILED)
 
 
 def _works_elsewhere(case: _Case, now: float) -> bool:
