@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from pydrm.agent.events.publishing import event_id
     from pydrm.agent.handles.hold import Hold
     from pydrm.agent.handles.message import Message
+    from pydrm.agent.handles.run import log_context
     from pydrm.client.client import Client
     from pydrm.core.state.records.resource import Resource
     from pydrm.handlers.blocking.hold import BlockingHold, BlockingMessage
@@ -138,6 +139,7 @@ __all__ = [
     "Webhook",
     "Websocket",
     "event_id",
+    "log_context",
 ]
 
 _HOMES = {
@@ -189,6 +191,7 @@ _HOMES = {
     "Webhook": "pydrm.kinds.webhook",
     "Websocket": "pydrm.kinds.websocket",
     "event_id": "pydrm.agent.events.publishing",
+    "log_context": "pydrm.agent.handles.run",
 }
 
 

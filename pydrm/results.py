@@ -6,7 +6,7 @@ They live in a separate module so that the client can use them without importing
 
 from __future__ import annotations
 
-from typing import NotRequired, TypedDict
+from typing import Any, NotRequired, TypedDict
 
 import attrs
 
@@ -73,10 +73,13 @@ class Delivered:
 
     Attributes:
         node, token: The node that sent the data, and its fencing token.
+        reply: The result of the handler's `on_send` function: a JSON value or bytes, up to 256 KiB. None if it cannot
+            be returned, or a node is older than 0.3.0. Comparisons ignore it.
     """
 
     node: str
     token: int
+    reply: Any = attrs.field(default=None, eq=False)
 
 
 @attrs.frozen

@@ -174,7 +174,11 @@ async def _send(request: web.Request) -> web.Response:
     if params.data is None:
         raise ConfigurationError('the body must have either "text" or "base64"')
     delivered = await request.app[MANAGER].send(params.id, params.data, timeout=timeout)
-    return answer({"node": delivered.node, "token": delivered.token})
+    result: dict[str, object] = {"node": delivered.node, "token": delivered.token}
+    # Only on request, because clients before 0.3.0 reject unknown fields.
+    if request.query.get("reply") == "true" and (reply := delivered.reply) is not None:
+        result["base64" if isinstance(reply, bytes) else "reply"] = reply
+    return answer(result)
 
 
 async def _added(request: web.Request, resources: Sequence[Resource]) -> dict[str, object]:

@@ -284,7 +284,7 @@ class Client:
 
     def send(self, id: str | Resource, data: str | bytes, *, timeout: Timeout = OF_CLIENT) -> Delivered:
         """
-        Send *data* over a resource's connection, and return the holder and its fencing token.
+        Send *data* over a resource's connection, and return the holder, its fencing token and the handler's reply.
 
         Args:
             data: At most 1 MiB; a str is sent as text, bytes as binary.
@@ -299,8 +299,9 @@ class Client:
         if not isinstance(data, (str, bytes)):
             raise ConfigurationError(f"must be str or bytes, not {type(data).__name__}", field="data")
         value = {"text": data} if isinstance(data, str) else {"base64": base64.b64encode(data).decode()}
-        response = self._nodes.post("/v1/send", {"id": id_of(id), **value}, timeout, may_repeat=False)
-        return Delivered(**response.value)
+        sent = self._nodes.post("/v1/send?reply=true", {"id": id_of(id), **value}, timeout, may_repeat=False).value
+        reply = base64.b64decode(sent["base64"]) if "base64" in sent else sent.get("reply")
+        return Delivered(sent["node"], sent["token"], reply)
 
     # --- maintenance -------------------------------------------------------------------------------------------------
 

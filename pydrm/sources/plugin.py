@@ -14,6 +14,7 @@ is ignored, and `tear_down` is called after it returns.
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
@@ -125,7 +126,8 @@ class _PluginFetcher:
     async def _call(self, method: Callable[..., Any], *arguments: object) -> Any:
         if inspect.iscoroutinefunction(method):
             return await method(*arguments)
-        result = await asyncio.get_running_loop().run_in_executor(self._thread, method, *arguments)
+        context = contextvars.copy_context()
+        result = await asyncio.get_running_loop().run_in_executor(self._thread, context.run, method, *arguments)
         # A sync method may return an awaitable of another library.
         return await result if inspect.isawaitable(result) else result
 

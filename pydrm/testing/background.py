@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from types import TracebackType
 from typing import Any, Self
 
@@ -23,6 +23,7 @@ class Background:
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="pydrm test", daemon=True)
         self._nodes: list[ResourceManager] = []
+        self._servers = AsyncExitStack()
 
     def start(self, manager: ResourceManager | None = None, **settings: Any) -> ResourceManager:
         """
@@ -37,6 +38,13 @@ class Background:
         asyncio.run_coroutine_threadsafe(drm.start(), self._loop).result(_TIMEOUT_S)
         return drm
 
+    def serve(self, manager: ResourceManager) -> str:
+        """Serve the admin API of *manager* on a free loopback port, and return its URL."""
+        from pydrm.admin.server import AdminServer
+
+        starting = self._servers.enter_async_context(AdminServer(manager, "127.0.0.1:0"))
+        return asyncio.run_coroutine_threadsafe(starting, self._loop).result(_TIMEOUT_S).url
+
     def __enter__(self) -> Self:
         self._thread.start()
         return self
@@ -44,6 +52,7 @@ class Background:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        asyncio.run_coroutine_threadsafe(self._servers.aclose(), self._loop).result(_TIMEOUT_S)
         for drm in reversed(self._nodes):
             asyncio.run_coroutine_threadsafe(drm.stop(), self._loop).result(_TIMEOUT_S)
         self._loop.call_soon_threadsafe(self._loop.stop)

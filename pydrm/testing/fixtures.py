@@ -13,11 +13,11 @@ import pytest
 
 # pytest imports this module on every run, so everything else is imported lazily.
 if TYPE_CHECKING:
-    from pydrm import Connect
+    from pydrm import Client, Connect, ResourceManager
     from pydrm.testing.background import NodeFactory
     from pydrm.testing.recorded import RecordedHold, RecordedMessage
 
-__all__ = ["pydrm_connect", "pydrm_hold", "pydrm_message", "pydrm_node"]
+__all__ = ["pydrm_client", "pydrm_connect", "pydrm_hold", "pydrm_message", "pydrm_node"]
 
 
 @pytest.fixture
@@ -46,12 +46,15 @@ def pydrm_message(pydrm_hold: Callable[..., RecordedHold]) -> Callable[..., Reco
     Return a factory for a `Message` that can be passed to a callback. Arguments other than *data* go to `pydrm_hold`.
 
         message = pydrm_message({"e": "filled"}, id="account", token=7)
+        event = pydrm_message({"price": 1}, kind="http_stream", event="trade", event_id="41")
+
+    A built-in *kind* gets its own class, such as `StreamEvent`, with the attributes that the arguments name. Use
+    `event_id` for `StreamEvent.id`, because `id` is the resource's.
     """
-    from pydrm.testing.recorded import RecordedMessage
+    from pydrm.testing.recorded import recorded_message
 
     def make(data: Any, **hold: Any) -> RecordedMessage:
-        held = pydrm_hold(**hold)
-        return RecordedMessage(data, held, connection=held._connection)
+        return recorded_message(data, pydrm_hold(**hold))
 
     return make
 
@@ -91,3 +94,29 @@ def pydrm_node() -> Iterator[NodeFactory]:
 
     with Background() as background:
         yield NodeFactory(background)
+
+
+@pytest.fixture
+def pydrm_client(pydrm_node: NodeFactory, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Client]:
+    """
+    Return a function that serves the admin API of a running node on a free port, and returns a `Client` for it.
+
+        client = pydrm_client(pydrm_node(drm))  # or pydrm_client() for a new in-memory node
+
+    Until the test ends, every `Client` in this process calls that node, including those that your views created on
+    import. Child processes find it in `PYDRM_ADMIN`.
+    """
+    from pydrm import Client
+    from pydrm.client.failover import Nodes
+
+    request = Nodes.request
+
+    def make(manager: ResourceManager | None = None) -> Client:
+        monkeypatch.setenv("PYDRM_ADMIN", pydrm_node._background.serve(pydrm_node() if manager is None else manager))
+        for name in ("PYDRM_ADMIN_TOKEN_FILE", "PYDRM_TLS_CERT", "PYDRM_TLS_KEY", "PYDRM_TLS_CA"):
+            monkeypatch.delenv(name, raising=False)
+        client = Client()
+        monkeypatch.setattr(Nodes, "request", lambda _, *args, **kwargs: request(client._nodes, *args, **kwargs))
+        return client
+
+    return make

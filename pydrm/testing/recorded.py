@@ -7,8 +7,13 @@ They need no event loop and record the calls made on them. The `pydrm_hold` and 
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+import functools
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar
 
+from multidict import CIMultiDict, CIMultiDictProxy
+
+import pydrm
 from pydrm.agent.checkpoints.waiters import Waiter
 from pydrm.agent.events.publishing import Publication
 from pydrm.agent.handles.hold import Hold
@@ -19,9 +24,20 @@ from pydrm.core.codec import decode_checkpoint, encode_checkpoint
 from pydrm.core.state.records.assignments import AssignmentKey, Condition
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Fenced
+from pydrm.handlers.blocking.hold import BlockingHold, BlockingMessage
 from pydrm.system.clock import SystemClock
 
 __all__ = ["RecordedHold", "RecordedMessage"]
+
+T = TypeVar("T")
+
+# Each kind's message class, and the defaults of its attributes.
+_MESSAGES: dict[str, tuple[str, dict[str, Any]]] = {
+    "http_poll": ("Response", {"status": 200, "headers": {}, "changed": True, "url": "https://example.com"}),
+    "http_stream": ("StreamEvent", {"event": "message", "event_id": ""}),
+    "redis_pubsub": ("ChannelMessage", {"channel": "channel", "pattern": ""}),
+    "redis_stream": ("Entry", {"stream": "stream", "entry_id": "1-0"}),
+}
 
 
 class RecordedHold(Hold):
@@ -39,7 +55,7 @@ class RecordedHold(Hold):
         states: Each reported state, such as "open" or "retrying", with its detail.
     """
 
-    __slots__ = ("_saved", "checkpoints", "published", "reconnects_asked", "sent", "states")
+    __slots__ = ("_blocking", "_saved", "checkpoints", "published", "reconnects_asked", "sent", "states")
 
     def __init__(self, resource: Resource, *, token: int = 1, node: str = "a", checkpoint: Json | bytes = None) -> None:
         lease = Lease()
@@ -48,6 +64,7 @@ class RecordedHold(Hold):
             resource, token, node, 1, lease=lease, fence=Fence(), clock=SystemClock(), owner=_Recorder(self)
         )
         self._saved = None if checkpoint is None else encode_checkpoint(checkpoint)
+        self._blocking: BlockingHold | None = None
         self.checkpoints: list[Any] = []
         self.published: list[tuple[str, Any]] = []
         self.reconnects_asked: list[str] = []
@@ -60,6 +77,19 @@ class RecordedHold(Hold):
     def end(self) -> None:
         """Expire the lease, which invalidates the hold."""
         self._lease.deadline = float("-inf")
+        if self._blocking is not None:
+            self._blocking.release()
+
+    def blocking(self) -> BlockingHold:
+        """Return this hold as a plain `def` handler or hook gets it. Don't call this on an event loop."""
+
+        async def make() -> BlockingHold:
+            return _DirectHold(self)
+
+        self._blocking = self._blocking or asyncio.run(make())
+        if not self.valid:
+            self._blocking.release()
+        return self._blocking
 
     async def publish(
         self, topic: str, payload: bytes | str | Json, *, event_id: str | None = None, timeout: float = 10
@@ -82,6 +112,40 @@ class RecordedMessage(Message):
     def published(self) -> list[tuple[str, Any]]:
         """The topic and the payload of each event that was published."""
         return self.hold.published
+
+    def blocking(self) -> BlockingMessage:
+        """Return this message as a plain `def` callback gets it. Don't call this on an event loop."""
+        return BlockingMessage(self, self.hold.blocking())
+
+
+def recorded_message(data: Any, hold: RecordedHold) -> RecordedMessage:
+    """Return a message of the class that the resource's kind delivers, with attributes from the resource's fields."""
+    name, defaults = _MESSAGES.get(hold.resource.kind, ("", {}))
+    values: dict[str, Any] = {key: hold.resource.fields.get(key, default) for key, default in defaults.items()}
+    if "event_id" in values:
+        values["id"] = values.pop("event_id")
+    if "headers" in values:
+        values["headers"] = CIMultiDictProxy(CIMultiDict(values["headers"]))
+    return _recorded_class(name)(data, hold, connection=hold._connection, **values)
+
+
+@functools.cache
+def _recorded_class(name: str) -> type[RecordedMessage]:
+    # Created on demand, because importing a kind may import its client library.
+    return type(f"Recorded{name}", (getattr(pydrm, name), RecordedMessage), {}) if name else RecordedMessage
+
+
+class _DirectHold(BlockingHold):
+    """Calls a recorded hold in the caller's thread, because there is no node with an event loop."""
+
+    def note_message(self, count: int = 1) -> None:
+        self._hold.note_message(count)
+
+    def _call(self, function: Callable[..., T], *arguments: Any) -> T:
+        return function(*arguments)
+
+    def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        return asyncio.run(coroutine)
 
 
 class _Recorder:

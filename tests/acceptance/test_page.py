@@ -224,6 +224,29 @@ def test_details_show_the_reason_and_the_history(node: tuple[FakeManager, str], 
     assert page.get_by_text("2030-03-1").count() == 2, "the time of day alone does not say when that was"
 
 
+def test_details_show_fields_without_likely_secrets(node: tuple[FakeManager, str], page: Any) -> None:
+    manager, url = node
+    fields = {
+        "url": "wss://ann:hunter2@example.com/feed?key=hunter2",
+        "customer": 2**63 - 1,
+        "note": "<b>text</b>",
+        "headers": {"Authorization": "Bearer hunter2", "X-Api-Key": "{env:KEY}", "Accept": "text/plain"},
+        "subscribe": '{"op": "auth", "args": ["hunter2"]}',
+        "password": "hunter2",
+    }
+    manager.kept = {"btc": Resource("btc", kind="websocket", **fields)}
+    page.goto(url)
+    page.get_by_role("row", name="btc").click()
+    page.locator("#fields").wait_for()
+
+    names, values = (page.locator(f"#fields {tag}").all_text_contents() for tag in ("dt", "dd"))
+    shown = dict(zip(names, values, strict=True))
+    assert shown["url"] == "wss://[hidden]@example.com/feed?[hidden]"
+    assert (shown["customer"], shown["note"]) == ("9223372036854775807", "<b>text</b>")
+    assert "{env:KEY}" in shown["headers"] and "text/plain" in shown["headers"]
+    assert "hunter2" not in page.content()
+
+
 @pytest.mark.parametrize(
     ("button", "done"),
     [
@@ -454,6 +477,7 @@ def test_a_read_only_token_is_offered_no_actions(tmp_path: Path, page: Any) -> N
         page.get_by_role("row", name="btc").click()
         assert page.get_by_role("dialog").get_by_role("button").all_text_contents() == ["Close"]
         page.get_by_text("hidden for read-only tokens").wait_for()
+        page.get_by_text("Fields need an admin token.").wait_for()
         page.get_by_role("dialog").get_by_text("1 min ago").wait_for()
         page.keyboard.press("Escape")
         assert not page.get_by_role("button", name="Drain a").is_visible()

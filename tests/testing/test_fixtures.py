@@ -8,12 +8,14 @@ from collections.abc import AsyncIterator, Callable
 
 import pytest
 
-from pydrm import Connect, Fenced, Hold, Message, Resource, ResourceManager
+import pydrm
+from pydrm import Client, Connect, Fenced, Hold, Message, Resource, ResourceManager
 from pydrm.testing.background import NodeFactory
-from pydrm.testing.fixtures import pydrm_connect, pydrm_hold, pydrm_message, pydrm_node
+from pydrm.testing.fixtures import pydrm_client, pydrm_connect, pydrm_hold, pydrm_message, pydrm_node
+from pydrm.testing.ports import Ports
 from pydrm.testing.recorded import RecordedHold, RecordedMessage
 
-__all__ = ["pydrm_connect", "pydrm_hold", "pydrm_message", "pydrm_node"]
+__all__ = ["pydrm_client", "pydrm_connect", "pydrm_hold", "pydrm_message", "pydrm_node"]
 
 PATIENCE_S = 30
 
@@ -128,3 +130,58 @@ async def test_a_node_on_the_loop_of_the_test_can_use_async_fixtures(
     await node.refresh("links", timeout=PATIENCE_S)
 
     assert rows.done()
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "arguments", "expected"),
+    [
+        ("websocket", "Message", {}, {}),
+        ("http_stream", "StreamEvent", {}, {"event": "message", "id": ""}),
+        ("http_stream", "StreamEvent", {"event": "trade", "event_id": "41"}, {"event": "trade", "id": "41"}),
+        ("http_poll", "Response", {"status": 304, "changed": False}, {"status": 304, "changed": False}),
+        ("redis_pubsub", "ChannelMessage", {"channel": "news"}, {"channel": "news", "pattern": ""}),
+        ("redis_stream", "Entry", {"entry_id": "5-0"}, {"stream": "stream", "entry_id": "5-0"}),
+    ],
+)
+def test_message_has_the_class_of_its_kind(
+    pydrm_message: Callable[..., RecordedMessage], kind: str, name: str, arguments: dict, expected: dict
+) -> None:
+    message = pydrm_message({"e": "filled", "at": 3}, id="account", kind=kind, **arguments)
+
+    asyncio.run(told(message))
+
+    assert isinstance(message, getattr(pydrm, name)) and isinstance(message, RecordedMessage)
+    assert {key: getattr(message, key) for key in expected} == expected
+    assert (message.resource.id, message.published) == ("account", [("orders.filled", message.data)])
+
+
+def test_response_headers_are_case_insensitive(pydrm_message: Callable[..., pydrm.Response]) -> None:
+    assert pydrm_message("", kind="http_poll", headers={"ETag": "1"}).headers["etag"] == "1"
+
+
+def test_existing_clients_call_the_test_node(pydrm_node: NodeFactory, pydrm_client: Callable[..., Client]) -> None:
+    with Ports() as ports:
+        of_a_view = Client(f"127.0.0.1:{ports.reserve()}")
+        drm = pydrm_node()
+        client = pydrm_client(drm)
+
+        of_a_view.add(resource := pydrm.Websocket("r1", url=f"ws://127.0.0.1:{ports.reserve()}"))
+
+        assert drm.get("r1") == client.get("r1") == resource
+    assert pydrm_client().resources() == []
+
+
+def test_plain_functions_get_blocking_objects(pydrm_message: Callable[..., RecordedMessage]) -> None:
+    message = pydrm_message("x", kind="http_stream", event_id="41")
+    event = message.blocking()
+
+    event.checkpoint(event.id)
+    event.reply("thanks")
+    event.publish("orders", event.data)
+    event.hold.ready()
+    event.hold.note_message()
+
+    assert (message.hold.checkpoints, message.hold.sent, message.published) == (["41"], ["thanks"], [("orders", "x")])
+    assert message.hold.states == [("open", "")] and not event.hold.wait(0)
+    message.hold.end()
+    assert event.hold.wait(0) and not event.valid

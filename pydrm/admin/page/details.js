@@ -8,18 +8,22 @@ const HISTORY_MAX = 30;
 const MAY_RETRY = ["retrying", "failed", "quarantined"];
 const FAILING = ["retrying", "failed", "stuck", "quarantined"];
 const NOTHING = { why: null, history: [] };
+const SECRET_NAME = /auth|cookie|credential|pass|secret|signature|token|(?<!limit_)key/i;
+const REFERENCE = /^(\w+ )?\{(env|file|field):[^{}]*\}$/;
+const HIDDEN = "[hidden]";
 
 /** The resource whose details are open, and what the node has reported about it. */
 let shown = null;
 let loaded = NOTHING;
 let figures = {};
 let checkpoint = NONE;
+let fields = [];
 
 /** Open the dialog for a row of /v1/resources, or update it if the row has changed. */
 export function showDetails(row) {
   if (JSON.stringify(row) === JSON.stringify(shown)) return;
   const dialog = part("details");
-  if (shown?.id !== row.id) [loaded, figures, checkpoint] = [NOTHING, {}, NONE];
+  if (shown?.id !== row.id) [loaded, figures, checkpoint, fields] = [NOTHING, {}, NONE, []];
   shown = row;
   fill();
   if (!dialog.open) {
@@ -60,13 +64,35 @@ async function load() {
   try {
     const responses = await Promise.all([ask(`v1/resources/why${query}`), ask(`v1/history${query}`)]);
     const [why, history] = await Promise.all(responses.map((response) => response.json()));
+    const found = document.body.classList.contains("read-only") ? [] : await loadFields(query);
     if (shown?.id !== id) return;
+    fields = found;
     loaded = { why, history: history.slice(-HISTORY_MAX).reverse() };
     fill();
   } catch (error) {
     // The resource was removed or the node is down. The page already shows either case.
     console.info("pydrm:", error.message);
   }
+}
+
+/** Fetch the resource's definition, and return the name and text of each field. */
+async function loadFields(query) {
+  const body = await (await ask(`v1/resources/definition${query}`)).text();
+  // Keep the digits of integers that JavaScript would round.
+  const exact = (_, value, context) =>
+    (context && Number.isInteger(value) && !Number.isSafeInteger(value) ? JSON.rawJSON(context.source) : value);
+  const { id, kind, ...rest } = JSON.parse(body, exact).definition ?? {};
+  return Object.entries(JSON.parse(JSON.stringify(rest, masked), exact)).map(([name, value]) =>
+    [name, typeof value === "string" ? value : JSON.stringify(value)].map(escapeInvisible));
+}
+
+/** Keep likely secrets off the screen: values with a telling name, and the login and query of a URL. */
+function masked(name, value) {
+  if (typeof value === "boolean" || (typeof value === "string" && REFERENCE.test(value))) return value;
+  if (SECRET_NAME.test(name)) return HIDDEN;
+  if (typeof value !== "string") return value;
+  if (/^\s*[[{]\s*["[{]/.test(value) && SECRET_NAME.test(value)) return HIDDEN; // a JSON message, such as a login
+  return value.includes("://") ? value.replace(/:\/\/.*@/s, `://${HIDDEN}@`).replace(/\?.+/s, `?${HIDDEN}`) : value;
 }
 
 async function loadCheckpoint() {
@@ -110,12 +136,19 @@ function fill() {
     element("ul", { id: "figures" }),
     element("dl", {}, ...given.flatMap(([name, value]) => [element("dt", {}, name), element("dd", { dir: "auto" }, value)])),
     element("div", { class: "buttons" }, ...actions(shown)),
+    ...fieldList(),
     element("h3", {}, "History"),
     element("ol", { class: "history" }, ...history.map(({ at, text }) =>
       element("li", {}, element("time", {}, at ? timeOf(at) : NONE), element("span", {}, text)))),
   );
   fillFigures();
   part("details").querySelector(`[data-action="${focused}"]`)?.focus();
+}
+
+function fieldList() {
+  if (document.body.classList.contains("read-only")) return [element("p", {}, "Fields need an admin token.")];
+  const rows = fields.flatMap(([name, value]) => [element("dt", {}, name), element("dd", {}, element("code", {}, value))]);
+  return rows.length ? [element("h3", {}, "Fields"), element("dl", { id: "fields" }, ...rows)] : [];
 }
 
 function fillFigures() {

@@ -32,7 +32,7 @@ from pydrm.errors import Fenced, InvalidResource, Permanent
 from pydrm.monitoring.meters import Meter
 from pydrm.system.clock import Clock
 
-Sender = Callable[[str | bytes], Awaitable[None]]
+Sender = Callable[[str | bytes], Awaitable[object]]
 Reconnector = Callable[[str], None]
 # Connects to an address and disconnects without sending anything. Raises OSError.
 Probe = Callable[[], Awaitable[None]]
@@ -85,6 +85,7 @@ class Hold:
         "_position",
         "_redactors",
         "_revoked",
+        "_send_wrapper",
         "_sender",
         "early",
         "incarnation",
@@ -148,6 +149,7 @@ class Hold:
         self._ledger = ledger
         self._budget = budget
         self._sender: Sender | None = None
+        self._send_wrapper: Sender | None = None
         self._connection: Connection | None = None
         self._revoked = False
         # The encoded argument of `resume_from`, until the handler has taken it or saved a checkpoint.
@@ -465,17 +467,28 @@ class Hold:
         while the hold is valid, possibly concurrently. It must return once the data has left this process. To reject
         the data before sending any of it, raise `Temporary` or `Permanent`. After any other exception, it is unknown
         whether the data was sent.
+
+        The caller receives the result of *sender* as `Delivered.reply`. *sender* is cancelled at the caller's timeout.
         """
         self._sender = sender
+
+    def wrap_send(self, wrapper: Sender) -> None:
+        """
+        Pass `drm.send` calls to the async function *wrapper*, which calls `send` and may then wait for a response.
+
+        Call this in `on_assigned` to get replies from a built-in kind. It lasts as long as the hold, across reconnects.
+        The rules of `on_send` apply.
+        """
+        self._send_wrapper = wrapper
 
     @property
     def sends(self) -> bool:
         """Whether the handler currently accepts data to send."""
         return self._sender is not None
 
-    async def send(self, data: str | bytes) -> None:
+    async def send(self, data: str | bytes) -> Any:
         """
-        Send *data* through the handler. Return once it has left this process, provided that the hold is still valid.
+        Send *data* through the handler. Return its result once *data* has left this process, if the hold is valid.
 
         If the call is cancelled, the data may or may not have been sent.
 
@@ -484,18 +497,30 @@ class Hold:
                 been sent.
             Permanent, Temporary: The handler doesn't support sending, or can't send right now; nothing was sent.
         """
+        return await self._send(self._sender, data)
+
+    async def send_for_caller(self, data: str | bytes) -> Any:
+        """
+        Handle a `drm.send` call: like `send`, but through the function given to `wrap_send`, if any.
+
+        :meta private:
+        """
+        return await (self._send(self._send_wrapper, data) if self._send_wrapper else self.send(data))
+
+    async def _send(self, sender: Sender | None, data: str | bytes) -> Any:
         if not self.valid:
             raise Fenced(f"resource {self.resource.id!r} is no longer held under token {self.token}; nothing was sent")
-        if self._sender is None:
+        if sender is None:
             raise Permanent(f"the handler of resource {self.resource.id!r} does not send")
         try:
-            await self._sender(data)
+            result = await sender(data)
         except Exception as error:
             if not self.is_connected and (lost := lost_sends.get()) is not None:
                 lost.append((self.token, error))
             raise
         if not self.valid:
             raise Fenced(f"the hold of resource {self.resource.id!r} ended while sending; the data may have been sent")
+        return result
 
     def on_reconnect(self, reconnector: Reconnector) -> None:
         """
@@ -625,6 +650,7 @@ class Hold:
         :meta private:
         """
         self._revoked = True
+        self._send_wrapper = None
         self.cut()
 
     def cut(self) -> None:

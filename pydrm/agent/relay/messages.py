@@ -6,11 +6,13 @@ Both are encoded as arrays. Older versions ignore unknown elements.
 
 from __future__ import annotations
 
-from typing import Literal
+import json
+from typing import Any, Literal
 
 import msgspec
 
 TIMEOUT_S_MAX = 600.0
+REPLY_BYTES_MAX = 256 * 1024
 
 Outcome = Literal["delivered", "not-held", "not-open", "no-send", "no-reconnect", "refused", "unknown"]
 
@@ -45,9 +47,42 @@ class Order(msgspec.Struct, frozen=True, array_like=True):
 
 
 class OrderAnswer(msgspec.Struct, frozen=True, array_like=True):
+    """
+    The holder's response.
+
+    Attributes:
+        content: The result of the handler's sender, or None. It is JSON if `is_json` is set.
+    """
+
     outcome: Outcome
     detail: str = ""
     withheld: int = 0
+    content: bytes | None = None
+    is_json: bool = False
+
+    @classmethod
+    def delivered(cls, reply: object) -> OrderAnswer:
+        """Return the response to a successful send. Raises ValueError if it cannot carry *reply*."""
+        if reply is None:
+            return cls("delivered")
+        if isinstance(reply, bytes | bytearray | memoryview):
+            content, is_json = bytes(reply), False
+        else:
+            try:
+                text = json.dumps(reply, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+                content, is_json = text.encode(), True
+            except Exception:  # noqa: BLE001 (a subclass of dict may raise anything, and the data has been sent)
+                raise ValueError(f"this {type(reply).__name__} is neither a JSON value nor bytes") from None
+        if len(content) > REPLY_BYTES_MAX:
+            raise ValueError(f"it has {len(content)} bytes, more than {REPLY_BYTES_MAX}")
+        return cls("delivered", content=content, is_json=is_json)
+
+    @property
+    def reply(self) -> Any:
+        try:
+            return json.loads(self.content) if self.content and self.is_json else self.content
+        except (ValueError, RecursionError):
+            return None  # nested too deeply for this thread's stack
 
 
 encoded = msgspec.msgpack.Encoder().encode

@@ -4,7 +4,7 @@ Forwards data and reconnect requests from any node to the holder of a resource. 
     sender                                             holder
     finds the holder in its own state  ------------->  looks for the handle under that token, and a valid lease
       (resource, token, data)                            gives the data to the handler
-                                       <-------------  delivered | rejected | unknown
+                                       <-------------  delivered (reply) | rejected | unknown
 
 Every response except "unknown" is definitive. While a resource is moving, it has no holder or its holder rejects the
 request, so the sender waits and retries. `send_queue` preserves the order of the data in the meantime.
@@ -13,11 +13,16 @@ request, so the sender waits and retries. `send_queue` preserves the order of th
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable
 from typing import Protocol
 
+from msgspec.structs import replace
+
 from pydrm.agent.agent import Agent
 from pydrm.agent.cluster import Cluster
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.run import running_for
 from pydrm.agent.relay.messages import TIMEOUT_S_MAX, Order, OrderAnswer, answer_of, encoded, order_of
 from pydrm.agent.relay.reconnect import Reconnects, reconnect
 from pydrm.agent.relay.refresh import Refreshes, refresh
@@ -72,6 +77,7 @@ class Relay:
         self._messenger = messenger
         self._agent = agent
         self._send_queues = SendQueues()
+        self._warned_kinds: set[str] = set()
         self.is_stopping = False
         self.reconnects = Reconnects(messenger, agent, self._ask)
         self.refreshes = Refreshes(messenger, self._ask)
@@ -172,7 +178,7 @@ class Relay:
                 return error
             raise
         if answer.outcome == "delivered":
-            return Delivered(holder.node, holder.token)
+            return Delivered(holder.node, holder.token, answer.reply)
         if answer.outcome == "unknown":
             raise Unavailable(f"{answer.detail}; it is unknown whether resource {order.resource!r} has sent the data")
         if answer.outcome == "not-held":
@@ -224,11 +230,12 @@ class Relay:
             return OrderAnswer("refused", "the text is not UTF-8")
         try:
             async with asyncio.timeout(min(order.timeout_s, TIMEOUT_S_MAX)):
-                await hold.send(data)
+                with running_for(hold):
+                    reply = await hold.send_for_caller(data)
         except HandlerError as refused:
             return OrderAnswer("refused", str(refused)[:200] or "rejected by the handler")
         except TimeoutError:
-            return OrderAnswer("unknown", "the write timed out")
+            return OrderAnswer("unknown", "the handler timed out")
         except Fenced:
             return OrderAnswer("unknown", "the hold ended while sending")
         except asyncio.CancelledError:
@@ -243,7 +250,18 @@ class Relay:
                     "sending failed: %s", type(error).__name__, extra=event("send.failed", resource=order.resource)
                 )
             return OrderAnswer("unknown", f"{type(error).__name__} while sending")
-        return OrderAnswer("delivered")
+        return self._delivered(hold, reply)
+
+    def _delivered(self, hold: Hold, reply: object) -> OrderAnswer:
+        try:
+            return OrderAnswer.delivered(reply)
+        except ValueError as error:
+            # Once per kind, because a sender may return an SDK's object that no caller wants.
+            level = logging.DEBUG if hold.resource.kind in self._warned_kinds else logging.WARNING
+            self._warned_kinds.add(hold.resource.kind)
+            fields = event("send.reply_dropped", resource=hold.resource.id, token=hold.token, node=hold.node)
+            logger.log(level, "the data was sent, but the result of on_send is dropped: %s", error, extra=fields)
+            return OrderAnswer("delivered")
 
 
 def _not_held(resource: str) -> ClusterRefused:
@@ -265,7 +283,7 @@ def _is_being_cancelled() -> bool:
 def _readable(answer: OrderAnswer) -> bytes:
     # The detail may come from a handler, and contain characters that cannot be encoded.
     detail = answer.detail.encode(errors="backslashreplace").decode()
-    return encoded(OrderAnswer(answer.outcome, detail, answer.withheld))
+    return encoded(replace(answer, detail=detail))
 
 
 def _content(data: object) -> bytes:

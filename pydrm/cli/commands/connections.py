@@ -102,10 +102,15 @@ def run_send(arguments: argparse.Namespace) -> Exit:
         except UnicodeDecodeError as error:
             raise Failed(f"stdin is not UTF-8: {error}; send it with --binary", exit=Exit.INVALID) from error
     delivered = client_of(arguments).send(arguments.id, data)
+    reply = {} if delivered.reply is None else {"reply": delivered.reply}
+    if isinstance(delivered.reply, bytes):
+        reply = {"base64": base64.b64encode(delivered.reply).decode()}
     if arguments.json:
-        print_json({"node": delivered.node, "token": delivered.token})
+        print_json({"node": delivered.node, "token": delivered.token, **reply})
     else:
         print(f"sent by {delivered.node} with fencing token {delivered.token}")
+        for name, value in reply.items():
+            print(f"{name}: {json.dumps(value)}")
     return Exit.OK
 
 

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Mapping
 from datetime import UTC, datetime
 
+from pydrm.agent.handles.run import log_context
 from pydrm.system.log import quoted
 from pydrm.text.escaping import one_line, shortened
 
@@ -60,7 +61,9 @@ def _when(record: logging.LogRecord) -> str:
 
 
 def _extra(record: logging.LogRecord) -> Mapping[str, object]:
-    return {name: value for name, value in vars(record).items() if name not in _STANDARD}
+    fields = {name: value for name, value in vars(record).items() if name not in _STANDARD}
+    # pydrm's records name their own subject, which may be a connection that many resources share.
+    return fields if record.name.partition(".")[0] == "pydrm" else log_context() | fields
 
 
 def _traces(formatter: logging.Formatter, record: logging.LogRecord) -> list[str]:

@@ -38,6 +38,8 @@ _ROOM_BYTES = 128 * 1024
 _PAUSE_S = 0.002
 _QUEUE_BYTES_MAX = 8 * MESSAGE_BYTES_MAX
 _UNANSWERED_MAX = 256
+# A response cannot be refused and retried, so there is room for a reply of 256 KiB to every unanswered request.
+_RESPONSES_BYTES_MAX = _QUEUE_BYTES_MAX + _UNANSWERED_MAX * 256 * 1024
 _UNANSWERED_BYTES_MAX = 16 * MESSAGE_BYTES_MAX
 _CHECK_S = 0.5
 
@@ -293,7 +295,7 @@ class Rpc:
             return
         if not self._is_linked(chunk.to):
             self._refuse(peer, chunk, f"neither {peer} nor {self._node} is connected to {chunk.to}")
-        elif not self._enqueue(chunk.to, len(chunk.data), iter((chunk,))):
+        elif not self._enqueue(chunk.to, len(chunk.data), iter((chunk,)), answers=chunk.answers):
             self._refuse(peer, chunk, f"the send queue from {self._node} to {chunk.to} is full")
 
     def _refuse(self, peer: str, chunk: RpcChunk, problem: str) -> None:
@@ -307,7 +309,8 @@ class Rpc:
             if found is None:
                 return
             peer = found
-        self._enqueue(peer, len(payload), pieces(RpcMessage(self._node, to, number, True, payload, problem[:200])))
+        message = RpcMessage(self._node, to, number, True, payload, problem[:200])
+        self._enqueue(peer, len(payload), pieces(message), answers=True)
 
     def _take(self, peer: str, message: RpcMessage) -> None:
         taken = sum(self._unanswered.values())
@@ -336,9 +339,9 @@ class Rpc:
 
     # --- sending -----------------------------------------------------------------------------------------------------
 
-    def _enqueue(self, peer: str, size: int, frames: Iterator[RpcChunk]) -> bool:
+    def _enqueue(self, peer: str, size: int, frames: Iterator[RpcChunk], *, answers: bool = False) -> bool:
         outgoing = self._outgoing.setdefault(peer, _Outgoing())
-        if outgoing.size + size > _QUEUE_BYTES_MAX:
+        if outgoing.size + size > (_RESPONSES_BYTES_MAX if answers else _QUEUE_BYTES_MAX):
             return False
         outgoing.waiting.append(frames)
         outgoing.sizes.append(size)
