@@ -448,7 +448,7 @@ async def test_insecure_allows_a_non_loopback_bind_and_always_warns(
     addresses["b"] = "away.example:7001"
     for count in (1, 2):
         peer = Peer("b", addresses, "", security=Security(insecure=True))
-        peer.transport._listen = lambda: listen_at(here)
+        peer.transport._listen = lambda _: listen_at(here)
         async with running(peer):
             pass
         assert len(warnings(caplog)) == count
