@@ -13,6 +13,7 @@ from aiohttp import web
 from pydrm.admin.problem import Problem
 from pydrm.admin.read_only import visible
 from pydrm.admin.server import Manager
+from pydrm.system.threads import to_thread
 
 __all__ = ["MANAGER", "answer", "answer_of", "failure"]
 
@@ -45,7 +46,7 @@ async def answer_of(read: Callable[[], object]) -> web.Response:
         parts = [_encoder.encode(value[start : start + ROWS_MAX])[1:-1] for start in range(0, len(value), ROWS_MAX)]
         return b"[" + b",".join(parts) + b"]"
 
-    made = await asyncio.to_thread(body)
+    made = await to_thread(body)
     in_parts = _parts(made) if len(made) > PART_BYTES_MAX else made
     return web.Response(body=in_parts, content_type="application/json")
 

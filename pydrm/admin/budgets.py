@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 from aiohttp import web
@@ -11,6 +10,7 @@ from pydrm.admin.answers import MANAGER, answer, answer_of
 from pydrm.admin.bodies import Group, body, timeout_of
 from pydrm.config.budget_limits import LIMITS
 from pydrm.errors import ClusterRefused, ConfigurationError
+from pydrm.system.threads import to_thread
 
 __all__ = ["ROUTES"]
 
@@ -35,7 +35,7 @@ async def _set_budget(request: web.Request) -> web.Response:
     budgets = request.app[MANAGER].budgets
     # `set` returned None in the first release, and an app may supply its own manager.
     groups = await budgets.set(group, timeout=timeout, **limits) or [group]
-    used = sum(row["resources"] for row in await asyncio.to_thread(budgets.list) if row["group"] in groups)
+    used = sum(row["resources"] for row in await to_thread(budgets.list) if row["group"] in groups)
     return answer({"set": group, "groups": groups, "resources": used})
 
 

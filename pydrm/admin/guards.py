@@ -9,7 +9,6 @@ address, localhost or the configured name, which defeats DNS rebinding. The prob
 
 from __future__ import annotations
 
-import asyncio
 import ipaddress
 from collections.abc import Awaitable, Callable
 
@@ -25,6 +24,7 @@ from pydrm.errors import DrmError, Unavailable
 from pydrm.monitoring.probes import PATHS
 from pydrm.system.forks import keep_from_children
 from pydrm.system.log import event, get_logger
+from pydrm.system.threads import to_thread
 
 __all__ = [
     "ACCESS",
@@ -72,7 +72,7 @@ async def _has_quorum(error: DrmError, manager: Manager) -> bool:
     """Return whether the node has quorum. This only affects the response to Unavailable."""
     if not isinstance(error, Unavailable):
         return True
-    seen = await asyncio.to_thread(manager.status)
+    seen = await to_thread(manager.status)
     # A node that can receive from a majority but not send to it has no quorum either, and its lease expires.
     return bool(seen["has_majority"] and seen["lease"]["valid"])
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from pydrm.admin.server import Manager
 from pydrm.errors import ConfigurationError
 from pydrm.system.forks import keep_from_children
+from pydrm.system.threads import to_thread
 from pydrm.system.unix_socket import listening
 
 if TYPE_CHECKING:
@@ -54,7 +55,7 @@ class LocalServer:
 
     async def _start(self, listener: socket.socket) -> None:
         # Import in a thread, because it takes a few hundred milliseconds.
-        routes = await asyncio.to_thread(importlib.import_module, "pydrm.admin.routes")
+        routes = await to_thread(importlib.import_module, "pydrm.admin.routes")
         application = routes.application(self._manager, own_host="localhost")
         self._runner = await routes.serve(application, listener, shutdown_timeout_s=_SHUTDOWN_TIMEOUT_S)
 

@@ -7,7 +7,6 @@ reclaiming its resources. Meanwhile, clients wait in the listen backlog.
 
 from __future__ import annotations
 
-import asyncio
 import importlib
 import ipaddress
 import socket
@@ -39,6 +38,7 @@ from pydrm.results import (
 from pydrm.system.address import split_address
 from pydrm.system.forks import keep_from_children
 from pydrm.system.log import event, get_logger
+from pydrm.system.threads import to_thread
 
 if TYPE_CHECKING:
     from aiohttp import web
@@ -299,7 +299,7 @@ class AdminServer:
         self.listen()
         if self._runner is not None:
             return
-        routes = await asyncio.to_thread(importlib.import_module, "pydrm.admin.routes")
+        routes = await to_thread(importlib.import_module, "pydrm.admin.routes")
         access = self._access
         if self._probes_only:
             application = routes.probes_application(self._manager)

@@ -28,6 +28,7 @@ from pydrm.admin.guards import role_of
 from pydrm.admin.read_only import IS_READ_ONLY, visible
 from pydrm.admin.server import Manager
 from pydrm.errors import DrmError
+from pydrm.system.threads import to_thread
 
 __all__ = ["ROUTES", "Watch", "add_watch"]
 
@@ -75,7 +76,7 @@ class Watch:
                 if wait_s > KEEPALIVE_S:
                     yield {"resources": []}
             snapshot = await self._current()
-            for line in await asyncio.to_thread(_changes, seen, snapshot):
+            for line in await to_thread(_changes, seen, snapshot):
                 yield line
             seen = snapshot
 
@@ -88,7 +89,7 @@ class Watch:
             async for line in self.lines():
                 if not is_allowed():
                     return
-                await answer.write(await asyncio.to_thread(_encoded, line))
+                await answer.write(await to_thread(_encoded, line))
         except ConnectionError:
             pass  # the client disconnected
         finally:
@@ -112,15 +113,15 @@ class Watch:
 
     async def _take_snapshot(self) -> Snapshot:
         manager = self._manager
-        resources = await asyncio.to_thread(lambda: {row["id"]: row for row in manager.resources()})
+        resources = await to_thread(lambda: {row["id"]: row for row in manager.resources()})
         budgets: Sequence[Any] = ()
         failed: Sequence[Any] = ()
         try:
-            budgets = await asyncio.to_thread(manager.budgets.list)
+            budgets = await to_thread(manager.budgets.list)
             failed = [attrs.asdict(row) for row in await manager.webhooks.failed()]
         except DrmError:
             pass  # the node has not started yet, or has stopped
-        return Snapshot(dict(await asyncio.to_thread(manager.status)), budgets, failed, resources)
+        return Snapshot(dict(await to_thread(manager.status)), budgets, failed, resources)
 
 
 def _encoded(line: dict[str, Any]) -> bytes:

@@ -11,7 +11,6 @@ Kubernetes they would lose the DNS names that they need to find each other again
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, MutableMapping
 from http import HTTPStatus
 from typing import Any
@@ -19,6 +18,7 @@ from typing import Any
 import attrs
 
 from pydrm.errors import ConfigurationError
+from pydrm.system.threads import to_thread
 
 PATHS = ("/livez", "/readyz", "/metrics")
 
@@ -83,7 +83,7 @@ class Probes:
     async def _metrics_response(self) -> ProbeAnswer:
         try:
             # Counting 100,000 resources takes a few hundred milliseconds.
-            text = await asyncio.to_thread(self._metrics)
+            text = await to_thread(self._metrics)
         except ConfigurationError as error:
             return ProbeAnswer(HTTPStatus.NOT_IMPLEMENTED, f"{error}\n")
         return ProbeAnswer(HTTPStatus.OK, text, "text/plain; version=0.0.4; charset=utf-8")

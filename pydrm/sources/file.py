@@ -7,7 +7,6 @@ stable for two consecutive checks, so that an in-place write can finish. An unre
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -23,6 +22,7 @@ from pydrm.sources.formats.reader import FORMATS, encoding_name, read_list, tran
 from pydrm.sources.options import SourceOptions
 from pydrm.system.clock import Clock
 from pydrm.system.regular_file import read_regular, stat_regular
+from pydrm.system.threads import to_thread
 
 POLL_S = 1.0
 
@@ -85,9 +85,9 @@ class _FileFetcher:
     async def fetch(self, known: Mapping[str, Json]) -> FetchedList:
         self._read = None
         # Use threads, because the file may be on a network file system.
-        before = await asyncio.to_thread(self._stamp)
-        entries = await asyncio.to_thread(self._entries)
-        after = await asyncio.to_thread(self._stamp)
+        before = await to_thread(self._stamp)
+        entries = await to_thread(self._entries)
+        after = await to_thread(self._stamp)
         if before != after:
             raise FetchFailed(f"{self._path} is being written")
         self._read = after
@@ -98,7 +98,7 @@ class _FileFetcher:
         while True:
             await self._clock.sleep(seconds)
             try:
-                stamp = await asyncio.to_thread(self._stamp)
+                stamp = await to_thread(self._stamp)
             except FetchFailed:
                 # The file may be back at the next check. If not, `fetch` reports it.
                 stamp = _GONE

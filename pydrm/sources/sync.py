@@ -46,6 +46,7 @@ from pydrm.sources.options import SourceOptions
 from pydrm.system.clock import Clock, Random
 from pydrm.system.incremental_free import free_in_parts
 from pydrm.system.log import event, get_logger
+from pydrm.system.threads import to_thread
 from pydrm.text.plural import counted
 
 logger = get_logger("pydrm.sources.holding")
@@ -196,7 +197,7 @@ class SourceSync:
                 options = attrs.evolve(options, max_shrink=1.0, allow_empty=True)
             comparing = (self._hold.resource.id, entries, options, self._cluster.state, self._baseline)
             is_short = len(entries.definitions) + self._owned() <= COMPARE_ON_LOOP_MAX
-            plan = compare(*comparing) if is_short else await asyncio.to_thread(compare, *comparing)
+            plan = compare(*comparing) if is_short else await to_thread(compare, *comparing)
             foreign = [*plan.foreign, *await self._write(plan)]
         self._invalid = None if plan.withheld else entries.spared
         # The removals of these two kinds of list are left to a later one.

@@ -8,7 +8,6 @@ host. The policy is checked before any handler runs, because every kind may reso
 
 from __future__ import annotations
 
-import asyncio
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -22,6 +21,7 @@ from pydrm.agent.handles.kind import Kind, guarded_ports, is_guarded
 from pydrm.core.state.records.resource import Json, Resource
 from pydrm.errors import Temporary
 from pydrm.system.private_files import private_problem
+from pydrm.system.threads import to_thread
 
 # Secrets are read from environment variables or from files.
 SECRET_SOURCES = ("env", "file")
@@ -98,7 +98,7 @@ class Guarded:
         problem = ""
         if _refers(hold.resource):
             # Use a thread, because the directory may be on a network file system.
-            problem = await asyncio.to_thread(self._readable.problem, hold.resource)
+            problem = await to_thread(self._readable.problem, hold.resource)
         if problem:
             # Temporary, because another node may have other limits.
             raise Temporary(f"{problem} on node {hold.node!r}")

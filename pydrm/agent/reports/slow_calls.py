@@ -1,5 +1,5 @@
 """
-Reports long-running callbacks, in the logs and in the resource's status.
+Reports long-running callbacks, in the logs and in the resource's status, and a full default executor.
 
 A resource receives no other messages while its callback is running. Without this report, a hanging callback would look
 the same as a silent third party.
@@ -7,6 +7,8 @@ the same as a silent third party.
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 from collections.abc import Callable
 
 import msgspec
@@ -16,6 +18,7 @@ from pydrm.agent.lease.fence import Fence
 from pydrm.core.state.records.assignments import Condition
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
+from pydrm.text.doc_pages import see
 
 logger = get_logger(__name__)
 
@@ -56,12 +59,33 @@ class SlowCalls:
         self._since: dict[int, tuple[tuple[str], float]] = {}
         self._shown: dict[int, _Shown] = {}
         self._warned: dict[str, float] = {}
+        self._probe: asyncio.Future[int] | None = None
+        self._executor_was_full = False
 
     async def run(self) -> None:
         """Check every `LOOK_S` seconds until cancelled."""
         while True:
             await self._clock.sleep(LOOK_S)
             self._look(self._clock.now())
+            if not self._executor_was_full:
+                self._probe_executor()
+
+    def _probe_executor(self) -> None:
+        """Warn if the default executor hasn't run the empty job of the last check, and otherwise submit another."""
+        if self._probe is not None and not self._probe.done():
+            self._executor_was_full = True
+            logger.warning(
+                "all threads of the event loop's default executor are busy, so asyncio.to_thread calls and DNS lookups "
+                "of the application wait. Run each blocking client in a plain def handler; %s",
+                see("wrap-an-sdk"),
+                extra=event("node.executor_full"),
+            )
+            return
+        loop = asyncio.get_running_loop()
+        # Don't create an executor that the application doesn't use. uvloop doesn't reveal whether it has one.
+        if getattr(loop, "_default_executor", any(base.__module__ == "uvloop" for base in type(loop).__mro__)):
+            with contextlib.suppress(RuntimeError):  # it has been shut down
+                self._probe = loop.run_in_executor(None, int)
 
     def _look(self, now: float) -> None:
         calls, before = self._fence.calls(), self._since

@@ -33,6 +33,7 @@ from pydrm.system.clock import Clock, Random, SystemClock
 from pydrm.system.debuggers import hide_from_debugger
 from pydrm.system.dns import Address, resolve
 from pydrm.system.log import begin_queueing, end_queueing, log_fatal, never_wait
+from pydrm.system.threads import to_thread
 
 # The table takes 8 bytes per descriptor.
 DESCRIPTORS = 16_384
@@ -181,7 +182,7 @@ class _Thread:
             runner.run(main())
 
     async def ended(self) -> None:
-        await asyncio.get_running_loop().run_in_executor(None, self._join)
+        await to_thread(self._join)
 
     def _join(self) -> None:
         self._thread.join()

@@ -67,6 +67,9 @@ class BlockingHold:
     @property
     def releasing(self) -> bool:
         """Whether the function must close its connections and return. Once true, it stays true."""
+        # After a freeze, this thread may run before the event loop has noticed that the lease has expired.
+        if not self.valid:
+            self._is_releasing = True
         return self._is_releasing
 
     def wait(self, timeout: Timeout = None) -> bool:
@@ -80,7 +83,7 @@ class BlockingHold:
             for send in sends:
                 attempt(*send)()
             timeout_s = deadline - time.monotonic()
-            if self._is_releasing or timeout_s <= 0:
+            if self.releasing or timeout_s <= 0:
                 return self._is_releasing
 
     def on_release(self, function: Callable[[], object]) -> None:
@@ -211,7 +214,7 @@ class BlockingHold:
 
     async def _send(self, sender: Callable[[Any], object], in_wait: bool, data: str | bytes) -> Any:
         def send() -> object:
-            if self._is_releasing or not self.valid:
+            if self.releasing:
                 raise self._not_sent()
             return without_exit(sender, data)
 

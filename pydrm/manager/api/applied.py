@@ -11,7 +11,6 @@ Adds and removes resources for `pydrm apply`, recording ownership so that it can
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial
 
@@ -31,6 +30,7 @@ from pydrm.manager.proposer import Proposer
 from pydrm.manager.views.rows import defined_resource
 from pydrm.sources.names import APPLIED, APPLIED_KIND, listed_in
 from pydrm.system.clock import Clock
+from pydrm.system.threads import to_thread
 
 POLL_S = 0.02
 
@@ -93,7 +93,7 @@ class Applied:
     async def configured(self) -> list[str]:
         """Return the sorted ids of resources that were last added from a node's configuration."""
         state = self._running().engine.state
-        return await asyncio.to_thread(lambda: sorted(id for id in state.records if is_configured(state, id)))
+        return await to_thread(lambda: sorted(id for id in state.records if is_configured(state, id)))
 
     async def _propose(self, command: Callable[[HandleRef], Command], deadline: float) -> Done:
         """Propose a command under the source's current fencing token, retrying if the source moves."""

@@ -7,7 +7,6 @@ it applies each command; see `core.decide.configured`.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
 from hashlib import blake2b
 
@@ -27,6 +26,7 @@ from pydrm.manager.proposer import Proposer
 from pydrm.sources.diff import kept_definition
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
+from pydrm.system.threads import to_thread
 
 logger = get_logger(__name__)
 
@@ -117,7 +117,7 @@ class Deploy:
             written += done.created + done.updated
         gone: list[str] = []
         if removes:
-            gone = self._gone() if len(state.records) <= SEARCH_ON_LOOP_MAX else await asyncio.to_thread(self._gone)
+            gone = self._gone() if len(state.records) <= SEARCH_ON_LOOP_MAX else await to_thread(self._gone)
         for start in range(0, len(gone), PART_DEFINITIONS_MAX):
             command = RemoveConfigured(self._digest, tuple(gone[start : start + PART_DEFINITIONS_MAX]))
             removed += (await self._proposer.propose(command, REQUEST_TIMEOUT_S)).removed

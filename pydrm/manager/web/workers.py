@@ -30,6 +30,7 @@ from pydrm.engine.disk.local_disk import LocalDisk
 from pydrm.errors import ConfigurationError, Unavailable
 from pydrm.system.forks import keep_from_children
 from pydrm.system.log import event, get_logger
+from pydrm.system.threads import to_thread
 
 _log = get_logger("pydrm.web.workers")
 
@@ -105,7 +106,7 @@ class Workers:
                         self._node,
                         extra=event("web_worker.waits", node=self._node),
                     )
-                    await asyncio.to_thread(prepare)
+                    await to_thread(prepare)
                 await asyncio.sleep(_POLL_S)
             except OSError as error:
                 raise ConfigurationError(f"{self._place} cannot be used: {error.strerror}", field="data_dir") from error

@@ -32,6 +32,7 @@ from pydrm.sources.http.request import HttpRequest, NoNextPage, next_link, next_
 from pydrm.sources.http.secret import revealed
 from pydrm.sources.options import SourceOptions
 from pydrm.system.clock import Clock
+from pydrm.system.threads import to_thread
 
 if TYPE_CHECKING:
     from pydrm.handlers.http.client import HttpClient
@@ -205,7 +206,7 @@ class _HttpFetcher:
             raise FetchFailed(f"{without_query(url)} returned 304 for an unconditional request")
         read = partial(read_page, self._request, response, url, secrets)
         is_json = (self._request.format or format_of(response, url)) == "json"
-        return read() if is_json and len(response.body) <= AT_ONCE_BYTES_MAX else await asyncio.to_thread(read)
+        return read() if is_json and len(response.body) <= AT_ONCE_BYTES_MAX else await to_thread(read)
 
     def _next(self, first: str, current: str, response: HttpResponse, content: object) -> str | None:
         try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import threading
 from collections import defaultdict
 from collections.abc import AsyncIterator
@@ -12,8 +13,11 @@ from typing import Any
 import pytest
 from websockets.asyncio.server import ServerConnection, serve
 
-from pydrm import BlockingHold, BlockingMessage, ConfigurationError, Resource, ResourceManager
+from pydrm import BlockingHold, BlockingMessage, ConfigurationError, Fenced, Message, Resource, ResourceManager
 from pydrm.handlers.blocking import functions
+from pydrm.handlers.delivery.callbacks import call
+from pydrm.handlers.delivery.counters import Counts
+from pydrm.testing.recorded import RecordedHold
 from tests.handlers.http_server import site
 from tests.waiting import until
 
@@ -173,6 +177,30 @@ def test_full_pool_is_reported_once(caplog: pytest.LogCaptureFixture, monkeypatc
 
     asyncio.run(scenario())
     assert caplog.text.count("raise callback_threads") == 1
+
+
+def test_callback_that_waited_for_a_thread_is_not_called_after_the_lease() -> None:
+    unlocked = threading.Event()
+    stored: list[str] = []
+
+    def store(message: BlockingMessage) -> None:
+        stored.append(message.data)
+        unlocked.wait()
+
+    async def scenario() -> None:
+        callback = functions.CallbackThreads(1).as_async(store, "on_message")
+        counts, holds = Counts(), [RecordedHold(Resource(id, kind="feed")) for id in "ab"]
+        messages = [Message(hold.resource.id, hold) for hold in holds]
+        calls = [asyncio.create_task(call(callback, one, counts, logging.getLogger())) for one in messages]
+        await until(lambda: stored)
+        holds[1].end()
+        unlocked.set()
+        await calls[0]
+        with pytest.raises(Fenced):
+            await calls[1]
+        assert (stored, counts.dropped_messages, counts.callback_failures) == (["a"], 1, 0)
+
+    asyncio.run(scenario())
 
 
 def test_invalid_functions_and_pool_size_are_rejected() -> None:

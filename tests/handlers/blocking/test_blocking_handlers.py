@@ -19,6 +19,7 @@ from pydrm.core.state.records.assignments import Condition
 from pydrm.handlers.custom import kind_of
 from pydrm.system.clock import SystemClock
 from pydrm.testing.held import Held, until
+from tests.waiting import PATIENCE_S
 
 TENANT: contextvars.ContextVar[str] = contextvars.ContextVar("tenant")
 
@@ -132,6 +133,26 @@ def test_after_the_lease_only_an_unguarded_thread_stays_in_the_fence() -> None:
         assert (unguarded.fence.tokens(), guarded.fence.tokens()) == ([7], [])
         may_return.set()
         await ending
+
+    asyncio.run(scenario())
+
+
+def test_thread_notices_an_expired_lease_without_the_event_loop() -> None:
+    """After a freeze, a loop over `wait` must not act again."""
+    returned = threading.Event()
+
+    def handler(hold: BlockingHold) -> None:
+        hold.ready()
+        while not hold.wait(0.01):
+            pass
+        returned.set()
+
+    async def scenario() -> None:
+        one = held(handler)
+        await one.until_open()
+        one.lease.deadline = 0.0
+        assert returned.wait(PATIENCE_S)
+        await one.end_lease()
 
     asyncio.run(scenario())
 

@@ -1,0 +1,65 @@
+"""The thread pool, and pydrm's independence of the default executor."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+import pydrm
+from pydrm import Client, Resource, ResourceManager
+from pydrm.agent.reports import slow_calls
+from pydrm.system.threads import Pool, to_thread
+from pydrm.testing.ports import Ports
+from tests.waiting import PATIENCE_S, until
+
+
+def test_jobs_of_one_key_run_in_order_and_occupy_one_thread() -> None:
+    pool, unlocked = Pool(2, "test"), threading.Event()
+    done: list[object] = []
+    pool.submit_for("slow", unlocked.wait)
+    behind = [pool.submit_for("slow", partial(done.append, number)) for number in range(3)]
+
+    pool.submit_for("fast", partial(done.append, "fast")).result(PATIENCE_S)
+    assert not pool.is_full and behind[1].cancel()
+    unlocked.set()
+    behind[2].result(PATIENCE_S)
+
+    assert done == ["fast", 0, 2]
+
+
+def test_node_works_and_warns_once_while_the_default_executor_is_full(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(slow_calls, "LOOK_S", 0.02)
+    (listed := tmp_path / "list.json").write_text('[{"id": "feed", "kind": "idle"}]')
+    unlocked = threading.Event()
+
+    async def scenario(admin: str) -> None:
+        loop = asyncio.get_running_loop()
+        loop.set_default_executor(ThreadPoolExecutor(1))
+        loop.run_in_executor(None, unlocked.wait)
+        drm = ResourceManager.load(cluster="orders", node="a", admin=admin, lease_ttl=30)
+        drm.handler("idle", lambda hold: hold.wait())
+        try:
+            async with asyncio.timeout(PATIENCE_S), drm:
+                await drm.add(Resource("list", kind="source.file", path=str(listed)))
+                await until(lambda: len(drm.resources()) == 2 and "default executor" in caplog.text)
+                assert len(await to_thread(Client(admin, timeout=PATIENCE_S).resources)) == 2
+                await asyncio.sleep(0.1)
+        finally:
+            unlocked.set()
+
+    with Ports() as ports:
+        asyncio.run(scenario(f"127.0.0.1:{ports.reserve()}"))
+    assert caplog.text.count("default executor") == 1
+
+
+def test_source_does_not_call_asyncio_to_thread() -> None:
+    files = [path for path in Path(pydrm.__file__).parent.rglob("*.py") if "testing" not in path.parts]
+
+    assert [path.name for path in files if "asyncio.to_thread(" in path.read_text()] == []
