@@ -232,6 +232,7 @@ def test_details_show_fields_without_likely_secrets(node: tuple[FakeManager, str
         "note": "<b>text</b>",
         "headers": {"Authorization": "Bearer hunter2", "X-Api-Key": "{env:KEY}", "Accept": "text/plain"},
         "subscribe": '{"op": "auth", "args": ["hunter2"]}',
+        "messages": [{"op": "login", "args": ["hunter2"]}],
         "password": "hunter2",
     }
     manager.kept = {"btc": Resource("btc", kind="websocket", **fields)}

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import sqlite3
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,7 +15,7 @@ from websockets.sync.server import ServerConnection, serve
 from pydrm import Hold, Message, Resource, ResourceManager
 from pydrm.testing.background import NodeFactory
 from pydrm.testing.ports import Ports
-from tests.docs.pages import blocks
+from tests.docs.pages import ROOT, blocks
 from tests.docs.terminal import Terminal
 from tests.waiting import wait_until
 
@@ -35,26 +34,6 @@ def defined_by(code: str, **names: Any) -> dict[str, Any]:
 
 # --- Django and Flask ------------------------------------------------------------------------------------------------
 
-SETTINGS = """
-FEED_URL = {url!r}
-INSTALLED_APPS = ["shop"]
-DATABASES = {{"default": {{"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db", "CONN_MAX_AGE": 60}}}}
-"""
-MODELS = """
-from django.db import models
-
-class Trade(models.Model):
-    id = models.TextField(primary_key=True)
-    price = models.IntegerField()
-"""
-REQUESTS = """
-import django, django.test
-django.setup()
-import app, views
-print(views.follow(django.test.RequestFactory().post("/"), "btc").status_code)
-print(app.app.test_client().post("/feeds/eth").status_code)
-"""
-
 
 @pytest.fixture
 def feed_url() -> Iterator[str]:
@@ -70,26 +49,25 @@ def feed_url() -> Iterator[str]:
         yield f"ws://127.0.0.1:{server.socket.getsockname()[1]}/{{id}}"
 
 
-def test_django_and_flask_views_add_feeds_that_a_node_stores(tmp_path: Path, feed_url: str) -> None:
-    (tmp_path / "shop").mkdir()
-    (tmp_path / "shop" / "__init__.py").touch()
-    (tmp_path / "shop" / "settings.py").write_text(SETTINGS.format(url=feed_url))
-    (tmp_path / "shop" / "models.py").write_text(MODELS)
-    (tmp_path / "call_views.py").write_text(REQUESTS)
-    call_views = f"DJANGO_SETTINGS_MODULE=shop.settings FLASK_FEED_URL='{feed_url}' python call_views.py"
-    with (
-        contextlib.closing(sqlite3.connect(tmp_path / "shop.db", isolation_level=None)) as database,
-        Terminal("docs/django-and-flask.md", tmp_path) as terminal,
-    ):
-        database.execute("create table shop_trade (id text primary key, price integer)")
+def test_django_code_is_from_the_example() -> None:
+    example = "".join(path.read_text() for path in (ROOT / "examples/django_inbox/inbox").glob("*.py"))
+    *quoted, _flask = [block.code for block in blocks("python") if block.page == "docs/django-and-flask.md"]
+
+    assert quoted and [code for code in quoted if code not in example] == []
+
+
+def test_flask_view_adds_a_feed_that_a_node_receives(tmp_path: Path, feed_url: str) -> None:
+    (tmp_path / "call_view.py").write_text('import app; print(app.app.test_client().post("/feeds/eth").status_code)')
+    call_view = f"FLASK_FEED_URL='{feed_url}' python call_view.py"
+    with Terminal("docs/django-and-flask.md", tmp_path) as terminal:
         terminal.follow()
         terminal.run("pydrm status")
 
-        assert terminal.run(call_views).split() == ["200", "200"]
-        wait_until(lambda: set(database.execute("select * from shop_trade")) == {("/btc", 7), ("/eth", 7)})
+        assert terminal.run(call_view).split() == ["200"]
+        terminal.wait_for("{'id': '/eth', 'price': 7}")
 
         terminal.kill("pydrm run")
-        assert terminal.run(call_views).split() == ["503", "503"]
+        assert terminal.run(call_view).split() == ["503"]
 
 
 # --- several clusters ------------------------------------------------------------------------------------------------

@@ -9,6 +9,7 @@ const MAY_RETRY = ["retrying", "failed", "quarantined"];
 const FAILING = ["retrying", "failed", "stuck", "quarantined"];
 const NOTHING = { why: null, history: [] };
 const SECRET_NAME = /auth|cookie|credential|pass|secret|signature|token|(?<!limit_)key/i;
+const LOGIN = /^(auth|authenticate|login)$/i; // as in {"op": "auth", "args": [...]}
 const REFERENCE = /^(\w+ )?\{(env|file|field):[^{}]*\}$/;
 const HIDDEN = "[hidden]";
 
@@ -90,6 +91,7 @@ async function loadFields(query) {
 function masked(name, value) {
   if (typeof value === "boolean" || (typeof value === "string" && REFERENCE.test(value))) return value;
   if (SECRET_NAME.test(name)) return HIDDEN;
+  if (value && typeof value === "object" && Object.values(value).some((one) => typeof one === "string" && LOGIN.test(one))) return HIDDEN;
   if (typeof value !== "string") return value;
   if (/^\s*[[{]\s*["[{]/.test(value) && SECRET_NAME.test(value)) return HIDDEN; // a JSON message, such as a login
   return value.includes("://") ? value.replace(/:\/\/.*@/s, `://${HIDDEN}@`).replace(/\?.+/s, `?${HIDDEN}`) : value;

@@ -1,0 +1,62 @@
+"""Settings for development. The defaults match provider.py."""
+
+import os
+from pathlib import Path
+
+FEED_URL = os.environ.get("FEED_URL", "http://127.0.0.1:9000/feed")
+IMAP_HOST = os.environ.get("IMAP_HOST", "127.0.0.1")
+IMAP_PORT = int(os.environ.get("IMAP_PORT", "9143"))
+IMAP_TLS = IMAP_HOST != "127.0.0.1"
+IMAP_POLL = float(os.environ.get("IMAP_POLL", "5"))
+
+if "PGDATABASE" in os.environ:
+    # Each mailbox has a thread, so let the threads share a few connections.
+    database = {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["PGDATABASE"], "OPTIONS": {"pool": True}}
+else:
+    database = {
+        "ENGINE": "django.db.backends.sqlite3",
+        "NAME": os.environ.get("SQLITE_FILE", Path(__file__).with_name("inbox.db")),
+        "OPTIONS": {"timeout": 30, "transaction_mode": "IMMEDIATE"},
+    }
+DATABASES = {"default": database}
+
+LOGGING = {
+    "version": 1,
+    "disable_existing_loggers": False,
+    "handlers": {"console": {"class": "logging.StreamHandler"}},
+    "loggers": {"pydrm": {"handlers": ["console"], "level": "INFO"}},
+}
+
+DEBUG = "SECRET_KEY" not in os.environ
+SECRET_KEY = os.environ.get("SECRET_KEY", "only for development")
+ALLOWED_HOSTS = ["localhost", "127.0.0.1"]
+ROOT_URLCONF = "inbox.views"
+STATIC_URL = "static/"
+DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
+INSTALLED_APPS = [
+    "inbox",
+    "django.contrib.admin",
+    "django.contrib.auth",
+    "django.contrib.contenttypes",
+    "django.contrib.messages",
+    "django.contrib.sessions",
+    "django.contrib.staticfiles",
+]
+MIDDLEWARE = [
+    "django.contrib.sessions.middleware.SessionMiddleware",
+    "django.middleware.csrf.CsrfViewMiddleware",
+    "django.contrib.auth.middleware.AuthenticationMiddleware",
+    "django.contrib.messages.middleware.MessageMiddleware",
+]
+processors = [
+    "django.contrib.auth.context_processors.auth",
+    "django.contrib.messages.context_processors.messages",
+    "django.template.context_processors.request",
+]
+TEMPLATES = [
+    {
+        "BACKEND": "django.template.backends.django.DjangoTemplates",
+        "APP_DIRS": True,
+        "OPTIONS": {"context_processors": processors},
+    }
+]

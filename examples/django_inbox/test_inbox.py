@@ -1,0 +1,143 @@
+import asyncio
+import socket
+import threading
+import time
+
+import django.test
+import pytest
+from django.conf import settings
+from django.contrib.auth.models import User
+from inbox import models
+from inbox.models import Customer, Event, Mail
+from inbox.node import log_in, make_node, store_event
+from provider import Provider
+
+from pydrm import Client
+
+
+def until(condition):
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+
+
+@pytest.fixture
+def provider(monkeypatch):
+    provider, started, stop = Provider(), threading.Event(), threading.Event()
+
+    async def serve():
+        async with provider.serve():
+            started.set()
+            await asyncio.to_thread(stop.wait)
+
+    thread = threading.Thread(target=asyncio.run, args=[serve()])
+    thread.start()
+    assert started.wait(60)
+    monkeypatch.setattr(settings, "FEED_URL", provider.feed_url)
+    monkeypatch.setattr(settings, "IMAP_HOST", "127.0.0.1")
+    monkeypatch.setattr(settings, "IMAP_TLS", False)
+    monkeypatch.setattr(settings, "IMAP_PORT", provider.imap_port)
+    monkeypatch.setattr(settings, "IMAP_POLL", 0.2)
+    yield provider
+    stop.set()
+    thread.join()
+
+
+@pytest.fixture
+def start_node(provider, pydrm_node, pydrm_client, monkeypatch):
+    monkeypatch.setenv("PYDRM_CLUSTER", "inbox")
+    monkeypatch.setenv("PYDRM_NODE", "a")
+    monkeypatch.delenv("PYDRM_ADMIN", raising=False)
+
+    def start():
+        client = pydrm_client(pydrm_node(make_node()))
+        until(lambda: states(client).get("customers") == "open")
+        return client
+
+    return start
+
+
+@pytest.fixture
+def browser():
+    browser = django.test.Client(SERVER_NAME="localhost")
+    browser.force_login(User.objects.create_superuser("admin"))
+    return browser
+
+
+def states(client):
+    return {row["id"]: row["state"] for row in client.resources()}
+
+
+def test_repeated_event_is_stored_once_and_the_stream_resumes_after_it(pydrm_message, pydrm_connect):
+    [customer] = Customer.objects.bulk_create([Customer(login="ann", password="secret")])
+    event = pydrm_message({"subject": "hi"}, kind="http_stream", event_id="7", customer=customer.pk)
+    connect = pydrm_connect(kind="http_stream", customer=customer.pk)
+
+    store_event(event.blocking())
+    store_event(event.blocking())
+    log_in(connect)
+
+    assert list(Event.objects.values_list("seq", "data")) == [(7, {"subject": "hi"})]
+    assert connect.hold.last_checkpoint == "7"
+
+
+def test_corrected_password_connects_and_the_mailbox_can_be_searched(start_node, provider, browser):
+    client = start_node()
+    browser.post("/admin/inbox/customer/add/", {"login": "ann", "password": "wrong"})
+    pk = Customer.objects.get().pk
+    until(lambda: states(client).get(f"mailbox-{pk}") == "failed")
+    assert browser.get(f"/customers/{pk}/search?q=invoice").status_code == 503
+
+    browser.post(f"/admin/inbox/customer/{pk}/change/", {"login": "ann", "password": "secret"})
+    provider.subjects["ann"] += ["hello", "invoice for Zoë"]
+
+    until(lambda: Mail.objects.count() == Event.objects.count() == 2)
+    assert [mail.subject for mail in Mail.objects.order_by("uid")] == provider.subjects["ann"]
+    assert browser.get(f"/customers/{pk}/search", {"q": "Zoë"}).json() == {"uids": [2]}
+    assert browser.get(f"/customers/{pk}/search", {"q": "x\r\nA LOGOUT"}).json() == {"uids": []}
+
+
+def test_save_succeeds_while_no_node_is_up(start_node, provider, browser, monkeypatch):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        monkeypatch.setattr(models, "client", Client(f"127.0.0.1:{closed.getsockname()[1]}"))
+
+        assert browser.post("/admin/inbox/customer/add/", {"login": "ann", "password": "secret"}).status_code == 302
+
+    start_node()
+    until(lambda: provider.connections.total() == 2)
+
+
+def test_bulk_deletion_closes_its_connections(start_node, provider, browser):
+    customers = Customer.objects.bulk_create(Customer(login=f"c{number}", password="secret") for number in range(20))
+    start_node()
+    until(lambda: provider.connections.total() == 40)
+
+    selected = [customer.pk for customer in customers[2:]]
+    browser.post("/admin/inbox/customer/", {"action": "delete_selected", "_selected_action": selected, "post": "yes"})
+
+    until(lambda: {login for _, login in +provider.connections} == {"c0", "c1"})
+
+
+def test_slow_customer_delays_no_other(start_node, provider, monkeypatch):
+    slow, _ = Customer.objects.bulk_create(Customer(login=login, password="secret") for login in ("ann", "bob"))
+    is_waiting, unlocked = threading.Event(), threading.Event()
+    get_or_create = Event.objects.get_or_create
+
+    def with_locked_row(customer_id, **fields):
+        if customer_id == slow.pk:
+            is_waiting.set()
+            unlocked.wait(120)
+        return get_or_create(customer_id=customer_id, **fields)
+
+    monkeypatch.setattr(Event.objects, "get_or_create", with_locked_row)
+    start_node()
+    provider.subjects["ann"].append("first")
+    assert is_waiting.wait(60)
+
+    provider.subjects["bob"].append("second")
+
+    until(lambda: [event.data for event in Event.objects.all()] == [{"subject": "second"}])
+    unlocked.set()
+    until(lambda: Event.objects.count() == 2)
