@@ -145,7 +145,7 @@ class Config:
     discover: tuple[str, ...] = attrs.field(default=(), kw_only=True)
     voters: int = attrs.field(default=3, kw_only=True)
     pod_selector: str = attrs.field(default="", kw_only=True)
-    callback_threads: int = 32
+    callback_threads: int = 16
     # Not a setting: the names of the settings that were set explicitly.
     _given: frozenset[str] = attrs.field(default=frozenset(), alias="given", kw_only=True, eq=False, repr=False)
 

@@ -17,6 +17,7 @@ from pydrm import BlockingHold, BlockingMessage, ConfigurationError, Fenced, Mes
 from pydrm.handlers.blocking import functions
 from pydrm.handlers.delivery.callbacks import call
 from pydrm.handlers.delivery.counters import Counts
+from pydrm.handlers.http.connect_hook import Connect, ConnectHooks
 from pydrm.testing.recorded import RecordedHold
 from tests.handlers.http_server import site
 from tests.waiting import until
@@ -179,7 +180,7 @@ def test_full_pool_is_reported_once(caplog: pytest.LogCaptureFixture, monkeypatc
     assert caplog.text.count("raise callback_threads") == 1
 
 
-def test_callback_that_waited_for_a_thread_is_not_called_after_the_lease() -> None:
+def test_calls_that_waited_for_a_thread_are_not_called_after_the_lease() -> None:
     unlocked = threading.Event()
     stored: list[str] = []
 
@@ -188,16 +189,24 @@ def test_callback_that_waited_for_a_thread_is_not_called_after_the_lease() -> No
         unlocked.wait()
 
     async def scenario() -> None:
-        callback = functions.CallbackThreads(1).as_async(store, "on_message")
-        counts, holds = Counts(), [RecordedHold(Resource(id, kind="feed")) for id in "ab"]
-        messages = [Message(hold.resource.id, hold) for hold in holds]
+        threads, hooks = functions.CallbackThreads(1), ConnectHooks()
+        callback = threads.as_async(store, "on_message")
+        hooks.register("login", threads.as_async(lambda connect: stored.append("login"), "on_connect"))
+        counts, holds = Counts(), [RecordedHold(Resource(id, kind="feed")) for id in "abc"]
+        messages = [Message(hold.resource.id, hold) for hold in holds[:2]]
         calls = [asyncio.create_task(call(callback, one, counts, logging.getLogger())) for one in messages]
+        hook = hooks.enclosing(holds[2], "login")
+        assert hook is not None
+        calls.append(asyncio.create_task(hook.enter(Connect("", {}, [], holds[2]), timeout_s=60)))
         await until(lambda: stored)
+        assert [len(hold._fence.calls()) for hold in holds] == [1, 0, 0]
         holds[1].end()
+        holds[2].end()
         unlocked.set()
         await calls[0]
-        with pytest.raises(Fenced):
-            await calls[1]
+        for waiting in calls[1:]:
+            with pytest.raises(Fenced):
+                await waiting
         assert (stored, counts.dropped_messages, counts.callback_failures) == (["a"], 1, 0)
 
     asyncio.run(scenario())
