@@ -414,7 +414,7 @@ def unusable_entry_counts_as_missing(patch: pytest.MonkeyPatch) -> None:
 def what_is_gone_from_the_list_stays(patch: pytest.MonkeyPatch) -> None:
     """Remove nothing when entries disappear from a source's list."""
 
-    async def nothing(self, ids):
+    async def nothing(self, ids, keep_s):
         return []
 
     patch.setattr(SourceSync, "_remove", nothing)
