@@ -44,7 +44,7 @@ def test_the_page_names_of_earlier_releases_keep_working() -> None:
 @pytest.mark.parametrize(
     ("words", "page"),
     [
-        ("quorum", "concepts"),
+        ("quorum", "voters"),
         ("backoff", "failures"),
         ("idempotent", "webhooks"),
         ("dead-letter", "webhooks"),

@@ -124,7 +124,11 @@ class BlockingHold:
             self._loop.call_soon_threadsafe(self._hold.note_message, count)
 
     def guard(self, sock: socket.socket, *, shared: bool = False) -> None:
-        """Register *sock* to be force-closed, before connecting it. Raises `Fenced` if the hold has ended."""
+        """
+        Register *sock* to be force-closed. Raises `Fenced` if the hold has ended.
+
+        Call it before connecting, and again afterwards: a slow `connect` may succeed after the hold has ended.
+        """
         if self._is_over:
             raise self._fenced()
         self._hold.guard(sock, shared=shared)
