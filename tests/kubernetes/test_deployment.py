@@ -7,6 +7,7 @@ The tests share one installation, and each leaves it healthy. The lab changes it
 from __future__ import annotations
 
 import compileall
+import json
 import os
 import re
 import secrets
@@ -15,6 +16,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -246,7 +248,9 @@ def test_partition_of_two_voters_for_two_minutes(orders: Orders) -> None:
 @pytest.mark.parametrize("count", [1, 2])
 def test_loss_of_machines(orders: Orders, count: int) -> None:
     """The Node of a lost machine is deleted, as a cloud provider's controller does it."""
-    lost = [pod.kubelet.name for pod in orders.pods()[:count]]
+    loads = Counter({node.rpartition("-")[0]: load for node, load in orders.witness.diary().loads().items()})
+    busiest = sorted(orders.pods(), key=lambda pod: loads[pod.name], reverse=True)
+    lost = [pod.kubelet.name for pod in busiest[:count]]
     before = orders.foundings()
 
     orders.lab.power_off(*lost)
@@ -256,7 +260,7 @@ def test_loss_of_machines(orders: Orders, count: int) -> None:
     orders.lab.kubectl(f"delete node {' '.join(lost)}")
     orders.wait_healthy()
 
-    assert orders.foundings() == before + ["recovered"] * (count - 1)
+    orders.wait(lambda: orders.foundings() == before + ["recovered"] * (count - 1))
     # Spread the pods again, for the next test.
     orders.lab.repair()
     orders.wait(lambda: len(orders.lab.kubectl("get nodes --no-headers").splitlines()) == 3)
@@ -299,6 +303,18 @@ def test_command_from_the_status_ends_the_wait_for_crashing_pods(orders: Orders)
     orders.client(good).replicas.init(1)
 
     orders.wait_rolled_out()
+
+
+@long_form
+def test_missing_permission_is_logged_at_the_start(orders: Orders) -> None:
+    pod = orders.pods()[0]
+    orders.lab.kubectl("""patch role orders --patch '{"rules": []}'""")
+
+    orders.kill(pod)
+
+    orders.wait(lambda: re.search(r"HTTP 403: pods is forbidden.*`list` on `pods`", pod.log.read_text()))
+    rules = [one["rules"] for one in kubernetes_documents("kubernetes-replicas.yaml") if one["kind"] == "Role"]
+    orders.lab.kubectl(f"patch role orders --patch '{json.dumps({'rules': rules[0]})}'")
 
 
 def test_documented_renewal_replaces_only_the_certificate(orders: Orders) -> None:
