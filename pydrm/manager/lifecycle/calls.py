@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pydrm.errors import Unavailable
 from pydrm.system.clock import Clock
 
-FINISH_TIMEOUT_S = 1.0
+FINISH_TIMEOUT_S = 3.0  # a send includes the holder's reply
 _POLL_S = 0.005
 
 
