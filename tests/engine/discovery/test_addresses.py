@@ -82,3 +82,12 @@ async def test_a_lookup_timeout_is_reported(answer: OSError | None, monkeypatch:
     await found.own()
 
     assert "the DNS lookup of app2:7001 timed out" in (await found.listed()).problem
+
+
+@on_a_loop
+async def test_missing_route_is_reported(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(addresses, "_local_host", lambda address: "")
+    found = resolving({"orders": DUAL_STACK})
+
+    assert await found.own() is None
+    assert found.problem == "no route to the addresses of `discover`: set bind and advertise"

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-import pytest
+from types import SimpleNamespace
 
-from pydrm.engine.membership.divergence import DIGEST_EVERY, Agreement
+import pytest
+from msgspec.structs import replace
+
+from pydrm.core.state.state import State
+from pydrm.engine.membership.divergence import DIGEST_EVERY, Agreement, DigestExchange
 
 THREE = ("a", "b", "c")
 INDEX = 4 * DIGEST_EVERY
@@ -67,3 +71,21 @@ def test_old_indexes_are_forgotten():
         agreement.note("b", number * DIGEST_EVERY, "x", THREE)
 
     assert len(agreement._digests) < 20
+
+
+def test_digest_at_an_unscheduled_index_is_ignored():
+    agreement = Agreement("a")
+
+    assert [agreement.note(node, INDEX + 1, node, THREE) for node in THREE] == ["", "", ""]
+
+
+def test_diverged_replica_fails_with_the_reason():
+    sent, errors = [], []
+    exchange = DigestExchange("a", State(), SimpleNamespace(voters=THREE), send=sent.append, failed=errors.append)
+
+    exchange.applied(INDEX)
+    for peer in "bc":
+        exchange.receive(peer, replace(sent[0], digest="other"))
+
+    [error] = errors
+    assert f"node a cannot trust its state: as of entry {INDEX} its state differs from that of b, c" in str(error)
