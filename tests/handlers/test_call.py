@@ -164,12 +164,16 @@ class _Hold:
 
     def __init__(self, *, valid: bool = True) -> None:
         self.valid = valid
+        self.has_secrets = False
         self.calls = 0
         self.running_call = RunningCall()
         self.meter = Meter()
         self.resource = Resource("r1", kind="held")
         self.token = 7
         self.node = "a"
+
+    def redact(self, text: str) -> str:
+        return text
 
     def call_begins(self) -> None:
         self.calls += 1
