@@ -240,8 +240,6 @@ class LeaseKeeper:
             return Step.NOTHING
         if isinstance(answer, Refused):
             return self._join_refused(answer)
-        if self._lease.incarnation:
-            return Step.NOTHING
         self.waits_for = ""
         self._joins.clear()
         self._renewals.clear()

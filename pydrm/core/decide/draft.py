@@ -207,8 +207,7 @@ class Draft:
         old = self.assignment(key)
         assert old is not None
         kept = tuple(holder for holder in old.excluded if holder.token != token)
-        if kept != old.excluded:
-            self.change(replace(old, excluded=kept), cause)
+        self.change(replace(old, excluded=kept), cause)
 
     def incarnation_died(self, key: AssignmentKey, incarnation: Incarnation, cause: Cause) -> None:
         """Remove a dead incarnation from an assignment, whether it is the holder, the target or excluded."""

@@ -244,8 +244,6 @@ def _with_handles(state: State) -> set[str]:
 
 
 def _forget(state: State, nodes: list[Node]) -> tuple[Change, ...]:
-    if not nodes:
-        return ()
     names = {node.name for node in nodes}
     watermarks = sorted(by for by in state.watermarks if by[0] in names)
     return (*(WatermarkDropped(*by) for by in watermarks), *(NodeForgotten(node.name) for node in nodes))

@@ -223,21 +223,6 @@ class WireTransport(Transport):  # type: ignore[misc]
         self._wire.send(node.id, message)
         return True
 
-    def addNode(self, node: Node) -> None:
-        pass
-
-    def dropNode(self, node: Node) -> None:
-        pass
-
-    def tryGetReady(self) -> None:
-        pass
-
-    def waitReady(self) -> None:
-        pass
-
-    def destroy(self) -> None:
-        pass
-
 
 class _NoSnapshots:
     """A serializer that is always busy, so that PySyncObj never takes or sends a snapshot."""

@@ -9,10 +9,11 @@ import ssl
 import sys
 import threading
 from collections.abc import Iterator
+from unittest.mock import Mock
 
 import pytest
 
-from pydrm.agent.lease.fence import SHARED, Fence, shut
+from pydrm.agent.lease.fence import SHARED, Fence, cuttable, shut
 
 
 @pytest.fixture
@@ -252,3 +253,59 @@ def test_connection_reusing_a_closed_descriptor_is_not_fenced(
         other.send(b"still open")
 
         assert theirs.recv(100) == b"still open"
+
+
+def test_every_one_of_many_sockets_is_fenced():
+    """Long lists are not pruned on each registration."""
+    socks = [Mock(fileno=lambda: 1000) for _ in range(20)]
+    fence = Fence()
+    for sock in socks:
+        fence.register(SHARED, 1, sock)
+
+    fence.cut(SHARED)
+
+    assert [sock.shutdown.call_count for sock in socks] == [1] * 20
+
+
+def test_incarnation_with_an_open_shared_socket_is_kept(pair: tuple[socket.socket, socket.socket]):
+    """The watchdog has yet to shut it down."""
+    fence = Fence()
+    fence.register(SHARED, 1, pair[0])
+
+    fence.opened(7, 2, guarded=True)
+
+    assert list(fence.incarnations()) == [1, 2]
+
+
+@pytest.mark.parametrize("has_descriptors", [True, False])
+def test_number_that_is_reused_just_before_the_shutdown_is_left_alone(
+    pair: tuple[socket.socket, socket.socket], has_descriptors: bool, monkeypatch: pytest.MonkeyPatch
+):
+    ours, theirs = pair
+    with socket.socket() as old:
+        guarded = cuttable(PseudoSocket(old.fileno()))
+        os.dup2(ours.fileno(), old.fileno())
+
+        with monkeypatch.context() as patch:
+            if not has_descriptors:
+                patch.setattr("os.dup", Mock(side_effect=OSError(24, "Too many open files")))
+            guarded.shutdown(socket.SHUT_RDWR)
+    ours.send(b"still open")
+
+    assert theirs.recv(100) == b"still open"
+
+
+def test_without_inodes_a_detached_descriptor_is_left_alone(
+    pair: tuple[socket.socket, socket.socket], monkeypatch: pytest.MonkeyPatch
+):
+    """Its number could belong to any socket."""
+    ours, theirs = pair
+    monkeypatch.setattr("pydrm.agent.lease.fence._inode", lambda number: (0, 0))
+    guarded = cuttable(ours)
+
+    with socket.socket(fileno=ours.detach()) as other:
+        guarded.shutdown(socket.SHUT_RDWR)
+        other.send(b"still open")
+
+    assert guarded.fileno() == -1
+    assert theirs.recv(100) == b"still open"

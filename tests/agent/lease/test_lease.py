@@ -714,3 +714,21 @@ def test_an_older_renewal_does_not_prolong_a_lease_beyond_a_newer_one_with_a_sho
     holder.apply(older, 114.1)
 
     assert holder.lease.deadline == pytest.approx(114.0 + 1.7)
+
+
+def test_join_that_is_only_seen_in_a_snapshot_starts_the_lease_at_its_recorded_time():
+    holder = Holder()
+    holder.cluster.apply(holder.due(100.0))
+
+    assert holder.keeper.restored(holder.cluster.state.nodes["a"], 101.0) == [Step.JOINED]
+    assert (holder.lease.incarnation, holder.lease.deadline) == (1, pytest.approx(101.7))
+
+
+def test_snapshot_with_another_process_of_the_same_name_stops_the_node():
+    holder = joined()
+    holder.cluster.expire("a")
+    holder.cluster.join("a")
+
+    assert holder.keeper.restored(holder.cluster.state.nodes["a"], 100.5) == [Step.ENDED, Step.FAILED]
+    assert isinstance(holder.keeper.failure, Superseded)
+    assert not holder.lease.valid(100.5)

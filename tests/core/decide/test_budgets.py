@@ -467,3 +467,17 @@ def look_at_grants(seed: int, *, steps: int) -> int:
 
 def permits(state: State) -> dict[str, int]:
     return dict(state.index.permits)
+
+
+def test_force_released_holder_can_return_its_permit() -> None:
+    built = cluster("a", "b")
+    built.limit("g", connections=1)
+    built.apply(add("r", group="g"))
+    built.take("r")
+    former = built.claim("r")
+    built.force("r")
+    assert built.take("r") == []
+
+    built.do(ReturnPermits(former.node, former.incarnation, (Return("r", 0, former.token, former.permitted),)))
+
+    assert built.take("r") == ["r"]

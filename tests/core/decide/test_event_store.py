@@ -27,6 +27,7 @@ from pydrm.core.state.records import events
 from pydrm.core.state.records.assignments import Holder, Phase
 from pydrm.core.state.records.events import PAYLOAD_BYTES_MAX, Delivery, DeliveryState
 from tests.core.build import Cluster, calls, cluster, define, numbered, through_bytes
+from tests.core.timed_cluster import timed_cluster
 
 
 def subscribe(machine: Cluster, *names: str, topics: tuple[str, ...] = ("a.#",), overlap: bool = False) -> None:
@@ -541,3 +542,26 @@ def cpu_seconds(machine: Cluster, command: object) -> float:
     took_s = time.thread_time() - began
     gc.enable()
     return took_s
+
+
+def test_handler_of_a_removed_resource_cannot_publish() -> None:
+    machine = cluster_with("r", "s")
+    by = Publisher("s", 0, machine.token("s"))
+    machine.do(RemoveResources(("s",)))
+    machine.release("s")
+
+    assert publish(machine, by=by) == Refused(Reason.STALE, f"s is not held under token {by.token} any more")
+
+
+@pytest.mark.parametrize(("protocol", "counted"), [(2, 1), (3, 0)])
+def test_early_attempt_does_not_advance_the_retry_schedule(protocol: int, counted: int) -> None:
+    machine = timed_cluster(protocol=protocol)
+    subscribe(machine, "r")
+    publish(machine)
+    claim(machine)
+    holder = machine.claim("r")
+    early = Settlement("r", holder.token, newest(machine), 1, Verdict.AGAIN, early=True)
+
+    machine.do(SettleDeliveries(holder.node, holder.incarnation, (early,)))
+
+    assert delivery(machine).attempt - delivery(machine).series == counted

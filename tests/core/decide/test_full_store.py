@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pydrm.core.codec import encode_checkpoint
-from pydrm.core.commands.ledger import Publish
+from pydrm.core.commands.ledger import Publish, Verdict
 from pydrm.core.commands.resources import PauseResources, RemoveResources, ResumeResources
 from pydrm.core.decide import ledger as deciding
 from pydrm.core.machine import decide
@@ -13,7 +13,7 @@ from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.history import Happened
 from pydrm.core.state.records import events
 from tests.core.build import Cluster, calls, numbered, through_bytes
-from tests.core.decide.test_event_store import claim, publish, subscribe
+from tests.core.decide.test_event_store import claim, publish, settle, subscribe
 from tests.core.timed_cluster import timed_cluster
 
 
@@ -107,7 +107,7 @@ def test_the_space_of_removed_webhooks_is_used_first(monkeypatch: pytest.MonkeyP
         subscribe(built, name, topics=(name,))
         publish(built, name, name)
     built.do(RemoveResources(tuple(gone)))
-    built.release(*gone)
+    assert len(built.state.ledger.cleanups) == 3
 
     for number in range(4):
         publish(built, f"e{number}", "kept")
@@ -203,3 +203,45 @@ def test_backlogs_at_their_share_still_accept_events(monkeypatch: pytest.MonkeyP
 
     assert answers == [Done(created=1)] * 3
     assert [built.state.ledger.dropped(name) for name in ("one", "two", "three")] == [1, 1, 1]
+
+
+def test_nothing_is_dropped_while_a_long_cleanup_is_pending(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(events, "EVENTS_MAX", 3)
+    monkeypatch.setattr(deciding, "STEPS_MAX", 1)
+    built = started()
+    for name in ("kept", "gone1", "gone2"):
+        subscribe(built, name, topics=(name,))
+        publish(built, name, name)
+    built.do(RemoveResources(("gone1", "gone2")))
+
+    assert publish(built, "larger", "kept") == publish(built, "largest", "kept") == Done(created=1)
+    assert backlog(built, "kept") == ["kept", "larger", "largest"]
+
+
+def with_two_dead_letters(protocol: int) -> Cluster:
+    built = timed_cluster(3, protocol=protocol)
+    subscribe(built, "r")
+    publish(built, "due")
+    for id in ("older", "newer"):
+        publish(built, id)
+        claim(built)
+        settle(built, Verdict.DEAD)
+    return built
+
+
+def test_oldest_dead_letter_is_dropped_before_any_backlog(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(events, "EVENTS_MAX", 3)
+    built = with_two_dead_letters(3)
+
+    publish(built, "next")
+
+    assert backlog(built, "r") == ["due", "newer", "next"]
+
+
+def test_event_that_displaces_too_many_dead_letters_is_rejected_before_protocol_3(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(events, "PAYLOADS_BYTES_MAX", 6)
+    monkeypatch.setattr(deciding, "_DROPPED_MAX", 1)
+    built = with_two_dead_letters(2)
+
+    assert publish(built, "large", payload=b"1234").reason is Reason.FULL
+    assert publish(built, "small") == Done(created=1)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from pydrm.core.commands.handles import HandleReport, Report
+from pydrm.core.commands.handles import Failure, GiveUp, HandleReport, Report
 from pydrm.core.commands.resources import AddResources, EndQuarantine, PauseResources, RemoveResources, ResumeResources
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.records.assignments import Condition, Phase
 from pydrm.core.state.records.definitions import ParkedCause
-from tests.core.build import Cluster, add, cluster, define, numbered
+from tests.core.build import Cluster, add, cluster, define, numbered, refused
 
 
 def pause(cluster: Cluster, *ids: str) -> None:
@@ -267,3 +267,13 @@ def test_last_remaining_node_retries_a_resource_it_gave_up() -> None:
     c.release("r")
 
     assert c.holder("r") == left
+
+
+def test_node_without_a_lease_cannot_give_up() -> None:
+    c = cluster("a", "b", resources=["r"])
+    former = c.claim("r")
+    c.expire(former.node)
+
+    outcome = c.apply(GiveUp(former.node, former.incarnation, (Failure("r", 0, former.token, "down"),), 60_000))
+
+    assert refused(outcome) is Reason.EXPIRED

@@ -6,8 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from pydrm.core.commands.request import Command, RequestId
-from pydrm.core.commands.settings import AddVoter, ChangeSettings, ConfirmLog, RaiseProtocol, RemoveVoter
+from pydrm.core.commands.settings import AddVoter, ChangeSettings, ConfirmLog, Form, RaiseProtocol, RemoveVoter
 from pydrm.core.decide.protocol import PROTOCOL, raisable
+from pydrm.core.decide.settings import decide_change_settings
 from pydrm.core.machine import Outcome
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import SettingsChanged, VotersChanged
@@ -416,3 +417,12 @@ def test_lease_ttl_is_changed_within_the_limits_of_the_configuration():
     assert [isinstance(answer, Done) for answer in answers] == [True, False, False, True]
     assert settings(machine).lease_ttl_ms == 5000
     assert machine.state.lease_ttls_s() == (LEASE_TTL_MS / 1000, 5.0)
+
+
+@pytest.mark.parametrize("twin", [replace(VOTERS[1], name="a"), replace(VOTERS[1], replica_id="replica-a")])
+def test_cluster_is_not_formed_with_duplicate_voters(twin: Voter):
+    assert refused(Cluster().apply(Form("orders", (VOTERS[0], twin), LEASE_TTL_MS))) is Reason.INVALID
+
+
+def test_settings_cannot_be_changed_before_the_cluster_is_formed():
+    assert decide_change_settings(State(), ChangeSettings(lease_ttl_ms=5000)).answer == Refused(Reason.NOT_FORMED)

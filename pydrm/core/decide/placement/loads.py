@@ -48,9 +48,6 @@ class Loads:
     def add(self, name: str, weight: int) -> None:
         self._loads[name] += weight
 
-    def of(self, name: str) -> int:
-        return self._loads[name]
-
     def _relative(self, name: str, load: int, weight: int) -> int:
         return load if self._capacities is None else (2 * load + weight) * _SCALE // self._capacities[name]
 

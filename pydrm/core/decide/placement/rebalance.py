@@ -272,6 +272,9 @@ def begin_move(
     prepares = prepares or (cause is Cause.BALANCED and bool(shunned(state, assignment.resource)))
     if prepares and receiver is not None and receiver not in candidates.barred(assignment):
         target = Holder(receiver, candidates.nodes[receiver].incarnation, draft.number(), record.revision)
+    # For the other causes, `next_holders` has reserved the connection.
+    if cause is Cause.BALANCED and receiver is not None and in_force(state.settings, 4):
+        candidates.take_room(assignment.group, receiver)
     draft.apply_trigger(assignment.key, Trigger.MOVED, cause, target=target)
 
 

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from pydrm.core.commands.handles import HandleRef, Release
 from pydrm.core.commands.resources import RemoveResources
+from pydrm.core.decide.draft import Draft
 from pydrm.core.state.answers import Done, Refused
 from tests.core.build import add, cluster
 
@@ -136,3 +139,15 @@ def test_removed_resource_leaves_no_watermark_state() -> None:
     c.settle()
 
     assert c.saved("r") is None
+
+
+def test_watermark_of_a_checkpoint_is_never_lowered() -> None:
+    c = cluster("a", "b", resources=["r"])
+    c.save("r", b"42")
+    c.raise_watermark("a", 1000)
+    draft = Draft(c.state)
+    draft.save(replace(c.state.checkpoints["r", 0], watermark_us=2000))
+
+    draft.keep_watermark(("r", 0), c.claim("r"))
+
+    assert draft.checkpoint(("r", 0)).watermark_us == 2000

@@ -216,3 +216,13 @@ def test_uncordon_is_safe_while_another_thread_selects_a_node():
     built.state.cordons = EndsMeanwhile(built.state.cordons)
 
     assert list(Candidates(built.state).nodes) == ["a", "b", "c"]
+
+
+def test_plan_tolerates_records_that_another_thread_has_removed():
+    built = timed_cluster(resources=1)
+    assignment, blockers = built.assignment("r0000"), departure.Blockers(built.state, built.holder("r0000"))
+    built.apply(remove("r0000"))
+    built.settle()
+
+    assert blockers.to(assignment) == "it has just been removed"
+    assert not departure.goes_on(built.state, "forgotten")

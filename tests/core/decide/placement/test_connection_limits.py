@@ -10,6 +10,7 @@ from pydrm.core.codec import definition_of
 from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.commands.nodes import Cordon
 from pydrm.core.commands.resources import AddResources
+from pydrm.core.decide.placement import rebalance
 from pydrm.core.decide.placement.rebalance_delay import passed_over
 from pydrm.core.decide.placement.stop_plan import goes_on
 from pydrm.core.state.answers import Done
@@ -74,6 +75,30 @@ def test_rebalancing_respects_the_per_node_limit():
     built.settle()
 
     assert at(built, ids) == [2, 2, 2]
+
+
+@pytest.mark.parametrize(("protocol", "moved"), [(4, 1), (3, 3)])
+def test_moves_of_one_rebalancing_step_count_towards_the_limit(protocol: int, moved: int):
+    built = timed_cluster(1, protocol=protocol)
+    built.do(SetBudget("g", connections_per_node=1))
+    built.apply(add(*numbered(6), group="g"))
+    built.start("b")
+
+    built.even()
+
+    assert at(built, numbered(6))[1] == moved
+
+
+def test_anti_affinity_moves_of_one_step_count_towards_the_limit():
+    built = limited(1, per_node=1)
+    ids = ["x1", "x2", "y1", "y2"]
+    pairs = [Resource(id, kind="websocket", url="ws://x", apart=id[0]) for id in ids]
+    built.apply(AddResources(tuple(definition_of(resource, group="g") for resource in pairs)))
+    built.start("b")
+
+    built.even()
+
+    assert at(built, ids) == [3, 1, 0]
 
 
 def test_anti_affinity_does_not_oscillate_when_the_other_node_is_full():
@@ -142,3 +167,28 @@ def test_limit_is_ignored_before_protocol_2():
 
     assert built.state.per_node == {}
     assert built.state.budgets["g"].connections == 5
+
+
+def test_drain_moves_other_resources_while_a_group_has_no_room():
+    built = limited(2, per_node=1)
+    built.apply(add("r1", "r2", group="g"))
+    built.apply(add("x1", "x2"))
+
+    built.do(Cordon("b", drains=True))
+    built.settle()
+
+    assert built.held() == {"r1": "a", "r2": "b", "x1": "a", "x2": "a"}
+
+
+def test_rebalancing_scans_a_bounded_number_of_resources_for_a_full_node(monkeypatch: pytest.MonkeyPatch):
+    def moved(scanned_max: int) -> bool:
+        monkeypatch.setattr(rebalance, "_FULL_MAX", scanned_max)
+        built = limited(1, per_node=1)
+        built.checked = False  # the invariants expect a complete scan
+        built.apply(add("oldest"))
+        built.apply(add(*numbered(6), group="g"))
+        built.start("b")
+        built.even()
+        return built.holder("oldest") == "b"
+
+    assert (moved(20), moved(2)) == (True, False)

@@ -121,3 +121,10 @@ def test_an_impairment_is_in_the_snapshot_and_is_forgotten_with_its_node() -> No
     built.do(ForgetNode("worker", built.incarnation("worker")))
 
     assert list(built.state.impairments) == ["b"]
+
+
+def test_trial_is_rejected_if_the_node_cannot_hold_the_resource() -> None:
+    built = with_b_impaired()
+    built.drain("b")
+
+    assert refused(built.apply(assess(built, "b", "no route", trial="r0000"))) is Reason.INVALID

@@ -7,13 +7,14 @@ from msgspec.structs import replace
 
 from pydrm.core.commands.nodes import IN_MEMORY
 from pydrm.core.commands.resources import Move, Place
-from pydrm.core.decide.placement.isolation import suspected
+from pydrm.core.decide.placement.isolation import delays_failover, may_crash_again, protected_voters, suspected
 from pydrm.core.decide.placement.rebalance_delay import passed_over
+from pydrm.core.state import history
 from pydrm.core.state.changes import NodeChanged
 from pydrm.core.state.records.rebalancing import Evenness
 from pydrm.core.state.state import evolve
 from pydrm.manager.views.unassigned import Unassigned
-from tests.core.build import LEASE_TTL_MS, VOTERS, add
+from tests.core.build import LEASE_TTL_MS, VOTERS, add, numbered
 from tests.core.timed_cluster import TimedCluster, timed_cluster
 
 
@@ -153,9 +154,13 @@ def in_memory(protocol: int = 4) -> TimedCluster:
     """Like `long_held`, with voters that are identical replicas without a directory."""
     built = long_held()
     built.state.set_settings(replace(built.state.settings, protocol=protocol))
+    keep_in_memory(built)
+    return built
+
+
+def keep_in_memory(built: TimedCluster) -> None:
     for node in list(built.state.nodes.values()):
         evolve(built.state, NodeChanged(replace(node, directory=IN_MEMORY)))
-    return built
 
 
 @pytest.mark.parametrize(
@@ -182,3 +187,76 @@ def test_wait_after_first_crash_is_bounded():
     built.apply(Place())
 
     assert built.holder("new")
+
+
+def test_resource_that_was_recorded_twice_waits_a_minute_for_a_voter_in_memory():
+    built = long_held()
+    built.apply(add("deadly"))
+    crash_holders(built, "deadly", 1)
+    keep_in_memory(built)
+    built.crash(built.holder("deadly"), after_ms=1000)
+
+    waits = []
+    for step_ms in (59_000, 1000):
+        built.wall_ms += step_ms
+        built.tell_time()
+        built.apply(Place())
+        waits.append(built.assignment("deadly").holder is None)
+
+    assert waits == [True, False]
+
+
+def test_resource_that_was_just_moved_does_not_wait_after_one_crash():
+    built = in_memory()
+    other = next(name for name in "abc" if name != built.holder("r0000"))
+    built.apply(Move("r0000", other))
+    built.settle()
+
+    built.crash(other, after_ms=1000)
+
+    assert [one.resource for one in built.state.evenness.suspects] == ["r0000"]
+    assert built.holder("r0000")
+
+
+@pytest.mark.parametrize(("resources", "after_ms", "delays"), [(60, 1000, True), (60, 20_000, False), (0, 1000, False)])
+def test_failover_of_many_resources_is_delayed_right_after_a_takeover(resources: int, after_ms: int, delays: bool):
+    built = in_memory()
+    built.apply(add(*numbered(resources, "x")))
+    built.crash("a")
+    built.wall_ms += after_ms
+    built.tell_time()
+
+    assert delays_failover(built.state, "b") is delays
+
+
+def test_crash_is_not_counted_once_the_assignment_has_left_the_history(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(history, "ROWS_MAX", 50)
+    built = long_held()
+    built.apply(add("deadly"))
+    crash_holders(built, "deadly", 1)
+    built.apply(add(*numbered(90, "x")))
+
+    built.crash(built.holder("deadly"), after_ms=1000)
+
+    assert [one.times for one in built.state.evenness.suspects if one.resource == "deadly"] == [1]
+
+
+@pytest.mark.parametrize(("after_ms", "expected"), [(1000, True), (20_000, False)])
+def test_recovery_expects_another_crash_if_a_node_was_lost_right_after_a_takeover(after_ms: int, expected: bool):
+    built = in_memory()
+    built.crash("a")
+    built.state.set_settings(replace(built.state.settings, recovering=True))
+
+    built.crash("b", after_ms=after_ms)
+
+    assert may_crash_again(built.state) is expected
+
+
+def test_unconfirmed_suspect_may_go_to_any_voter():
+    built = long_held()
+    built.apply(add("deadly"))
+    crash_holders(built, "deadly", 1)
+
+    built.crash(built.holder("deadly"), after_ms=1000)
+
+    assert [protected_voters(built.state, one) for one in suspected(built.state)] == [()]

@@ -9,7 +9,7 @@ from pydrm.core.commands.nodes import Describe
 from pydrm.core.commands.resources import AddConfigured, RemoveConfigured
 from pydrm.core.commands.settings import Form, RaiseProtocol
 from pydrm.core.state.answers import Done, Reason, Refused
-from tests.core.build import LEASE_TTL_MS, VOTERS, Cluster, add, define, join
+from tests.core.build import LEASE_TTL_MS, VOTERS, Cluster, add, define, join, remove
 
 
 def running(*configs: str, protocol: int = 3) -> Cluster:
@@ -66,3 +66,13 @@ def test_voters_without_a_lease_count_unless_they_are_a_minority(
     machine.expire("c")
 
     assert machine.do(RemoveConfigured("new", ("r1",))) == answer
+
+
+@pytest.mark.parametrize(("from_config", "removed"), [(True, 1), (False, 0)])
+def test_resource_that_was_added_again_during_its_removal_has_its_new_origin(from_config: bool, removed: int) -> None:
+    machine = running("new", "new", "new")
+    machine.do(add("r1", if_absent=not from_config))
+    machine.do(remove("r1"))
+    machine.do(add("r1", if_absent=from_config))
+
+    assert machine.do(RemoveConfigured("new", ("r1",))) == Done(removed=removed)

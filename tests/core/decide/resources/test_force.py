@@ -180,3 +180,16 @@ def test_force_touches_nothing_else():
     machine = cluster("a", "b", "c", resources=["r1", "r2", "r3", "r4", "r5", "r6", "r7"])
 
     assert changed_by(machine.force("r1")) == ["r1"]
+
+
+def test_removal_of_a_waiting_resource_waits_for_its_force_released_holder():
+    machine = cluster("a", resources=["r"])
+    former = machine.claim("r")
+    machine.force("r")
+    assert machine.phase("r") is Phase.WAITING
+
+    machine.apply(remove("r"))
+
+    assert (machine.phase("r"), machine.claim("r"), machine.assignment("r").ticket) == (Phase.REMOVING, former, 0)
+    machine.release("r")
+    assert "r" not in machine.state.records

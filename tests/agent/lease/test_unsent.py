@@ -1,0 +1,64 @@
+"""`discard_unsent` when descriptors are closed or exhausted. tests/handlers/net covers the usual case."""
+
+from __future__ import annotations
+
+import socket
+import sys
+from collections.abc import Iterator
+from unittest.mock import Mock
+
+import pytest
+
+from pydrm.agent.lease.unsent import discard_unsent, resets_on_close, unsent_bytes
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the send queue is read by a Linux ioctl")
+
+
+@pytest.fixture
+def stuck() -> Iterator[socket.socket]:
+    """A connection with queued data, whose peer does not read."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        with socket.create_connection(listener.getsockname()) as sock:
+            sock.send(bytes(500_000), socket.MSG_DONTWAIT)
+            assert unsent_bytes(sock.fileno()) > 1
+            yield sock
+
+
+def test_closed_socket_has_no_unsent_data():
+    assert unsent_bytes(-1) == 0
+
+
+def test_data_is_discarded_when_descriptors_are_exhausted(stuck: socket.socket, monkeypatch: pytest.MonkeyPatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("os.dup", Mock(side_effect=OSError(24, "Too many open files")))
+        discard_unsent(stuck.fileno)
+
+    assert resets_on_close(stuck)
+    with pytest.raises(OSError, match="not connected"):
+        stuck.getpeername()
+
+
+def test_descriptor_that_its_owner_has_just_closed_is_left_alone(stuck: socket.socket):
+    """The number may belong to another connection by now."""
+    discard_unsent(Mock(side_effect=[stuck.fileno(), -1]))
+
+    assert not resets_on_close(stuck)
+
+
+def test_unix_socket_is_not_reset():
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        ours.send(b"queued")
+
+        discard_unsent(ours.fileno)
+
+        assert not resets_on_close(ours)
+
+
+def test_without_ctypes_the_data_is_discarded_on_close(stuck: socket.socket, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr("pydrm.agent.lease.unsent._connect", None)
+
+    discard_unsent(stuck.fileno)
+
+    assert resets_on_close(stuck)
