@@ -54,7 +54,8 @@ class Fork:
 
     def send_signal(self, number: int) -> None:
         if self.poll() is None:
-            os.kill(self.pid, number)
+            with contextlib.suppress(ProcessLookupError):  # it has exited, and the template has yet to report it
+                os.kill(self.pid, number)
 
     def _told(self, timeout_s: float | None) -> int:
         self._teller.settimeout(timeout_s)

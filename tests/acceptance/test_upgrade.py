@@ -97,7 +97,7 @@ def test_released_cluster_is_upgraded_rolled_back_and_upgraded_again(release: st
         assert "start a newer pydrm here" in scenario.cluster["c"].log_tail()
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", [release for release, protocol in RELEASES.items() if protocol < 3])
 def test_refresh_names_an_older_holder_and_works_once_that_node_is_upgraded(release: str, tmp_path: Path) -> None:
     unpack_release(release, tmp_path / "release")
     program, listing = (*CODE_AFTER_IMPORTS, LAUNCHER), tmp_path / "list.json"

@@ -348,15 +348,22 @@ def test_next_holder_withholds_the_same_removals() -> None:
         reach, script = Reach(machine), Scripted(entries("r1", "r2", "r3"))
         first = Held(kind(script, reach), resource, token=machine.token("feed"))
         await first.until_open()
+        propose, saved = reach.propose, []
+
+        async def note_checkpoint(command: Command, *, timeout: float) -> Answer:
+            saved.append(first.checkpoint)  # all that survives if the node crashes after this command
+            return await propose(command, timeout=timeout)
+
+        reach.propose = note_checkpoint
         script.answers = [entries(*(f"wrong{number}" for number in range(20)))]
         await until(lambda: len(there(machine)) == 23)
-        saved = first.checkpoint
         await first.release()
 
-        second = Held(kind(script, reach), resource, token=machine.token("feed"), checkpoint=saved)
-        await until(lambda: bool(second.told))
+        second = Held(kind(script, reach), resource, token=machine.token("feed"), checkpoint=saved[0])
+        fetched = script.fetched
+        await until(lambda: script.fetched > fetched + 1)
 
-        assert {"r1", "r2", "r3"} <= set(there(machine))
+        assert {type(command) for command in reach.proposed} == {AddResources}
         await second.release()
 
     run_scenario(scenario)

@@ -75,7 +75,9 @@ def test_after_a_refusal_the_next_address_is_tried_at_once(monkeypatch: pytest.M
 
 
 @pytest.mark.usefixtures("named")
-def test_addresses_that_do_not_answer_are_named_after_the_timeout() -> None:
+def test_addresses_that_do_not_answer_are_named_after_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dialling, "HEAD_START_S", 0)  # the second address must have refused before the timeout
+
     async def scenario(port: int) -> None:
         hold: Any = Guard()
         with pytest.raises(TimeoutError, match=r"no response from 127\.0\.0\.2 within 0\.4 s"):
