@@ -35,13 +35,14 @@ class Judge:
         acknowledged: The latest acknowledged definition of each resource, or None if it was removed.
         uncertain: Resources with a request whose outcome is not known yet.
         formed: Whether the cluster has been formed.
+        nodes_are_alike: Whether every node can hold every resource, even if their labels differ.
         violations: A description of each invariant violation.
     """
 
     def __init__(self, nodes: Collection[SimulatedNode], third_party: SimThirdParty) -> None:
         self.acknowledged: dict[str, Resource | None] = {}
         self.uncertain: set[str] = set()
-        self.formed = False
+        self.formed = self.nodes_are_alike = False
         self._nodes = nodes
         self._third_party = third_party
         self._digests: dict[tuple[str, int], tuple[int, str]] = {}
@@ -142,7 +143,7 @@ class Judge:
             if id not in records:
                 return f"{id} is held but not defined"
         loads = {node.member_name: sum(one[0].host is node.host for one in held.values()) for node in members}
-        if states[0] and _can_rebalance(states[0], loads):
+        if states[0] and _can_rebalance(states[0], loads, are_alike=self.nodes_are_alike):
             return f"the load is unbalanced: {[*loads.values()]}"
         return ""
 
@@ -155,7 +156,7 @@ class Judge:
         return wrong
 
 
-def _can_rebalance(state: State, loads: Mapping[str, int]) -> bool:
+def _can_rebalance(state: State, loads: Mapping[str, int], *, are_alike: bool) -> bool:
     """
     Return whether a resource should move to a less loaded node.
 
@@ -164,7 +165,7 @@ def _can_rebalance(state: State, loads: Mapping[str, int]) -> bool:
     verifies the balance.
     """
     traits = getattr(state, "traits", None)  # nodes of other versions have none
-    if traits and (traits.capacities_differ or not traits.are_alike):
+    if traits and not are_alike and (traits.capacities_differ or not traits.are_alike):
         return any(a.failed and not _is_pinned(state, a) for a in state.assignments.values())
     there = (a for a in state.assignments.values() if not a.previous and not shunned(state, a.resource))
     there = (a for a in there if not (in_force(state.settings, 4) and state.records[a.resource].definition.is_source))

@@ -92,6 +92,7 @@ class SimulatedReplicas(SimulatedCluster):
         directories: bool = False,
     ) -> None:
         super().__init__(seed, nodes=0, lease_ttl=lease_ttl, set_up=set_up, fast_takeover=fast_takeover)
+        self._judge.nodes_are_alike = True
         self.replicas = replicas
         self.dns_ttl_s = 0.0
         self.zones: tuple[str, ...] = ()
