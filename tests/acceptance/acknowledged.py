@@ -117,8 +117,8 @@ class Clients:
     def at_work(self) -> Iterator[None]:
         """Run the clients during the block. On exit, each has received its response or given up."""
         over = threading.Event()
-        dice = [random.Random(self._random.random()) for _ in range(self._threads)]
-        threads = [threading.Thread(target=self._ask, args=(die, over)) for die in dice]
+        rng = [random.Random(self._random.random()) for _ in range(self._threads)]
+        threads = [threading.Thread(target=self._ask, args=(die, over)) for die in rng]
         for thread in threads:
             thread.start()
         try:
@@ -128,13 +128,13 @@ class Clients:
             for thread in threads:
                 thread.join()
 
-    def _ask(self, dice: random.Random, over: threading.Event) -> None:
+    def _ask(self, rng: random.Random, over: threading.Event) -> None:
         while not over.is_set():
-            node = dice.choice(sorted(self._admins))
+            node = rng.choice(sorted(self._admins))
             client = Client(self._admins[node], timeout=REQUEST_TIMEOUT_S)
             ask = self._add if len(self._ledger.there) < self._most else self._remove
             try:
-                ask(client, dice.randint(1, BATCH_MAX))
+                ask(client, rng.randint(1, BATCH_MAX))
                 over.wait(PAUSE_S)
             except DrmError as error:
                 # A node that is killed may give no answer, or break off.

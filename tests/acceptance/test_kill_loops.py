@@ -28,7 +28,7 @@ def test_repeated_kills_lose_and_duplicate_nothing(tmp_path: Path) -> None:
     """
     seed = int(os.environ.get("PYDRM_SEED", random.randrange(10**6)))
     print(f"PYDRM_SEED={seed}")  # noqa: T201 (pytest shows it for a failure)
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     with make_scenario(tmp_path, resources=0, listed=False) as scenario:
         ledger = Ledger()
         clients = Clients(ledger, scenario.cluster.admins, scenario.witness.url, seed=seed)
@@ -38,24 +38,24 @@ def test_repeated_kills_lose_and_duplicate_nothing(tmp_path: Path) -> None:
         for _ in range(CYCLES // CYCLES_BETWEEN_RESTS):
             before = ledger.acknowledged
             with clients.at_work():
-                for way in dice.sample(WAYS, CYCLES_BETWEEN_RESTS):
-                    scenario.witness.watch(dice.uniform(0.2, 2.0))
-                    started_s = kill_and_start(scenario, way, dice)
+                for way in rng.sample(WAYS, CYCLES_BETWEEN_RESTS):
+                    scenario.witness.watch(rng.uniform(0.2, 2.0))
+                    started_s = kill_and_start(scenario, way, rng)
                 scenario.cluster.wait_ready()
 
             assert ledger.acknowledged > before
             assert_all_is_as_acknowledged(scenario, ledger, started_s)
 
 
-def kill_and_start(scenario: Scenario, way: str, dice: random.Random) -> float:
+def kill_and_start(scenario: Scenario, way: str, rng: random.Random) -> float:
     ended = set(scenario.cluster.names) - set(scenario.cluster.running())
     assert not ended, f"{ended} ended by themselves"
-    victims = [dice.choice(scenario.cluster.names)]
+    victims = [rng.choice(scenario.cluster.names)]
     if way == "all":
         victims = list(scenario.cluster.names)
     elif way == "leader":
         seen = [scenario.cluster[name].status() for name in scenario.cluster.names]
-        # Whoever is believed to lead by the first that answers; while all are starting, nobody is.
+        # The leader according to the first node that responds. There is none while all are starting.
         victims = [status["leader"] for status in seen if status and status["leader"]][:1] or victims
     for victim in victims:
         scenario.cluster[victim].kill()
@@ -63,7 +63,7 @@ def kill_and_start(scenario: Scenario, way: str, dice: random.Random) -> float:
     if way == "while it starts":
         node = scenario.cluster[victims[0]]
         wait_until_it_has_its_data_directory(node)
-        scenario.witness.watch(dice.uniform(0.0, 0.3))
+        scenario.witness.watch(rng.uniform(0.0, 0.3))
         node.kill()
         started_s = node.start()
     return started_s
@@ -101,7 +101,7 @@ def assert_all_is_as_acknowledged(scenario: Scenario, ledger: Ledger, since_s: f
         (["kept", "lost in doubt"], ""),
         ([], "kept was acknowledged and is not there"),
         (["kept", "dropped"], "dropped was removed and is there again"),
-        (["kept", "stranger"], "stranger is there and nobody asked for it"),
+        (["kept", "outsider"], "outsider is there and nobody asked for it"),
         (["kept", "kept"], "kept is there twice"),
     ],
 )

@@ -21,7 +21,7 @@ WITHOUT_FDATASYNC = (
 
 def test_acknowledged_writes_survive_a_cluster_wide_power_loss(tmp_path: Path, rounds: range) -> None:
     """Each round starts from the previous round's disks, and every other power loss hits during startup."""
-    dice = random.Random()
+    rng = random.Random()
     with mounted_image(tmp_path) as image, make_scenario(tmp_path, resources=0, data_dirs=data_dirs(image)) as scenario:
         ledger = Ledger()
         clients = Clients(ledger, scenario.cluster.admins, scenario.witness.url)
@@ -34,7 +34,7 @@ def test_acknowledged_writes_survive_a_cluster_wide_power_loss(tmp_path: Path, r
             assert ledger.acknowledged > before
 
             scenario.cluster.start()
-            scenario.witness.watch(dice.uniform(0.3, 1.5))
+            scenario.witness.watch(rng.uniform(0.3, 1.5))
             cut(scenario, image)
 
             started_s = scenario.cluster.start()

@@ -62,9 +62,9 @@ def test_returning_empty_voter_is_rejected_and_does_not_count(tmp_path: Path) ->
 def test_untrusted_peer_is_rejected_with_one_log_line_on_each_side(tmp_path: Path) -> None:
     with make_scenario(tmp_path, resources=30) as scenario:
         scenario.start_all()
-        stranger = scenario.cluster.add_stranger("x", cluster="invoices")
+        outsider = scenario.cluster.add_stranger("x", cluster="invoices")
 
-        started_s = stranger.start()
+        started_s = outsider.start()
         wait_refused(scenario, "x", "abc")
         scenario.witness.watch(2 * LEASE_TTL_S)
 

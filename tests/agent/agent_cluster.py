@@ -187,9 +187,9 @@ class AgentNode:
         kinds.register("actor", actor)
         self._cluster = cluster
         clock = LoopClock()
-        dice = random.Random(f"7{name}")
+        rng = random.Random(f"7{name}")
         deliveries = Deliveries(
-            name, lambda: self.agent.incarnation, self, DueDeliveries(), clock=clock, backoff=lambda: Backoff(dice)
+            name, lambda: self.agent.incarnation, self, DueDeliveries(), clock=clock, backoff=lambda: Backoff(rng)
         )
         self.agent = Agent(
             name,
@@ -198,7 +198,7 @@ class AgentNode:
             self.fence,
             kinds,
             clock=clock,
-            random=dice,
+            random=rng,
             ledger=LedgerAccess(deliveries, Publishing(self, lambda: "from-the-test")),
             shares=self.shares,
             readable=SecretPolicy(),

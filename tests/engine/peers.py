@@ -56,7 +56,7 @@ class Peer:
         return sorted(self.transport.hellos())
 
     @property
-    def strangers(self) -> int:
+    def pending_connections(self) -> int:
         return len(self.transport._pending)
 
     def connection_with(self, peer: str) -> frozenset[object]:

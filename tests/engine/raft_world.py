@@ -35,7 +35,7 @@ from tests.engine.memory_disk import MemoryDisk
 Message = tuple[str, Frame]
 
 _DIRECTORY = Path("/data")
-_SEGMENT_BYTES = 2048  # so few that each life has many
+_SEGMENT_BYTES = 2048  # small, so that each run has many segments
 
 
 class WorldClock:
@@ -460,46 +460,46 @@ def _return_after_compaction(world: World, name: str) -> None:
 
 
 def _something_happens(world: World) -> None:
-    dice = world.random
-    chance = dice.random()
+    rng = world.random
+    chance = rng.random()
     if chance < 0.15 and world.up:
-        name = dice.choice(world.up)
-        for _ in range(dice.choice((1, 3, 30))):
+        name = rng.choice(world.up)
+        for _ in range(rng.choice((1, 3, 30))):
             world.submit(name)
     elif chance < 0.165:
-        world.cut(*dice.choice(world.pairs))
+        world.cut(*rng.choice(world.pairs))
     elif chance < 0.195:
-        world.link(*dice.choice(world.pairs))
+        world.link(*rng.choice(world.pairs))
     elif chance < 0.199:
-        world.isolate(dice.choice(list(world.members)))
+        world.isolate(rng.choice(list(world.members)))
     elif chance < 0.205 and world.up:
-        world.crash(dice.choice(world.up))
+        world.crash(rng.choice(world.up))
     elif chance < 0.209:
         for name in world.up:  # the power goes everywhere at once
             world.crash(name)
     elif chance < 0.217:
-        world.stall(dice.choice(world.ways), dice.choice((0.2, 1.0, 2.5)))
+        world.stall(rng.choice(world.ways), rng.choice((0.2, 1.0, 2.5)))
     elif chance < 0.222:
-        world.stall(dice.choice(list(world.members)), dice.choice((0.2, 1.0)))
+        world.stall(rng.choice(list(world.members)), rng.choice((0.2, 1.0)))
     elif chance < 0.24 and world.up:
-        world.members[dice.choice(world.up)].take_snapshot(dice.choice((0, 0, 5, 50)))
+        world.members[rng.choice(world.up)].take_snapshot(rng.choice((0, 0, 5, 50)))
     elif chance < 0.26 and world.up and world.first_voters != "".join(world.members):
-        world.change_voters(dice.choice(world.up), dice.choice(list(world.members)))
+        world.change_voters(rng.choice(world.up), rng.choice(list(world.members)))
     elif chance < 0.28:
         for name, member in world.members.items():
-            if member.raft is None and dice.random() < 0.5:
+            if member.raft is None and rng.random() < 0.5:
                 world.start(name)
 
 
 def _some_time_passes(world: World) -> None:
-    dice = world.random
-    world.clock.seconds += dice.choice((0.002, 0.005, 0.02, 0.04))
-    for _ in range(dice.randint(1, len(world.ways))):
-        way = dice.choice(world.ways)
+    rng = world.random
+    world.clock.seconds += rng.choice((0.002, 0.005, 0.02, 0.04))
+    for _ in range(rng.randint(1, len(world.ways))):
+        way = rng.choice(world.ways)
         if world.members[way[1]].raft is not None and world.flows(way):
-            world.deliver(*way, most=dice.choice((1, 1, 2, 8)))
-    for name in dice.sample(list(world.members), len(world.members) - 1):
+            world.deliver(*way, most=rng.choice((1, 1, 2, 8)))
+    for name in rng.sample(list(world.members), len(world.members) - 1):
         if world.members[name].raft is not None:
             world.members[name].tick()
-            if dice.random() < world.disk_speed and world.flows(name):
+            if rng.random() < world.disk_speed and world.flows(name):
                 world.members[name].disk_catches_up()

@@ -78,11 +78,11 @@ class Budget:
 
 
 def poller(chance: float = 0.5) -> HttpPollKind:
-    class Dice:
+    class FixedRandom:
         def random(self) -> float:
             return chance
 
-    return HttpPollKind(Callbacks(), clock=SystemClock(), random=Dice())
+    return HttpPollKind(Callbacks(), clock=SystemClock(), random=FixedRandom())
 
 
 def polled(at: Site, id: str = "r1", **fields: object) -> Resource:

@@ -442,7 +442,7 @@ async def idle_function(hold: Hold) -> None:
     await asyncio.Event().wait()
 
 
-# --- its life --------------------------------------------------------------------------------------------------------
+# --- lifecycle -------------------------------------------------------------------------------------------------------
 
 
 def test_configured_resources_are_added_if_absent(tmp_path: Path) -> None:

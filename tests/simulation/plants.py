@@ -58,7 +58,7 @@ from pydrm.sources.sync import SourceSync
 from pydrm.testing.simulation.host import _Looking
 from pydrm.testing.simulation.listing import SimListing
 
-__all__ = ["PLANTS", "Plant", "empty_voter_counts", "expire_waits_in_a_queue", "request_ids_begin_again"]
+__all__ = ["PLANTS", "Plant", "empty_voter_counts", "expire_waits_in_a_queue", "request_ids_restart"]
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 
@@ -122,7 +122,7 @@ def expire_waits_in_a_queue(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(LeaseWatch, "due", late)
 
 
-def leader_counts_what_it_still_writes(patch: pytest.MonkeyPatch) -> None:
+def leader_counts_unsynced_entries(patch: pytest.MonkeyPatch) -> None:
     """Commit an entry that a majority has with the leader, though it is not on the leader's disk yet."""
     patch.setattr(Acknowledgements, "countable", 2**62)
 
@@ -160,7 +160,7 @@ def token_counter_restarts(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(applier, "apply", forgetful)
 
 
-def holder_goes_on_after_the_lease(patch: pytest.MonkeyPatch) -> None:
+def holder_continues_after_lease_expiry(patch: pytest.MonkeyPatch) -> None:
     """Fence nothing on a node whose lease has expired."""
     patch.setattr(Supervisor, "_cut", lambda self, reason, held=0: None)
     patch.setattr(Watchdog, "look", lambda self: 1.0)
@@ -193,7 +193,7 @@ def requests_are_not_deduplicated(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(machine, "_already_answered", lambda state, request: None)
 
 
-def request_ids_begin_again(patch: pytest.MonkeyPatch) -> None:
+def request_ids_restart(patch: pytest.MonkeyPatch) -> None:
     """
     Make request ids of the node's name and a number that begins at 1 in each process, as PySyncObj alone does (S7).
 
@@ -235,7 +235,7 @@ def empty_voter_counts(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(members.Members, "voting", property(lambda it: list(it.voters)))
 
 
-def core_stands_by_its_own_timer(patch: pytest.MonkeyPatch) -> None:
+def core_campaigns_on_its_own_timer(patch: pytest.MonkeyPatch) -> None:
     """Postpone the core's election by one reading of the clock and let it decide by the next, also in a replay."""
     tick = Elections.tick_without_standing
 
@@ -265,7 +265,7 @@ def links_outlive_a_snapshot(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Raft, "set_impostors", lambda self, peers: None)
 
 
-def pre_votes_tell_no_commit(patch: pytest.MonkeyPatch) -> None:
+def pre_votes_omit_the_commit_index(patch: pytest.MonkeyPatch) -> None:
     """Leave the voters unaware of a committed removal that only the removed node has heard of."""
     patch.setattr(Raft, "_note_commit", lambda self, index, term: None)
 
@@ -295,7 +295,7 @@ def request_before_its_claim_is_committed(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(DeliveryAccess, "claim", unheard)
 
 
-def what_fails_is_forgotten(patch: pytest.MonkeyPatch) -> None:
+def failed_deliveries_are_dropped(patch: pytest.MonkeyPatch) -> None:
     """Remove a delivery whatever its result was."""
     patch.setattr(decide_ledger, "_settle_one", lambda state, draft, delivery, _: draft.drop(delivery.key))
 
@@ -310,7 +310,7 @@ def published_ids_are_not_remembered(patch: pytest.MonkeyPatch) -> None:
     patch.setitem(COMMANDS, Publish, row._replace(decider=forgetful))
 
 
-def what_waits_is_overtaken(patch: pytest.MonkeyPatch) -> None:
+def waiting_deliveries_are_overtaken(patch: pytest.MonkeyPatch) -> None:
     """Send the next event of an ordered webhook while an earlier one waits for its next try."""
     following = Dispatcher._next
 
@@ -328,7 +328,7 @@ def what_waits_is_overtaken(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Dispatcher, "_next", passing_over)
 
 
-def ordered_ones_are_sent_together(patch: pytest.MonkeyPatch) -> None:
+def ordered_deliveries_are_concurrent(patch: pytest.MonkeyPatch) -> None:
     """Send several events of an ordered webhook at the same time."""
     patch.setattr(Dispatcher, "_most", property(lambda self: 1 if self._failing_since is not None else 16))
 
@@ -370,7 +370,7 @@ def former_holder_of_a_source_writes(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(SourceSync, "_forget", forget_if_held)
 
 
-def list_that_shrinks_is_believed(patch: pytest.MonkeyPatch) -> None:
+def mass_deletion_is_accepted(patch: pytest.MonkeyPatch) -> None:
     """Accept a source's list however many entries are missing."""
     patch.setattr("pydrm.sources.sync.compare", _credulous)
 
@@ -379,7 +379,7 @@ def _credulous(source, entries, options, state, baseline):
     return compare(source, entries, evolve(options, max_shrink=1.0, allow_empty=True), state)
 
 
-def list_that_cannot_be_had_is_empty(patch: pytest.MonkeyPatch) -> None:
+def failed_fetch_counts_as_empty(patch: pytest.MonkeyPatch) -> None:
     """Treat any fetch failure as an empty list, and accept it."""
     patch.setattr("pydrm.sources.sync.compare", _credulous)
     patch.setattr(SimListing, "_told", lambda self: [{"id": id, "version": since} for id, since in self.now().items()])
@@ -411,7 +411,7 @@ def unusable_entry_counts_as_missing(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(SourceEntries, "_reject", forgetting)
 
 
-def what_is_gone_from_the_list_stays(patch: pytest.MonkeyPatch) -> None:
+def missing_entries_are_not_removed(patch: pytest.MonkeyPatch) -> None:
     """Remove nothing when entries disappear from a source's list."""
 
     async def nothing(self, ids, keep_s):
@@ -420,7 +420,7 @@ def what_is_gone_from_the_list_stays(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(SourceSync, "_remove", nothing)
 
 
-def unchanged_list_is_taken_for_done(patch: pytest.MonkeyPatch) -> None:
+def unchanged_list_is_not_applied(patch: pytest.MonkeyPatch) -> None:
     """Fetch a list conditionally even though some of its resources are missing from the cluster."""
     patch.setattr(SourceSync, "_trusted", lambda self: self._known.get("validators") or {})
 
@@ -521,32 +521,32 @@ PLANTS: tuple[Plant, ...] = (
     lease_from_the_time_of_apply,
     lease_from_the_time_of_the_retry,
     expire_without_compare,
-    leader_counts_what_it_still_writes,
+    leader_counts_unsynced_entries,
     acknowledgement_overtakes_the_disk,
     release_is_cancelled,
     token_counter_restarts,
-    holder_goes_on_after_the_lease,
+    holder_continues_after_lease_expiry,
     lease_ends_on_the_engines_thread,
     handle_is_noted_once_it_is_open,
     requests_are_not_deduplicated,
-    request_ids_begin_again,
+    request_ids_restart,
     empty_voter_counts,
-    core_stands_by_its_own_timer,
+    core_campaigns_on_its_own_timer,
     links_outlive_a_snapshot,
-    pre_votes_tell_no_commit,
+    pre_votes_omit_the_commit_index,
     open_claims_are_tried_again,
     request_before_its_claim_is_committed,
-    what_fails_is_forgotten,
+    failed_deliveries_are_dropped,
     published_ids_are_not_remembered,
-    what_waits_is_overtaken,
-    ordered_ones_are_sent_together,
+    waiting_deliveries_are_overtaken,
+    ordered_deliveries_are_concurrent,
     former_holder_of_a_source_writes,
-    list_that_shrinks_is_believed,
-    list_that_cannot_be_had_is_empty,
+    mass_deletion_is_accepted,
+    failed_fetch_counts_as_empty,
     source_takes_what_the_app_added,
     unusable_entry_counts_as_missing,
-    what_is_gone_from_the_list_stays,
-    unchanged_list_is_taken_for_done,
+    missing_entries_are_not_removed,
+    unchanged_list_is_not_applied,
     sources_are_rebalanced,
     first_list_discards_checkpoints,
     canary_applies_its_configuration,

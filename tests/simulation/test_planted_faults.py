@@ -33,7 +33,7 @@ from tests.engine.raft.test_raft import (
     applied,
     resent_in_part,
 )
-from tests.simulation.plants import request_ids_begin_again
+from tests.simulation.plants import request_ids_restart
 
 
 @attrs.frozen
@@ -43,7 +43,7 @@ class Guard:
 
     Attributes:
         without: Disables the guard.
-        scene: Returns descriptions of the violations; none while the guard is enabled.
+        scenario: Returns descriptions of the violations; none while the guard is enabled.
         needs: A fixture that the scenario requires.
     """
 
@@ -80,7 +80,7 @@ def somebody_comes_back_with_a_long_log_of_its_own() -> list[str]:
     return [f"{missing} entries never arrive at a"] if missing else []
 
 
-# --- S5: an acknowledgement is believed in another term ---------------------------------------------------------------
+# --- S5: an acknowledgement is accepted in another term ---------------------------------------------------------------
 
 
 def without_of_this_term(patch: pytest.MonkeyPatch) -> None:
@@ -172,7 +172,7 @@ GUARDS = (
     Guard("S4", without_back_to_commit, somebody_comes_back_with_a_long_log_of_its_own, needs="_small_messages"),
     Guard("S5", without_of_this_term, an_acknowledgement_comes_late),
     Guard("S6", without_a_look_at_what_it_holds, a_snapshot_is_offered_to_somebody_with_a_longer_log),
-    Guard("S7", request_ids_begin_again, a_process_is_killed_and_asks_again),
+    Guard("S7", request_ids_restart, a_process_is_killed_and_asks_again),
     Guard("S8", without_votes_from_the_log, two_of_five_are_back),
 )
 

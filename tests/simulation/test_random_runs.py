@@ -17,37 +17,37 @@ from tests.simulation.plants import PLANTS, Plant, expire_waits_in_a_queue
 
 FIRST, LAST = (int(seed) for seed in os.environ.get("PYDRM_SEEDS", "0-0").split("-"))
 
-# The profile that brings each planted fault to light the soonest.
+# The profile that detects each planted fault soonest.
 SEARCH_PROFILES = {
     "lease_from_the_time_of_apply": "laggards",
     "lease_from_the_time_of_the_retry": "laggards",
     "expire_without_compare": "mutes",
-    "leader_counts_what_it_still_writes": "slow_disks",
+    "leader_counts_unsynced_entries": "slow_disks",
     "acknowledgement_overtakes_the_disk": "slow_disks",
     "release_is_cancelled": "churn",
     "token_counter_restarts": "crashes",
-    "holder_goes_on_after_the_lease": "network",
+    "holder_continues_after_lease_expiry": "network",
     "handle_is_noted_once_it_is_open": "third_party",
     "lease_ends_on_the_engines_thread": "frozen",
     "requests_are_not_deduplicated": "churn",
-    "request_ids_begin_again": "crashes",
+    "request_ids_restart": "crashes",
     "empty_voter_counts": "amnesia",
-    "core_stands_by_its_own_timer": "growth",
+    "core_campaigns_on_its_own_timer": "growth",
     "links_outlive_a_snapshot": "growth",
-    "pre_votes_tell_no_commit": "growth",
+    "pre_votes_omit_the_commit_index": "growth",
     "open_claims_are_tried_again": "webhooks",
     "request_before_its_claim_is_committed": "webhooks",
-    "what_fails_is_forgotten": "webhooks",
+    "failed_deliveries_are_dropped": "webhooks",
     "published_ids_are_not_remembered": "webhooks",
-    "what_waits_is_overtaken": "webhooks",
-    "ordered_ones_are_sent_together": "webhooks",
+    "waiting_deliveries_are_overtaken": "webhooks",
+    "ordered_deliveries_are_concurrent": "webhooks",
     "former_holder_of_a_source_writes": "old_lists",
-    "list_that_shrinks_is_believed": "sources",
-    "list_that_cannot_be_had_is_empty": "sources",
+    "mass_deletion_is_accepted": "sources",
+    "failed_fetch_counts_as_empty": "sources",
     "source_takes_what_the_app_added": "sources",
     "unusable_entry_counts_as_missing": "sources",
-    "what_is_gone_from_the_list_stays": "sources",
-    "unchanged_list_is_taken_for_done": "sources",
+    "missing_entries_are_not_removed": "sources",
+    "unchanged_list_is_not_applied": "sources",
     "sources_are_rebalanced": "releases",
     "first_list_discards_checkpoints": "releases",
     "canary_applies_its_configuration": "releases",
@@ -59,18 +59,18 @@ SEARCH_PROFILES = {
     "closed_link_counts_as_an_exit": "takeover",
     "broken_watch_counts_as_an_exit": "takeover",
 }
-# The seed at which to begin, for those that few lives bring to light.
+# The first seed, for the faults that few runs detect.
 FIRST_SEED = {
     "canary_applies_its_configuration": 2,
     "first_list_discards_checkpoints": 2,
     "sources_are_rebalanced": 2,
     "acknowledgement_overtakes_the_disk": 17,
     "checkpoint_is_acknowledged_too_early": 5,
-    "core_stands_by_its_own_timer": 23,
+    "core_campaigns_on_its_own_timer": 23,
     "exit_notice_names_the_node": 4,
     "expire_without_compare": 1,
     "handle_is_noted_once_it_is_open": 4,
-    "leader_counts_what_it_still_writes": 46,
+    "leader_counts_unsynced_entries": 46,
     "lease_ends_on_the_engines_thread": 1,
     "lease_from_the_time_of_apply": 17,
     "links_outlive_a_snapshot": 9,
@@ -78,10 +78,10 @@ FIRST_SEED = {
     "requests_are_not_deduplicated": 1,
     "source_takes_what_the_app_added": 2,
     "token_counter_restarts": 8,
-    "unchanged_list_is_taken_for_done": 78,
+    "unchanged_list_is_not_applied": 78,
     "unusable_entry_counts_as_missing": 1,
-    "what_fails_is_forgotten": 1,
-    "what_waits_is_overtaken": 3,
+    "failed_deliveries_are_dropped": 1,
+    "waiting_deliveries_are_overtaken": 3,
 }
 FOUND_AS = {
     "sources_are_rebalanced": "keeps moving",
@@ -90,9 +90,9 @@ FOUND_AS = {
     "exit_notice_names_the_node": "is held by",
     "closed_link_counts_as_an_exit": "is held by",
     "broken_watch_counts_as_an_exit": "is held by",
-    "core_stands_by_its_own_timer": "with an outdated voter list",
+    "core_campaigns_on_its_own_timer": "with an outdated voter list",
     "links_outlive_a_snapshot": "with the votes of",
-    "pre_votes_tell_no_commit": "elected no leader",
+    "pre_votes_omit_the_commit_index": "elected no leader",
 }
 SEARCH_SEEDS = 120
 IN_TOX = {"everything", "growth", "sources", "webhooks"}  # `tox -e simulation` has these
@@ -125,8 +125,8 @@ def test_a_planted_fault_is_found(plant: Plant, monkeypatch: pytest.MonkeyPatch)
     plant(monkeypatch)
 
     profile, first = SEARCH_PROFILES[plant.__name__], FIRST_SEED.get(plant.__name__, 0)
-    lives = (live(seed, profile=profile) for seed in range(first, first + SEARCH_SEEDS))
-    found = next((run for run in lives if run.violations), None)
+    runs = (live(seed, profile=profile) for seed in range(first, first + SEARCH_SEEDS))
+    found = next((run for run in runs if run.violations), None)
 
     assert found is not None
     # A plant that no longer fits the code would be found, too.

@@ -137,13 +137,13 @@ def test_isolated_node_reports_that_nothing_was_sent(cluster: SimulatedCluster, 
 
 @pytest.mark.parametrize("cluster", range(1, 9), indirect=True)
 def test_delivered_data_is_written_and_rejected_data_is_not_under_faults(cluster: SimulatedCluster, lines: Lines):
-    dice = random.Random(cluster.seed)
+    rng = random.Random(cluster.seed)
     names = list(cluster.nodes)
     for step in range(60):
         for _ in range(5):
-            lines.send(cluster, dice.choice(names), f"r{dice.randrange(10)}", f"{step} {_}")
-        name, other = dice.sample(names, 2)
-        match dice.randrange(8):
+            lines.send(cluster, rng.choice(names), f"r{rng.randrange(10)}", f"{step} {_}")
+        name, other = rng.sample(names, 2)
+        match rng.randrange(8):
             case 0:
                 cluster.kill(name)
             case 1:
@@ -158,7 +158,7 @@ def test_delivered_data_is_written_and_rejected_data_is_not_under_faults(cluster
                 cluster.resume(name)
             case 6:
                 cluster.reset(name, other)
-        cluster.run(0.2 * dice.random())
+        cluster.run(0.2 * rng.random())
     cluster.heal()
     for name in names:
         cluster.nodes[name].host.resume()

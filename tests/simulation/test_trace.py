@@ -18,14 +18,14 @@ from tests.simulation.build import holding
 def test_same_seed_gives_the_same_run_in_every_process(options: list[str]):
     command = [sys.executable, "-m", "pydrm.testing.simulate", "--seeds", "7", "--seconds", "15", "--trace", *options]
 
-    lives = []
+    runs = []
     for hash_seed in ("1", "2"):
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
         ran = subprocess.run(command, capture_output=True, text=True, check=True, env=environment)
-        lives.append(ran.stdout.split("fingerprint")[0])
+        runs.append(ran.stdout.split("fingerprint")[0])
 
-    assert len(lives[0].splitlines()) > 20
-    assert lives[0] == lives[1]
+    assert len(runs[0].splitlines()) > 20
+    assert runs[0] == runs[1]
 
 
 def test_trace_is_independent_of_wall_clock_time(monkeypatch: pytest.MonkeyPatch):

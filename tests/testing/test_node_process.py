@@ -53,11 +53,11 @@ def test_untrusted_peer_knows_the_voters_but_is_unknown_to_them(tmp_path: Path) 
     with ProcessCluster("ab", directory=tmp_path) as cluster:
         cluster.add_stranger("x", cluster="other")
         names = cluster.names
-        stranger = tomllib.loads((tmp_path / "x.toml").read_text())["pydrm"]
+        outsider = tomllib.loads((tmp_path / "x.toml").read_text())["pydrm"]
 
     assert names == ("a", "b")
-    assert (stranger["node"], stranger["cluster"]) == ("x", "other")
-    assert set(stranger["peers"]) == {"a", "b", "x"}
+    assert (outsider["node"], outsider["cluster"]) == ("x", "other")
+    assert set(outsider["peers"]) == {"a", "b", "x"}
 
 
 def test_a_cluster_without_a_directory_of_its_own_leaves_nothing_behind() -> None:

@@ -290,13 +290,13 @@ def test_there_are_never_more_connections_than_the_limit(seed: int) -> None:
     """Measured by the third party under kills, drains, partitions, restarts, updates and forced releases."""
 
     async def scenario() -> None:
-        dice = random.Random(seed)
+        rng = random.Random(seed)
         agents = AgentCluster()
         third = ThirdParty(agents)
 
         async def moody(hold: Hold) -> None:
-            if dice.random() < 0.2:
-                raise Temporary("not now", delay=dice.choice([0.1, 3.0]))
+            if rng.random() < 0.2:
+                raise Temporary("not now", delay=rng.choice([0.1, 3.0]))
 
         third.answer = moody
         agents.limit(API, connections=7)
@@ -304,8 +304,8 @@ def test_there_are_never_more_connections_than_the_limit(seed: int) -> None:
             third.node(name)
         agents.add(*ids(20), group=API)
         for _ in range(60):
-            await asyncio.sleep(dice.random() * 3)
-            await happen(agents, dice)
+            await asyncio.sleep(rng.random() * 3)
+            await happen(agents, rng)
         await until(lambda: third.connected() == 7)
 
         assert third.most_at_once() == 7
@@ -314,13 +314,13 @@ def test_there_are_never_more_connections_than_the_limit(seed: int) -> None:
     run_scenario(scenario)
 
 
-async def happen(agents: AgentCluster, dice: random.Random) -> None:
-    node = agents.nodes[dice.choice("abc")]
-    id = dice.choice(ids(20))
-    match dice.choice(["kill", "drain", "partition", "update", "remove", "unreachable"]):
+async def happen(agents: AgentCluster, rng: random.Random) -> None:
+    node = agents.nodes[rng.choice("abc")]
+    id = rng.choice(ids(20))
+    match rng.choice(["kill", "drain", "partition", "update", "remove", "unreachable"]):
         case "kill":
             node.expire()
-            await asyncio.sleep(dice.random() * 4)
+            await asyncio.sleep(rng.random() * 4)
             node.join()
         case "drain":
             agents.drain(node.name)
@@ -329,17 +329,17 @@ async def happen(agents: AgentCluster, dice: random.Random) -> None:
             node.join()
         case "partition":
             node.lose_lease()
-            await asyncio.sleep(dice.random())
+            await asyncio.sleep(rng.random())
             node.regain_lease()
         case "update":
-            agents.add(id, group=API, version=dice.random())
+            agents.add(id, group=API, version=rng.random())
         case "remove":
             agents.remove(id)
             await asyncio.sleep(0.5)
             agents.add(id, group=API)
         case "unreachable":
             node.reachable = False
-            await asyncio.sleep(dice.random() * 8)
+            await asyncio.sleep(rng.random() * 8)
             node.reachable = True
 
 

@@ -11,12 +11,12 @@ API = "api.example.com"
 
 def test_a_few_losses_a_second_among_thousands_delay_none() -> None:
     """Five a second among 3,000, for an hour, at random moments."""
-    dice = random.Random(7)
-    losses, now = ReconnectSpread(dice), 0.0
+    rng = random.Random(7)
+    losses, now = ReconnectSpread(rng), 0.0
 
     pauses = []
     while now < 3600:
-        now += dice.expovariate(5.0)
+        now += rng.expovariate(5.0)
         pauses.append(losses.pause_s(API, now, 3000))
 
     assert not any(pauses)

@@ -36,8 +36,8 @@ def test_rescheduling_replaces_the_earlier_deadline() -> None:
 def test_dropped_entries_are_not_kept_for_ever() -> None:
     """Ending a quarantine manually a thousand times must not leave entries until the original deadline."""
     times: Timetable[int] = Timetable()
-    dice = random.Random(7)
-    ends_at = {number: dice.random() * 1e6 for number in range(10_000)}
+    rng = random.Random(7)
+    ends_at = {number: rng.random() * 1e6 for number in range(10_000)}
     for number, at in ends_at.items():
         times.put(number, at)
         times.drop(number - 10)

@@ -479,8 +479,8 @@ class Replica:
     """One node's copy of the state, which lags behind the log, and its clock."""
 
     def __init__(self, random_run: Run, applied: Callable[[Command, Outcome], None]) -> None:
-        self.rate = 1 + random_run.dice.choice((-0.005, 0.005, random_run.dice.uniform(-0.005, 0.005)))
-        self.start = random_run.dice.uniform(0, 1e6)
+        self.rate = 1 + random_run.rng.choice((-0.005, 0.005, random_run.rng.uniform(-0.005, 0.005)))
+        self.start = random_run.rng.uniform(0, 1e6)
         self.state = State()
         self.inbox: deque[Command] = deque()
         self.paused_until = 0.0
@@ -509,7 +509,7 @@ class Run:
     """
 
     def __init__(self, seed: int) -> None:
-        self.dice = random.Random(seed)
+        self.rng = random.Random(seed)
         self.now = 0.0
         self.ended: dict[int, float] = {}
         self.overlaps: list[float] = []
@@ -517,7 +517,7 @@ class Run:
         self._events: list[tuple[float, int, Callable[[], None]]] = []
         self._numbers = count()
         self._log = State()
-        self._slowness = self.dice.choice((0.001, 0.01, 0.3))
+        self._slowness = self.rng.choice((0.001, 0.01, 0.3))
         self.lease = Lease()
         self.keeper = LeaseKeeper(self.lease, "a", address="", new_nonce=lambda: f"{next(self._numbers)}")
         self.holder = Replica(self, self._holder_applied)
@@ -539,8 +539,8 @@ class Run:
 
     def later(self, event: Callable[[], None]) -> None:
         """Run *event* after a random delay: mostly short, now and then long."""
-        mean = self.dice.choice((self._slowness, self._slowness, self._slowness, 1.0))
-        self.at(self.now + self.dice.expovariate(1 / mean), event)
+        mean = self.rng.choice((self._slowness, self._slowness, self._slowness, 1.0))
+        self.at(self.now + self.rng.expovariate(1 / mean), event)
 
     def commit(self, command: Command) -> None:
         """Add an entry to the log. Its effect is decided here, whenever the nodes apply it."""
@@ -565,23 +565,23 @@ class Run:
         if self.now >= self.holder.paused_until:
             now = self.holder.clock(self.now)
             self.keeper.over(now)
-            heard = now - self.dice.choice((0.0, 0.0, 0.5, 1.5))
+            heard = now - self.rng.choice((0.0, 0.0, 0.5, 1.5))
             command = self.keeper.due(now, self.holder.state, up_to_date_at=heard, app_answers=True)
-            if command is not None and self.dice.random() < 0.9:
+            if command is not None and self.rng.random() < 0.9:
                 self.later(lambda: self.commit(command))
-            if self.dice.random() < 0.01:
-                self.holder.paused_until = self.now + self.dice.uniform(0, 5)
-        self.at(self.now + self.dice.uniform(0.01, 0.05), self.holder_ticks)
+            if self.rng.random() < 0.01:
+                self.holder.paused_until = self.now + self.rng.uniform(0, 5)
+        self.at(self.now + self.rng.uniform(0.01, 0.05), self.holder_ticks)
 
     def voter_ticks(self, number: int) -> None:
         voter = self._voters[number]
         now = voter.clock(self.now)
-        if self.dice.random() < 0.01:
+        if self.rng.random() < 0.01:
             # Both may believe that they lead.
-            self._leads_since[number] = self.dice.choice((None, now))
+            self._leads_since[number] = self.rng.choice((None, now))
         for expire in self._watches[number].due(now, self._leads_since[number]):
             self.later(lambda expire=expire: self.commit(expire))
-        self.at(self.now + self.dice.uniform(0.001, 0.03), lambda: self.voter_ticks(number))
+        self.at(self.now + self.rng.uniform(0.001, 0.03), lambda: self.voter_ticks(number))
 
     def _holder_applied(self, command: Command, outcome: Outcome) -> None:
         told = steps(self.keeper, command, outcome, self.holder.clock(self.now))
@@ -595,9 +595,9 @@ class Run:
 
 
 def random_run(seed: int) -> Run:
-    lived = Run(seed)
-    lived.run(60.0)
-    return lived
+    run = Run(seed)
+    run.run(60.0)
+    return run
 
 
 @pytest.mark.parametrize("seed", range(200))
@@ -608,12 +608,12 @@ def test_no_lease_outlives_its_accepted_end(seed: int):
 
 def test_random_runs_cover_all_cases():
     """Sanity check: leases are renewed, expire and are restored, and some expiries come too late."""
-    lives = [random_run(seed) for seed in range(20)]
+    runs = [random_run(seed) for seed in range(20)]
 
-    assert min(lived.renewed for lived in lives) > 0
-    assert sum(len(lived.ended) for lived in lives) > 50
-    assert sum(lived.restored for lived in lives) > 10
-    assert sum(lived.stale for lived in lives) > 10
+    assert min(run.renewed for run in runs) > 0
+    assert sum(len(run.ended) for run in runs) > 50
+    assert sum(run.restored for run in runs) > 10
+    assert sum(run.stale for run in runs) > 10
 
 
 def test_random_runs_detect_a_margin_smaller_than_the_clock_drift(monkeypatch: pytest.MonkeyPatch):
@@ -638,13 +638,13 @@ def test_random_runs_detect_a_lease_counted_from_apply_time(monkeypatch: pytest.
     monkeypatch.setattr(LeaseKeeper, "applied_renew", counts_from_the_apply)
     overlaps = []
     for seed in range(20):
-        lived = Run(seed)
+        run = Run(seed)
 
-        def clock(lived: Run = lived) -> float:
-            return lived.holder.clock(lived.now)
+        def clock(run: Run = run) -> float:
+            return run.holder.clock(run.now)
 
-        lived.run(60.0)
-        overlaps += lived.overlaps
+        run.run(60.0)
+        overlaps += run.overlaps
 
     assert overlaps != []
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pydrm.agent.reports.backoff import Backoff
 
 
-class Dice:
+class FixedRandom:
     def __init__(self, value: float) -> None:
         self.value = value
 
@@ -14,7 +14,7 @@ class Dice:
 
 
 def test_ceiling_doubles_with_each_attempt_up_to_the_cap() -> None:
-    backoff = Backoff(Dice(0.5), base_s=1, cap_s=10)
+    backoff = Backoff(FixedRandom(0.5), base_s=1, cap_s=10)
 
     waits = [backoff.next_s() for _ in range(6)]
 
@@ -22,13 +22,13 @@ def test_ceiling_doubles_with_each_attempt_up_to_the_cap() -> None:
 
 
 def test_full_jitter_allows_a_zero_delay() -> None:
-    backoff = Backoff(Dice(0.0), base_s=1, cap_s=10)
+    backoff = Backoff(FixedRandom(0.0), base_s=1, cap_s=10)
 
     assert [backoff.next_s() for _ in range(3)] == [0, 0, 0]
 
 
 def test_reset_restores_the_initial_ceiling() -> None:
-    backoff = Backoff(Dice(0.5), base_s=1, cap_s=10)
+    backoff = Backoff(FixedRandom(0.5), base_s=1, cap_s=10)
     for _ in range(5):
         backoff.next_s()
 
@@ -38,7 +38,7 @@ def test_reset_restores_the_initial_ceiling() -> None:
 
 
 def test_an_outage_of_years_does_not_overflow() -> None:
-    backoff = Backoff(Dice(0.5), base_s=0.1, cap_s=30)
+    backoff = Backoff(FixedRandom(0.5), base_s=0.1, cap_s=30)
 
     waits = [backoff.next_s() for _ in range(5000)]
 

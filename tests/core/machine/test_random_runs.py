@@ -268,7 +268,7 @@ class RandomRuns(RuleBasedStateMachine):
         )
         strange: list[Command] = [
             Expire(node, incarnation, number + 100),
-            Join(node, "stranger", incarnation + 1000, LEASE_TTL_MS),
+            Join(node, "outsider", incarnation + 1000, LEASE_TTL_MS),
         ]
         if not true:
             strange.append(Release(node, incarnation, (HandleRef(id, 0, number),)))

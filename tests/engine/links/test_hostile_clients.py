@@ -87,7 +87,7 @@ class Cluster:
             status.has_majority and len(status.linked) == 2 for status in seen
         )
 
-    def strangers(self) -> int:
+    def pending_connections(self) -> int:
         """Return the highest number of untrusted connections on any node."""
         return max(len(engine._replica._transport._pending) for engine in self.engines.values())
 
@@ -151,7 +151,7 @@ async def closed(reader: asyncio.StreamReader) -> bytes:
         with contextlib.suppress(ConnectionError):
             while data := await reader.read(65536):
                 heard += data
-    assert len(heard) < 32 * 1024, "a stranger is not told much"
+    assert len(heard) < 32 * 1024, "an untrusted peer learns little"
     return heard
 
 
@@ -327,7 +327,7 @@ async def test_no_attack_has_any_effect_on_a_cluster(
         for attack in ATTACKS:
             await repel(it, attack, certificates)
         await repel(it, all_at_once, certificates)
-        await until(lambda: it.strangers() == 0)
+        await until(lambda: it.pending_connections() == 0)
 
 
 async def repel(it: Cluster, attack: Attack, certificates: Certificates) -> None:
@@ -336,7 +336,7 @@ async def repel(it: Cluster, attack: Attack, certificates: Certificates) -> None
         before, committed = it.look(), it.committed
         attacking = asyncio.gather(*(attack(address, certificates) for address in it.addresses.values()))
         while not attacking.done():
-            assert it.strangers() <= STRANGERS_MAX + 2  # and what it dials itself
+            assert it.pending_connections() <= STRANGERS_MAX + 2  # and what it dials itself
             await asyncio.wait({attacking}, timeout=0.05)
         await attacking
         await until(lambda committed=committed: it.committed > committed)
@@ -358,7 +358,7 @@ async def test_returning_node_is_accepted_while_untrusted_peers_use_all_connecti
         crowd = [asyncio.create_task(hang_about(address)) for address in it.addresses.values()]
         leader = it.engines["a"].status().leader
         other = next(name for name in "abc" if name != leader)
-        await until(lambda: it.strangers() >= STRANGERS_MAX // 2)
+        await until(lambda: it.pending_connections() >= STRANGERS_MAX // 2)
         for engine in (it.engines[name] for name in "abc" if name != other):
             engine._replica._transport._links[other].abort()
         await until(it.settled)

@@ -51,7 +51,14 @@ def secured(name: str, addresses: Addresses, certificates: Certificates, dials: 
 
 async def exchange(a: Peer, b: Peer) -> None:
     """Return once something has arrived each way."""
-    await until(lambda: b.hello.node in a.links and a.hello.node in b.links and not a.strangers and not b.strangers)
+    await until(
+        lambda: (
+            b.hello.node in a.links
+            and a.hello.node in b.links
+            and not a.pending_connections
+            and not b.pending_connections
+        )
+    )
     count = len(a.frames), len(b.frames)
     a.transport.send(b.hello.node, Vote(1))
     b.transport.send(a.hello.node, Vote(2))
@@ -68,7 +75,7 @@ async def test_nodes_with_certificates_of_one_ca_are_linked(
     """Each pair shares one connection, and each peer's certificate is logged once."""
     peers = {name: secured(name, addresses, certificates) for name in "abc"}
     async with running(*peers.values()):
-        await until(lambda: all(len(peer.links) == 2 and not peer.strangers for peer in peers.values()))
+        await until(lambda: all(len(peer.links) == 2 and not peer.pending_connections for peer in peers.values()))
         for one, other in combinations("abc", 2):
             assert peers[one].connection_with(other) == peers[other].connection_with(one)
             await exchange(peers[one], peers[other])
@@ -432,8 +439,8 @@ async def test_hostname_resolving_to_loopback_counts_as_loopback(addresses: Addr
     resolve_to(monkeypatch, ["127.0.0.1", "127.0.1.1"])
     addresses["a"] = f"this-host:{port}"
     a = Peer("a", addresses, "")
-    async with running(a), RawPeer.dial(f"127.0.0.1:{port}") as stranger:
-        assert await stranger.receive() == a.hello
+    async with running(a), RawPeer.dial(f"127.0.0.1:{port}") as outsider:
+        assert await outsider.receive() == a.hello
 
 
 @on_a_loop

@@ -43,7 +43,7 @@ async def test_each_pair_has_one_link_and_it_is_the_same_for_both(addresses: Add
     """Three nodes that dial each other end up with three connections."""
     peers = {name: Peer(name, addresses, "abc") for name in "abc"}
     async with running(*peers.values()):
-        await until(lambda: all(len(peer.links) == 2 and not peer.strangers for peer in peers.values()))
+        await until(lambda: all(len(peer.links) == 2 and not peer.pending_connections for peer in peers.values()))
 
         for one, other in combinations("abc", 2):
             assert peers[one].connection_with(other) == peers[other].connection_with(one)
@@ -59,7 +59,7 @@ async def test_nodes_that_dial_each_other_at_the_same_time_keep_the_same_connect
     monkeypatch.setattr(dialler, "_YIELD_S", 0.0)
     a, b = Peer("a", addresses, "ab"), Peer("b", addresses, "ab")
     async with running(a, b):
-        await until(lambda: a.links and b.links and not a.strangers and not b.strangers)
+        await until(lambda: a.links and b.links and not a.pending_connections and not b.pending_connections)
         await until(lambda: a.links and b.links and a.connection_with("b") == b.connection_with("a"))
         a.transport.send("b", Vote(1))
         b.transport.send("a", Vote(2))
@@ -176,7 +176,7 @@ async def test_an_announcement_reaches_linked_peers(addresses: Addresses):
     """`linked` is called again, with the new Hello."""
     a, b = Peer("a", addresses, "ab"), Peer("b", addresses, "ab")
     async with running(a, b):
-        await until(lambda: a.links and b.links and not a.strangers and not b.strangers)
+        await until(lambda: a.links and b.links and not a.pending_connections and not b.pending_connections)
         count = len(b.events)
         a.hello = msgspec.structs.replace(a.hello, cluster_id="orders-1", members=(("b", "replica-b"),))
         a.transport.announce()
@@ -360,10 +360,10 @@ async def test_a_replica_that_restarts_at_the_same_address_keeps_its_links(
 async def test_rejected_untrusted_peer_is_not_reported_as_a_problem(addresses: Addresses):
     """Any client can connect under any name."""
     a = Peer("a", addresses, "")
-    async with running(a), RawPeer.dial(addresses["a"]) as stranger:
-        stranger.send(hello("z"))
+    async with running(a), RawPeer.dial(addresses["a"]) as outsider:
+        outsider.send(hello("z"))
 
-        assert (await stranger.rest())[1:] == [Refusal("'z' is not among the peers of this node, a, b, c")]
+        assert (await outsider.rest())[1:] == [Refusal("'z' is not among the peers of this node, a, b, c")]
         assert a.transport.problem == ""
 
 
@@ -374,14 +374,14 @@ async def test_memory_is_bounded_for_any_number_of_peer_names(addresses: Address
     a = Peer("a", addresses, "")
     async with running(a):
         for number in range(12):
-            async with RawPeer.dial(addresses["a"]) as stranger:
-                stranger.send(hello(f"z{number}"))
-                await stranger.rest()
+            async with RawPeer.dial(addresses["a"]) as outsider:
+                outsider.send(hello(f"z{number}"))
+                await outsider.rest()
 
         assert len(a.transport._problems._logged_at) <= 5
 
 
-# --- what strangers cost ---------------------------------------------------------------------------------------------
+# --- untrusted peers -------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -401,21 +401,21 @@ async def test_memory_is_bounded_for_any_number_of_peer_names(addresses: Address
 async def test_garbage_closes_the_connection(addresses: Addresses, data: bytes):
     """A frame whose length is too large is not waited for. The sender gets no answer."""
     a = Peer("a", addresses, "")
-    async with running(a), RawPeer.dial(addresses["a"]) as stranger:
-        stranger.send_bytes(data)
+    async with running(a), RawPeer.dial(addresses["a"]) as outsider:
+        outsider.send_bytes(data)
 
-        assert await stranger.rest() == [a.hello]
-        await until(lambda: a.strangers == 0)
+        assert await outsider.rest() == [a.hello]
+        await until(lambda: a.pending_connections == 0)
 
 
 @on_a_loop
 async def test_a_frame_before_the_hello_closes_the_connection(addresses: Addresses):
     """No frame is accepted from a node that is not known yet."""
     a = Peer("a", addresses, "")
-    async with running(a), RawPeer.dial(addresses["a"]) as stranger:
-        stranger.send(Vote(1), hello("b"))
+    async with running(a), RawPeer.dial(addresses["a"]) as outsider:
+        outsider.send(Vote(1), hello("b"))
 
-        assert await stranger.rest() == [a.hello]
+        assert await outsider.rest() == [a.hello]
         assert (a.events, a.frames) == ([], [])
 
 
@@ -424,10 +424,10 @@ async def test_silent_untrusted_peer_is_disconnected(addresses: Addresses, monke
     """A ping is no Hello."""
     monkeypatch.setattr(lobby, "_HANDSHAKE_TIMEOUT_S", 0.1)
     a = Peer("a", addresses, "")
-    async with running(a), RawPeer.dial(addresses["a"]) as stranger:
-        stranger.send(Ping())
+    async with running(a), RawPeer.dial(addresses["a"]) as outsider:
+        outsider.send(Ping())
 
-        assert await stranger.rest() == [a.hello]
+        assert await outsider.rest() == [a.hello]
 
 
 @on_a_loop
@@ -444,11 +444,11 @@ async def test_pending_connections_are_limited_and_the_oldest_is_evicted(
 
             assert await one.rest() == []
             assert heard == [a.hello, a.hello, a.hello]
-            assert a.strangers == 2
+            assert a.pending_connections == 2
             async with running(Peer("b", addresses, "")):
                 await until(lambda: a.links == ["b"])
 
-                assert a.strangers == 2
+                assert a.pending_connections == 2
 
 
 @on_a_loop

@@ -168,10 +168,10 @@ def test_acknowledged_index_never_decreases():
 # --- S5: an answer is to one leader ----------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(("term", "believed"), [(3, False), (4, True), (5, False)])
-def test_only_replies_of_the_current_term_are_accepted(term: int, believed: bool):
+@pytest.mark.parametrize(("term", "accepted"), [(3, False), (4, True), (5, False)])
+def test_only_replies_of_the_current_term_are_accepted(term: int, accepted: bool):
     """Entries acknowledged to an earlier leader may have been truncated since."""
-    assert of_this_term(answer(10, term=term), 4) is believed
+    assert of_this_term(answer(10, term=term), 4) is accepted
 
 
 # --- what may be in an entry -----------------------------------------------------------------------------------------

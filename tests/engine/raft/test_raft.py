@@ -415,7 +415,7 @@ def test_another_release_of_pysyncobj_is_refused_at_import(tmp_path: Path, monke
 # --- elections -------------------------------------------------------------------------------------------------------
 
 
-class Dice:
+class FixedRandom:
     """A random generator with values set by the test."""
 
     def __init__(self, value: float) -> None:
@@ -425,9 +425,9 @@ class Dice:
         return self._value
 
 
-def stagger(rank: int, voters: int, dice: Dice, term: int) -> StaggeredTimeouts:
+def stagger(rank: int, voters: int, rng: FixedRandom, term: int) -> StaggeredTimeouts:
     names = [str(number) for number in range(voters)]
-    return StaggeredTimeouts(names[rank], names, dice, term)
+    return StaggeredTimeouts(names[rank], names, rng, term)
 
 
 @pytest.mark.parametrize("voters", [1, 2, 3, 5, 7])
@@ -435,7 +435,8 @@ def test_voters_have_distinct_election_slots_in_each_term(voters: int):
     """For any random values, two voters' timeouts are at least half a slot apart."""
     for term in range(2 * voters):
         spans = sorted(
-            tuple(stagger(rank, voters, Dice(value), term).random() for value in (0.0, 1.0)) for rank in range(voters)
+            tuple(stagger(rank, voters, FixedRandom(value), term).random() for value in (0.0, 1.0))
+            for rank in range(voters)
         )
 
         assert all(0.0 <= earliest < latest <= 1.0 for earliest, latest in spans)
@@ -447,7 +448,8 @@ def test_voters_have_distinct_election_slots_in_each_term(voters: int):
 def test_every_voter_comes_first_in_some_term(voters: int):
     """A voter whose log is too short to win must not always time out first."""
     first = {
-        min(range(voters), key=lambda rank: stagger(rank, voters, Dice(0.5), term).random()) for term in range(voters)
+        min(range(voters), key=lambda rank: stagger(rank, voters, FixedRandom(0.5), term).random())
+        for term in range(voters)
     }
 
     assert first == set(range(voters))

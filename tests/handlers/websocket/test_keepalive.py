@@ -179,9 +179,9 @@ def test_a_connection_is_replaced_before_the_third_party_would_end_it() -> None:
 def test_connections_of_the_same_age_are_not_replaced_at_once() -> None:
     """Up to a tenth sooner, and never later."""
     endpoint = Endpoint.of(Resource("r1", kind="websocket", url="ws://x.example", max_age=1000), node="a", token=1)
-    dice = random.Random(7)
+    rng = random.Random(7)
 
-    ages = [spread_age_s(endpoint.options.max_age_s, dice) or 0 for _ in range(100)]
+    ages = [spread_age_s(endpoint.options.max_age_s, rng) or 0 for _ in range(100)]
 
     assert 900 <= min(ages) < 910
     assert 990 < max(ages) <= 1000
