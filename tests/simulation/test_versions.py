@@ -101,7 +101,7 @@ def partly_upgraded() -> SimulatedCluster:
         restart(cluster, name, version)
         cluster.run(2.0)
     assert leader(cluster) in "ab"
-    assert protocols(cluster) == {3}
+    assert protocols(cluster) == {PROTOCOL}
     assert opened_by(cluster, "c") >= 3
     return cluster
 
@@ -159,7 +159,7 @@ def test_nodes_are_upgraded_one_by_one_while_resources_come_and_go(order: str):
     cluster.add(Resource("late", kind="held"), via="b")
     cluster.run(1.0)
 
-    assert seen == [{3}, {3}, {4}]
+    assert seen == [{PROTOCOL}, {PROTOCOL}, {PROTOCOL + 1}]
     assert ask(cluster, "a", "annotate", "r1", "seen") is None
     assert notes(cluster, "r1") == {"seen"}
     assert notes(cluster, "late") == {NOTE}
@@ -174,7 +174,7 @@ def test_an_upgrade_is_survived_under_kills_and_partitions(seed: int):
         trouble = RandomFaults(cluster, TROUBLE)
         trouble.run(4.0)
         for name in cluster.random.sample("abc", 3):
-            assert protocols(cluster) <= {1, 2, 3}
+            assert PROTOCOL + 1 not in protocols(cluster)
             if cluster.random.random() < 0.5:
                 cluster.stop(name)
             trouble.run(1.0)
@@ -210,7 +210,7 @@ def test_downgrade_works_until_the_protocol_is_raised():
         restart(cluster, name, version)
         come_and_go(cluster, numbers, 3.0)
 
-    assert protocols(cluster) == {3}
+    assert protocols(cluster) == {PROTOCOL}
     cluster.settle()
     assert cluster.verify() == []
 
@@ -238,7 +238,7 @@ def test_the_snapshot_of_a_new_leader_is_read_by_an_old_follower(monkeypatch: py
     assert installed != []
     assert cluster.nodes["c"].state.digest == cluster.nodes["a"].state.digest
     cluster.settle()
-    assert protocols(cluster) == {3}
+    assert protocols(cluster) == {PROTOCOL}
     assert cluster.verify() == []
 
 
@@ -253,7 +253,7 @@ def test_new_command_is_not_proposed_before_its_protocol_is_active():
 
     assert isinstance(refused, ClusterRefused)
     assert refused.reason == "unsupported"
-    assert "Annotate needs protocol 4, which comes into force a day after all nodes can apply it" in str(refused)
+    assert f"Annotate needs protocol {PROTOCOL + 1}, which comes into force a day after all nodes" in str(refused)
     assert all(node.host.alive and node.failure is None for node in cluster.nodes.values())
     assert cluster.verify() == []
 
@@ -326,7 +326,7 @@ def test_an_old_node_learns_of_the_raise(how: str):
     cluster.start("c", OLD)
     cluster.run(3.0)
 
-    words = "protocol 4 is active" if how == "by the log" else "uses protocol 4"
+    words = f"protocol {PROTOCOL + 1} is active" if how == "by the log" else f"uses protocol {PROTOCOL + 1}"
     stopped_as_outdated(cluster, "c", words)
     assert cluster.verify() == []
 
@@ -338,7 +338,7 @@ def test_a_raise_that_comes_too_early_is_refused_by_all(monkeypatch: pytest.Monk
 
     cluster.run(3.0)
 
-    assert protocols(cluster) == {3}
+    assert protocols(cluster) == {PROTOCOL}
     assert all(node.host.alive for node in cluster.nodes.values())
     assert cluster.verify() == []
 
