@@ -136,7 +136,9 @@ class Member:
             self._revision = self.revision
             self.running.set_voters(self.voters)
         else:
+            unsent = self.running.outbox  # the engine sends these before it applies an entry
             self._take_part(self.running.applied)
+            self.running.outbox += unsent
 
     def take_snapshot(self, tail: int) -> None:
         """Snapshot all applied entries, keeping *tail* earlier entries in memory."""
