@@ -366,7 +366,7 @@ def test_premature_raise_would_stop_old_nodes_with_an_error(monkeypatch: pytest.
 
 def raise_too_early(patch: pytest.MonkeyPatch) -> None:
     """Make nodes of the next version assume that all nodes run it and always have."""
-    patch.setattr(module("agent.leader.upgrade"), "raisable", lambda state: 4)
+    patch.setattr(module("agent.leader.upgrade"), "raisable", lambda state: PROTOCOL + 1)
     patch.setattr(module("agent.leader.upgrade"), "seen_since", lambda *_: True)
 
 
