@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 import attrs
+from msgspec.structs import replace
 
 from pydrm.core.commands.handles import HandleRef, HandleReport, Release, Report
 from pydrm.core.commands.nodes import Expire, Join, Renew, Resign
@@ -135,7 +136,8 @@ class World:
         for id, record in self.state.records.items():
             removing = self.state.assignments[id, 0].phase is Phase.REMOVING
             if not removing or record.following is not None:
-                managed[id] = record.following if removing else record.definition
+                # Since protocol 3, an add with `if_absent` marks the definition as configured.
+                managed[id] = replace(record.following if removing else record.definition, configured=False)
         assert managed == self.wanted
 
     def _check_repetition(self, request: Request, outcome: Outcome) -> None:
