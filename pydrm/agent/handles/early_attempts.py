@@ -11,8 +11,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
+from collections.abc import Coroutine
 from math import inf
+from typing import Any
 
 import msgspec
 
@@ -62,7 +63,7 @@ class EarlyAttempts(msgspec.Struct, gc=False):
         self._not_before = max(self._not_before, self._clock.now() + seconds)
         self._schedule()
 
-    async def wait(self, waiting: Awaitable[object]) -> bool:
+    async def wait(self, waiting: Coroutine[Any, Any, object]) -> bool:
         """Await *waiting*. Cancel it and return True if a request ends the wait."""
         timeout, self.is_early = asyncio.timeout(None), False
         try:
@@ -76,6 +77,8 @@ class EarlyAttempts(msgspec.Struct, gc=False):
             self.is_wanted, self.is_early, self._last_at = False, True, self._clock.now()
         finally:
             self._timeout = None
+            # It never started if the timeout could not be entered, as in a coroutine that is closed outside its task.
+            waiting.close()
         return self.is_early
 
     def _schedule(self) -> None:

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
+
+import pytest
 
 from pydrm.agent.handles.early_attempts import SPACING_S, EarlyAttempts
 
@@ -44,5 +47,27 @@ def test_request_waits_for_the_delay_of_the_server() -> None:
         assert not await ends_wait(early)
         clock.now_s += 600
         assert await ends_wait(early)
+
+    asyncio.run(scenario())
+
+
+def test_wait_outside_a_task_leaves_no_unawaited_coroutine() -> None:
+    """The handle of a killed process gets here if its handler raises while it is being closed."""
+
+    async def scenario() -> None:
+        waiting = asyncio.sleep(1)
+        failed = asyncio.get_running_loop().create_future()
+
+        def outside_a_task() -> None:
+            try:
+                EarlyAttempts(ManualClock()).wait(waiting).send(None)
+            except RuntimeError as error:
+                failed.set_exception(error)
+
+        asyncio.get_running_loop().call_soon(outside_a_task)
+
+        with pytest.raises(RuntimeError):
+            await failed
+        assert inspect.getcoroutinestate(waiting) == inspect.CORO_CLOSED
 
     asyncio.run(scenario())
