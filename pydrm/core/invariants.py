@@ -217,7 +217,7 @@ def _ledger_follows_from_its_records(state: State) -> Iterator[str]:
     for record in state.records.values():
         fresh.follow(record)
     for name in fresh.topics.patterns:
-        fresh.set_defunct(name, defunct=is_defunct(state.parked_for(name), state.checkpoints.get((name, 0))))
+        fresh.set_defunct(name, defunct=is_defunct(state.records.get(name), state.checkpoints.get((name, 0))))
     for name in ("references", "payload_bytes", "dead_on", "defunct"):
         if getattr(kept, name) != getattr(fresh, name):
             yield f"ledger.{name} is {_short(getattr(kept, name))}, should be {_short(getattr(fresh, name))}"

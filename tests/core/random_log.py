@@ -90,7 +90,7 @@ from pydrm.core.decide.protocol import PROTOCOL, in_force
 from pydrm.core.machine import Outcome, apply
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.definitions import Definition
-from pydrm.core.state.records.events import DISABLED, Delivery, DeliveryState
+from pydrm.core.state.records.events import Delivery, DeliveryState
 from pydrm.core.state.records.nodes import Node, Role
 from pydrm.core.state.records.requirements import BUILT_IN_MARKERS
 from pydrm.core.state.records.settings import Settings
@@ -327,7 +327,7 @@ class RandomLog:
         return replace(save, saves=tuple(replace(one, value=value) for one in save.saves))
 
     def _disable(self) -> Command:
-        return PauseResources(tuple(self.random.sample(IDS, 3)), f"{DISABLED}why")
+        return PauseResources(tuple(self.random.sample(IDS, 3)), "why", disabled=True)
 
     def _start_tokens(self) -> Command:
         return StartTokens(self.random.choice([0, 5000, 2**52]))

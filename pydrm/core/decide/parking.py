@@ -29,7 +29,7 @@ from pydrm.core.decide.protocol import in_force
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Cause, ImpairmentChanged
 from pydrm.core.state.records.assignments import Assignment, Condition, Phase
-from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX, Parked, ParkedCause
+from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX, SELF_PAUSED, Parked, ParkedCause
 from pydrm.core.state.records.rebalancing import Impairment
 from pydrm.core.state.state import State
 
@@ -40,13 +40,14 @@ def decide_pause(state: State, command: PauseResources) -> Decision:
     draft = Draft(state)
     missing = []
     paused = 0
+    duration_ms = SELF_PAUSED if command.disabled is True and in_force(state.settings, 4) else 0
     for name in dict.fromkeys(command.ids):
         record = state.records.get(name)
         if record is None or state.assignments[name, 0].phase is Phase.REMOVING:
             missing.append(name)
         elif record.parked is None or record.parked.cause is not ParkedCause.PAUSED:
             paused += 1
-            _park(draft, name, ParkedCause.PAUSED, command.reason)
+            _park(draft, name, ParkedCause.PAUSED, command.reason, duration_ms)
     return Decision(Done(updated=paused, missing=tuple(missing)), tuple(draft.changes))
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
 from pydrm.core.codec import encode_checkpoint
@@ -155,7 +156,7 @@ def test_defunct_webhooks_lose_deliveries_first(
 ):
     monkeypatch.setattr(events, limit, value)
     built = with_backlogs(protocol, healthy=7, gone=2, failing=3)
-    built.do(PauseResources(("gone",), f"{events.DISABLED}answered with HTTP status 410"))
+    built.do(PauseResources(("gone",), "any reason", disabled=True))
     fail_for(built, "failing", 3600)
     built.state = through_bytes(built.state)
 
@@ -169,17 +170,27 @@ def test_defunct_webhooks_lose_deliveries_first(
 def test_small_backlogs_survive_maintenance_and_brief_failures(monkeypatch: pytest.MonkeyPatch, limit: str, value: int):
     monkeypatch.setattr(events, limit, value)
     built = with_backlogs(large=4, paused=2, failing=2, recovered=2, resumed=2)
-    built.do(PauseResources(("paused",), "maintenance"))
+    built.do(PauseResources(("paused",), f"{events.DISABLED}for maintenance"))
     fail_for(built, "failing", 3599)
     fail_for(built, "recovered", 3600)
     fail_for(built, "recovered", 0)
-    built.do(PauseResources(("resumed",), f"{events.DISABLED}answered with HTTP status 410"))
+    built.do(PauseResources(("resumed",), "any reason", disabled=True))
     built.do(ResumeResources(("resumed",)))
 
     answers = [publish(built, f"burst{number}", "large") for number in range(10)]
 
     assert answers == [Done(created=1)] * 10
     assert built.state.ledger.dropped("large") == built.state.ledger.dropped(events.ALL_SUBSCRIPTIONS) == 10
+
+
+def test_disabling_a_webhook_is_an_ordinary_pause_before_protocol_4():
+    disabled, paused = with_backlogs(3, gone=1), with_backlogs(3, gone=1)
+
+    disabled.do(PauseResources(("gone",), "why", disabled=True))
+    paused.do(PauseResources(("gone",), "why"))
+
+    assert disabled.state.records["gone"] == paused.state.records["gone"]
+    assert msgspec.json.encode(PauseResources(("r",))) == b'{"ids":["r"],"reason":""}'
 
 
 def test_event_is_rejected_if_a_backlog_would_fall_below_its_share(monkeypatch: pytest.MonkeyPatch):
