@@ -1,11 +1,13 @@
-"""The reasons for moves, summed over the metrics of all nodes."""
+"""The reasons for moves, summed over the metrics of all nodes, and the cost of a stop and a restart."""
 
 from __future__ import annotations
 
 from collections import Counter
 
+import pytest
+
 from pydrm.testing.simulation import SimulatedCluster
-from tests.simulation.build import TTL_S, holding
+from tests.simulation.build import TTL_S, holding, leader, loads
 
 
 def moves(cluster: SimulatedCluster) -> Counter[str]:
@@ -29,3 +31,30 @@ def test_each_move_is_counted_once_with_its_reason():
     cluster.stop("c")
     cluster.run(1.0)
     assert moves(cluster) + lost - first == Counter(failover=3, balance=3, stop=3)
+
+
+def test_stop_hands_over_in_few_log_entries():
+    """An entry costs every node a sync and a round trip, whatever its size."""
+    cluster = holding(600)
+    status = cluster.nodes[leader(cluster)].manager.status
+    follower = next(name for name in "cba" if name != leader(cluster))
+    before = status()["applied"]
+
+    cluster.stop(follower)
+    cluster.run(0.5)
+
+    assert sorted(loads(cluster)) == [0, 300, 300]
+    assert status()["applied"] - before <= 26
+
+
+@pytest.mark.parametrize("name", "abc")
+def test_restarted_voter_gets_a_lease_without_waiting_for_a_timer(name):
+    """It neither yields to peers that have backed off, nor waits for the leader's next heartbeat."""
+    cluster = holding(3)
+    cluster.stop(name)
+    cluster.run(4.0)
+
+    cluster.start(name)
+    cluster.run(0.04)
+
+    assert cluster.nodes[name].manager.status()["lease"]["valid"]
