@@ -44,7 +44,7 @@ def main() -> int:
         trials: dict[tuple[int, float], Trial] = {}
         for resources, ttl_s in itertools.product(options.resources, options.ttl):
             directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="pydrm-lease-")))
-            trial = stack.enter_context(Trial("pydrm", resources, directory, None, ttl_s, None))
+            trial = stack.enter_context(Trial("pydrm", resources, directory, None, ttl_s, None, 0.0))
             if trial.start().took_s is not None:
                 trials[resources, ttl_s] = trial
             else:

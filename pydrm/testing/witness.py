@@ -28,8 +28,12 @@ class Witness:
     Methods block, so do not call them from an event loop.
     """
 
-    def __init__(self, directory: Path, *, host: str = "127.0.0.1") -> None:
-        """The connection log and the server's stderr are written to *directory*. *host* is a local IPv4 address."""
+    def __init__(self, directory: Path, *, host: str = "127.0.0.1", accept_delay_s: float = 0.0) -> None:
+        """
+        The connection log and the server's stderr are written to *directory*. *host* is a local IPv4 address. The
+        server delays each handshake by *accept_delay_s*.
+        """
+        self._accept_delay_s = accept_delay_s
         self._host = host
         self._path = directory / "diary.jsonl"
         self._log_path = directory / "third_party.log"
@@ -54,10 +58,11 @@ class Witness:
 
     def start(self) -> None:
         self._path.touch()
+        options = ["--host", self._host, "--diary", str(self._path), "--accept-delay", str(self._accept_delay_s)]
         with self._log_path.open("wb") as log:
             # Its standard input is a pipe from this process, so it exits with this process, even after a crash.
             self._process = subprocess.Popen(
-                [sys.executable, "-m", "pydrm.testing.third_party", "--host", self._host, "--diary", str(self._path)],
+                [sys.executable, "-m", "pydrm.testing.third_party", *options],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,

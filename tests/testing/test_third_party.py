@@ -58,6 +58,19 @@ def test_connection_is_logged_before_the_client_sees_it() -> None:
     run(scenario)
 
 
+def test_accept_delay_postpones_the_handshake() -> None:
+    async def scenario() -> None:
+        async with ThirdParty(accept_delay_s=0.1) as third_party:
+            before_s = time.monotonic()
+
+            await join(third_party, "r1")
+
+            [stay] = third_party.diary.stays()
+            assert stay.from_s >= before_s + 0.09
+
+    asyncio.run(scenario())
+
+
 def test_closing_handshake_ends_the_logged_connection() -> None:
     async def scenario(third_party: ThirdParty) -> None:
         client = await join(third_party, "r1")
