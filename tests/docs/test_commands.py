@@ -55,11 +55,28 @@ def test_quick_start_shows_a_takeover(tmp_path: Path) -> None:
         terminal.follow()
         wait_for_holders(terminal, {"a", "b", "c"})
         terminal.wait_for("btc message")
-        terminal.wait_for("sol message")
 
         terminal.kill("PYDRM_NODE=c")
 
         wait_for_holders(terminal, {"a", "b"})
+
+
+def test_database_tutorial_follows_the_table_and_survives_a_crash(tmp_path: Path) -> None:
+    # Not every machine has the sqlite3 command.
+    sqlite3 = "python -c 'import sqlite3, sys; sqlite3.connect(sys.argv[1]).executescript(sys.argv[2])'"
+    page = tmp_path / "tutorial.md"
+    page.write_text((ROOT / "docs/sync-from-your-database.md").read_text().replace("\nsqlite3 ", f"\n{sqlite3} "))
+
+    with Terminal(str(page), tmp_path) as terminal:
+        terminal.follow(until="pydrm resources")
+        wait_for_holders(terminal, {"a", "b", "c"}, "accounts ann bob cat dan eve")
+        terminal.follow()
+        wait_for_holders(terminal, {"a", "b", "c"}, "accounts bob cat dan eve fay")
+        terminal.wait_for("fay message")
+
+        terminal.kill("PYDRM_NODE=c")
+
+        wait_for_holders(terminal, {"a", "b"}, "accounts bob cat dan eve fay")
 
 
 def test_documented_single_node_setup_works(tmp_path: Path) -> None:
@@ -68,12 +85,12 @@ def test_documented_single_node_setup_works(tmp_path: Path) -> None:
         terminal.wait_for("Application startup complete")
 
 
-def wait_for_holders(terminal: Terminal, wanted: set[str]) -> None:
-    """Return when three resources are open, and held by the nodes *wanted*."""
+def wait_for_holders(terminal: Terminal, wanted: set[str], ids: str = "btc eth xrp") -> None:
+    """Return when exactly the resources *ids* are open, and held by the nodes *wanted*."""
     deadline_s = time.monotonic() + PATIENCE_S
     while True:
         seen = json.loads(terminal.run("pydrm resources --json --state open"))
-        if len(seen) == 3 and {row["holder"] for row in seen} == wanted:
+        if {row["id"] for row in seen} == set(ids.split()) and {row["holder"] for row in seen} == wanted:
             return
         assert time.monotonic() < deadline_s, seen
         time.sleep(0.2)
