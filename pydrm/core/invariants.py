@@ -147,6 +147,7 @@ def _index_follows_from_assignments(state: State) -> Iterator[str]:
         "load",
         "moving",
         "waiting",
+        "statuses",
         "groups",
         "permits",
         "permits_at",

@@ -82,7 +82,6 @@ class Probes:
 
     async def _metrics_response(self) -> ProbeAnswer:
         try:
-            # Counting 100,000 resources takes a few hundred milliseconds.
             text = await to_thread(self._metrics)
         except ConfigurationError as error:
             return ProbeAnswer(HTTPStatus.NOT_IMPLEMENTED, f"{error}\n")

@@ -28,6 +28,6 @@ def test_snapshot_does_not_reset_the_wait_time():
     moves = MoveTracker("a", MoveLog("a"))
     moves.note(Assignment("r1", 0, Phase.WAITING), Cause.ADDED, 100.0)
 
-    moves.restored([("r1", 0), ("r2", 0)], 110.0)
+    moves.restored([("r2", 0), ("r1", 0)], 110.0)
 
     assert moves.unheld_s(120.0) == 20

@@ -72,6 +72,7 @@ DAMAGE: dict[str, tuple[Callable[[State], Any], str]] = {
         lambda s: s.records.put("r1", replace(s.records["r1"], following=s.records["r1"].definition)),
         "has a pending definition and is held",
     ),
+    "a wrong count": (lambda s: s.index.statuses.popitem(), "index.statuses is"),
     "a digest that missed a record": (lambda s: dict.pop(s.nodes, "b"), "the digest of nodes"),
     "an index that missed a change": (lambda s: s.index.moving.clear(), "index.moving is {}"),
     "an index out of order": (

@@ -10,14 +10,14 @@ from pydrm.core.state.state import State
 from pydrm.handlers.delivery.counters import Counts
 from pydrm.manager.lifecycle.node import RunningNode
 from pydrm.manager.views.event_store import event_store_of
-from pydrm.manager.views.rows import node_rows, resource_counts
+from pydrm.manager.views.rows import held_counts, node_rows, resource_counts
 from pydrm.monitoring.instruments import Histogram
 from pydrm.monitoring.sample import ClusterReading, Reading
 
 
 def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now: float) -> Reading:
     """
-    Return the current metrics. Thread-safe; takes a few hundred milliseconds with 100,000 resources.
+    Return the current metrics. Thread-safe.
 
     Args:
         node: The current or most recent run of the node, or None before the first start.
@@ -42,7 +42,9 @@ def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now:
         has_lease=has_lease,
         is_impaired=node is not None and node.name in impaired(node.engine.state),
         tolerated_voter_failures=node.quorum.tolerated_failures if node is not None else 0,
-        held=_held(node) if node is not None and has_lease else {},
+        held=held_counts(node.engine.state, node.name, node.agent.incarnation)
+        if node is not None and has_lease
+        else {},
         moves=node.supervisor.moves.taken.by_label() if node is not None else {},
         reconnects=node.agent.limiter.reconnects.by_label() if node is not None else {},
         refusals=node.agent.limiter.refusals.by_label() if node is not None else {},
@@ -55,15 +57,6 @@ def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now:
         loop_lag=node.supervisor.loop_lag if node is not None else Histogram(),
         syncs=node.engine.syncs if node is not None else Histogram(),
         whole=_whole(config, node, now) if node is not None and knows_cluster else None,
-    )
-
-
-def _held(node: RunningNode) -> dict[str, int]:
-    me = (node.name, node.agent.incarnation)
-    return Counter(
-        assignment.holder.condition.value
-        for assignment in list(node.engine.state.assignments.values())
-        if assignment.holder is not None and (assignment.holder.node, assignment.holder.incarnation) == me
     )
 
 

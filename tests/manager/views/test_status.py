@@ -26,3 +26,11 @@ def test_a_node_that_cannot_have_its_share_is_named() -> None:
     add(built, *numbered(40), on_message="trades")
 
     assert unmet_constraints(built.state) == "b has a load of 0 but capacity for 30: other resources can't run there"
+
+
+def test_first_three_anti_affinity_violations_are_named() -> None:
+    built = timed_cluster(1)
+    for apart, size in (("e", 2), ("d", 3), ("c", 2), ("b", 3), ("a", 2), ("alone", 1)):
+        add(built, *numbered(size, apart), apart=apart)
+
+    assert unmet_constraints(built.state).endswith("is not met: a (2 on a), b (3 on a), c (2 on a) and 2 more")

@@ -29,6 +29,10 @@ T = TypeVar("T")
 
 Lot = tuple[int, Requirements]  # (weight, requirements)
 
+# The phase, then the holder's node, incarnation and condition. Enums are given by value, because they hash slowly.
+Status = tuple[str, str, int, str]
+Layout = frozenset[tuple[str, int]]  # (node, number of resources)
+
 
 class Index:
     """
@@ -43,6 +47,7 @@ class Index:
         load: The total weight of each node's settled assignments; nodes without any are omitted.
         moving: For each lot without `apart`, the number of assignments that are being released and have no target yet.
         waiting: The assignments that wait for a holder, by requirements, then by ticket.
+        statuses: The number of assignments with each status; zeros are omitted. Any thread may copy it.
         dead: Incarnations that ended while they had handles.
         groups: For each group, how many handles each node may have for its resources; nodes without any are left out.
         permits: For each group, how many of its connections are granted.
@@ -62,6 +67,7 @@ class Index:
         self.load: dict[str, int] = {}
         self.moving: dict[Lot, int] = {}
         self.waiting: dict[Requirements, Queue[Assignment]] = {}
+        self.statuses: dict[Status, int] = {}
         self.dead: dict[Incarnation, None] = {}
         self.groups: dict[str, dict[str, int]] = {}
         self.permits: dict[str, int] = {}
@@ -99,9 +105,10 @@ class Index:
                 yield from (resource for _, resource in newest_first)
 
     def refresh(self, old: Assignment, new: Assignment) -> bool:
-        """Replace *old* with *new* if no indexed field differs, and return whether it was replaced."""
+        """Replace *old* with *new* if placement is unaffected, and return whether it was replaced."""
         if not _same_indexed_fields(old, new):
             return False
+        self._count_status(old, new)
         self._put_handles(new)
         return True
 
@@ -112,6 +119,7 @@ class Index:
         Args:
             needs: The requirements of its definition. If they change, call `reindex` first.
         """
+        self._count_status(old, new)
         if old is not None and new is not None and _have_same_holders(old, new):
             self._put_handles(new)
             self._update_lots(old, new, needs)
@@ -141,6 +149,20 @@ class Index:
         """Mark the incarnation as dead if it has handles, so that `placement.reclaim` takes its assignments."""
         if incarnation in self.handles:
             self.dead[incarnation] = None
+
+    def _count_status(self, old: Assignment | None, new: Assignment | None) -> None:
+        counts = self.statuses
+        before = None if old is None else _status(old)
+        if new is not None:
+            after = _status(new)
+            if after == before:
+                return
+            counts[after] = counts.get(after, 0) + 1
+        # No call separates the two writes, so CPython can't switch to a reader that would see a wrong total.
+        if before is not None:
+            left = counts[before] = counts[before] - 1
+            if not left:
+                del counts[before]
 
     def _put_handles(self, new: Assignment) -> None:
         """Store *new* in place of the assignment with the same tokens."""
@@ -245,6 +267,13 @@ class Index:
             _count_at(self.movable_pools, node, _pool_of(lot), difference)
 
 
+def _status(assignment: Assignment) -> Status:
+    holder = assignment.holder
+    if holder is None:
+        return (assignment.phase._value_, "", 0, "")
+    return (assignment.phase._value_, holder.node, holder.incarnation, holder.condition._value_)
+
+
 def _have_same_holders(old: Assignment, new: Assignment) -> bool:
     """Return whether the handles and the group are unchanged, as when a move begins."""
     return (
@@ -254,7 +283,7 @@ def _have_same_holders(old: Assignment, new: Assignment) -> bool:
 
 def _same_indexed_fields(old: Assignment, new: Assignment) -> bool:
     """
-    Return whether the assignments differ only in fields that are not indexed.
+    Return whether the assignments differ only in fields that placement doesn't use.
 
     This is the case when a holder reports its condition, which happens each time a resource is opened.
     """
@@ -352,27 +381,32 @@ class AntiAffinity:
 
     Attributes:
         counts: For each `apart` name, the number of settled resources on each node; zeros are omitted.
+        layouts: The names with two or more resources, grouped by their counts. Any thread may copy it.
     """
 
     def __init__(self) -> None:
         self.counts: dict[str, dict[str, int]] = {}
+        self.layouts: dict[Layout, set[str]] = {}
         self._crowded: CachedFilter[str] = CachedFilter()
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, AntiAffinity) and self.counts == other.counts
+        return isinstance(other, AntiAffinity) and (self.counts, self.layouts) == (other.counts, other.layouts)
 
     __hash__ = None  # type: ignore[assignment]
 
     def __repr__(self) -> str:
-        return repr(self.counts)
+        return repr((self.counts, self.layouts))
 
     def count(self, name: str, node: str, difference: int) -> None:
         nodes = self.counts.setdefault(name, {})
-        total = nodes.get(node, 0) + difference
-        if total:
-            nodes[node] = total
-        else:
-            del nodes[node]
+        if sum(nodes.values()) > 1:
+            layout = frozenset(nodes.items())
+            self.layouts[layout].remove(name)
+            if not self.layouts[layout]:
+                del self.layouts[layout]
+        _count(nodes, node, difference)
+        if sum(nodes.values()) > 1:
+            self.layouts.setdefault(frozenset(nodes.items()), set()).add(name)
         if nodes:
             self._crowded.note(name)
         else:
