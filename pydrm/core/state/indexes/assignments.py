@@ -33,6 +33,9 @@ Lot = tuple[int, Requirements]  # (weight, requirements)
 Status = tuple[str, str, int, str]
 Layout = frozenset[tuple[str, int]]  # (node, number of resources)
 
+# Looking up a member of an enum is slow on Python 3.11, and each change needs several.
+_HELD, _OPENING, _RELEASING, _WAITING = Phase.HELD, Phase.OPENING, Phase.RELEASING, Phase.WAITING
+
 
 class Index:
     """
@@ -235,10 +238,10 @@ class Index:
                     del self.pools[node]
             if is_movable(assignment):
                 self._count_movable(node, lot, -1)
-        elif assignment.phase is Phase.WAITING:
+        elif assignment.phase is _WAITING:
             if _drop(self.waiting, lot[1], assignment.ticket):
                 self.placeable.drop(lot[1])
-        elif assignment.phase is Phase.RELEASING:
+        elif assignment.phase is _RELEASING:
             _count(self.moving, _pool_of(lot), -1)
 
     def _enter(self, assignment: Assignment, settled: Holder | None, lot: Lot) -> None:
@@ -255,10 +258,10 @@ class Index:
                 _put(self.pools.setdefault(node, {}), _pool_of(lot), settled.token, assignment.resource)
             if is_movable(assignment):
                 self._count_movable(node, lot, +1)
-        elif assignment.phase is Phase.WAITING:
+        elif assignment.phase is _WAITING:
             if _put(self.waiting, lot[1], assignment.ticket, assignment):
                 self.placeable.note(lot[1])
-        elif assignment.phase is Phase.RELEASING:
+        elif assignment.phase is _RELEASING:
             _count(self.moving, _pool_of(lot), +1)
 
     def _count_movable(self, node: str, lot: Lot, difference: int) -> None:
@@ -306,15 +309,15 @@ def _same_indexed_fields(old: Assignment, new: Assignment) -> bool:
 
 def is_movable(assignment: Assignment) -> bool:
     """Return whether the assignment can move to any node: it is held, and was not forced, moved or given up."""
-    held = assignment.phase is Phase.HELD and assignment.holder is not None
+    held = assignment.phase is _HELD and assignment.holder is not None
     return held and not assignment.excluded and not assignment.failed and not assignment.previous
 
 
 def settled_on(assignment: Assignment) -> Holder | None:
     """Return the holder that will have the assignment once any move in progress completes."""
-    if assignment.phase is Phase.HELD:
+    if assignment.phase is _HELD:
         return assignment.holder
-    if assignment.phase in (Phase.OPENING, Phase.RELEASING):
+    if assignment.phase in (_OPENING, _RELEASING):
         return assignment.target
     return None
 
