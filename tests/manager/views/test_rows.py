@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
 from pydrm.core.codec import definition_of
 from pydrm.core.commands.handles import HandleRef, HandleReport, Report
 from pydrm.core.commands.nodes import Describe
-from pydrm.core.commands.resources import AddResources, PauseResources
+from pydrm.core.commands.resources import AddResources, EndQuarantine, PauseResources
 from pydrm.core.state.answers import Done
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.definitions import Definition
@@ -21,7 +22,7 @@ from pydrm.manager.views.rows import (
     resource_counts,
     resource_rows,
 )
-from tests.core.build import Cluster, cluster, remove
+from tests.core.build import Cluster, add, cluster, remove
 from tests.core.timed_cluster import timed_cluster
 
 
@@ -189,6 +190,19 @@ def test_a_parked_resource_shows_the_reason() -> None:
         "moving": 0,
         "parked": 2,
     }
+
+
+def test_a_quarantined_resource_shows_when_its_latest_quarantine_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    built = timed_cluster(1)
+    built.apply(add("r"))
+    for wall_ms in (1_700_000_000_000, 1_700_000_100_000):
+        monkeypatch.setattr(State, "wall_ms", wall_ms)
+        built.give_up("r", quarantine_ms=60_000)
+        built.release("r")
+
+        [view] = assignment_views(built.state)
+        assert (view.state, view.next_try) == ("quarantined", wall_ms / 1000 + 60)
+        built.apply(EndQuarantine("r", built.state.quarantined["r"]))
 
 
 def test_a_retried_resource_shows_the_error_and_the_next_try() -> None:
