@@ -3,13 +3,16 @@ What a client with a read-only token may see.
 
 A definition may contain a literal secret in any field, so definitions are withheld entirely. So is the text of a
 failure: it may quote a URL, a third party's response or an exception of the app, and history outlives the definition
-that would tell what to redact. So a text is shown whole or not at all, depending on the other fields of its row.
+that would tell what to redact. The other fields of a row decide whether its texts are shown. A hidden text is replaced
+by the well-known phrases in it, such as "HTTP status 401".
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from contextvars import ContextVar
+from functools import lru_cache
 from typing import Any
 
 from pydrm.core.state.records.events import DISABLED
@@ -43,6 +46,14 @@ _HIDDEN = "[details hidden]"
 # The fields that may quote a failure.
 _TEXTS = ("because", "detail", "here", "reason", "text", "why")
 
+# Monitoring that was written for 0.2.0 may look for these. A reworded message only loses its hint.
+_PHRASE = re.compile(
+    r"\b(?:(?:HTTP )?status [1-5]\d\d|cannot connect|cannot be (?:reached|fetched|read|parsed)|timed out|budget"
+    r"|connection (?:lost|refused|reset)|certificate verify failed|is not set, or is empty|invalid JSON"
+    r"|rate limit(?:ed)?)\b",
+    re.IGNORECASE,
+)
+
 
 def may_request(method: str, path: str) -> bool:
     """Return whether a read-only token allows this request."""
@@ -67,8 +78,14 @@ def _text(row: Mapping[str, Any], name: str) -> str:
     if name != "here" and _is_harmless(row):
         return str(row[name])
     if name == "text" and "happened" in row:
-        return f"{row['happened']}{f' on {node}' if (node := row['node']) else ''} {_HIDDEN}"
-    return _HIDDEN
+        return f"{row['happened']}{f' on {node}' if (node := row['node']) else ''}: {_summary(row[name])}"
+    return _summary(row[name])
+
+
+# Cached because thousands of resources often fail with the same text.
+@lru_cache(maxsize=256)
+def _summary(failure: str) -> str:
+    return f"{', '.join(dict.fromkeys(_PHRASE.findall(failure)))} {_HIDDEN}".lstrip()
 
 
 def _is_harmless(row: Mapping[str, Any]) -> bool:
