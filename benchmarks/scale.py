@@ -3,8 +3,8 @@ Measures the operations whose cost may grow with the number of resources: status
 
     python benchmarks/scale.py [--size 100000] [--source plugin|file]    (with pydrm[metrics] installed)
 
-The node is a real one, alone and in memory. Its resources are websockets that require a label that it lacks, so none is
-opened. The figures are CPU times of the whole process. The new list is measured once, and includes storing it.
+The node is a real one, alone and in memory. Its resources are of a custom kind and require a label that it lacks, so
+none is opened. The figures are CPU times of the whole process. The new list is measured once, and includes storing it.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-from pydrm import Resource, ResourceManager
+from pydrm import Hold, Resource, ResourceManager
 
-DEFAULTS = {"kind": "websocket", "url": "ws://127.0.0.1/{market}", "on_message": "trades", "requires": {"zone": "none"}}
+DEFAULTS = {"kind": "idle", "requires": {"zone": "none"}}
 QUERIES = 9
 REFRESHES = 3
 TIMEOUT_S = 600
@@ -31,8 +31,11 @@ async def measure(size: int, source: str, path: Path) -> None:
     drm = ResourceManager(cluster="bench", node="a")
     rows: list[dict[str, Any]] = []
 
-    @drm.on_message("trades")
-    async def trades(message: object) -> None: ...
+    @drm.handler("idle")
+    class Idle:
+        async def open(self, hold: Hold) -> None: ...
+
+        async def close(self, hold: Hold) -> None: ...
 
     @drm.source("plugin")
     class Plugin:
