@@ -237,7 +237,9 @@ def test_a_resource_that_crashes_its_holders_does_not_race_through_the_cluster()
     assert (held(cluster), cluster.verify()) == (RESOURCES + 1, [])
 
 
-def test_a_resource_that_crashes_its_holders_is_isolated():
+@pytest.mark.parametrize("restart_s", [0.8, 1.2, 1.6])
+def test_a_resource_that_crashes_its_holders_is_isolated(restart_s):
+    """That takes longer if the quorum returns, and ends the second node's lease, before that node has restarted."""
     cluster = SimulatedCluster(1, nodes=3, workers=2, lease_ttl=TTL_S, fast_takeover=True)
     for node in cluster.nodes.values():
         node.host.wall_jump_s = cluster.scheduler.now - node.host.clock.now()  # isolation compares wall clocks
@@ -245,11 +247,11 @@ def test_a_resource_that_crashes_its_holders_is_isolated():
     cluster.add(Resource("deadly", kind="held"), via="a")
     interrupted = []
 
-    while len(interrupted) < 9:
+    while len(interrupted) < 12:
         cluster.run(0.2)
         if name := kill_holder(cluster, "deadly"):
             interrupted.append(held(cluster) < RESOURCES)
-            cluster.scheduler.call_later(1.2, partial(cluster.start, name))
+            cluster.scheduler.call_later(restart_s, partial(cluster.start, name))
 
     assert interrupted[-4:] == [False] * 4
     assert cluster.verify() == []

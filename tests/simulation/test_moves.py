@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 
 import pytest
 
+from pydrm import Resource
 from pydrm.testing.simulation import SimulatedCluster
-from tests.simulation.build import TTL_S, holding, leader, loads
+from tests.simulation.build import TTL_S, holding, leader
 
 
 def moves(cluster: SimulatedCluster) -> Counter[str]:
@@ -35,16 +37,33 @@ def test_each_move_is_counted_once_with_its_reason():
 
 def test_stop_hands_over_in_few_log_entries():
     """An entry costs every node a sync and a round trip, whatever its size."""
-    cluster = holding(600)
-    status = cluster.nodes[leader(cluster)].manager.status
-    follower = next(name for name in "cba" if name != leader(cluster))
-    before = status()["applied"]
+    holders = {}
 
-    cluster.stop(follower)
-    cluster.run(0.5)
+    def set_up(drm, *_):
+        @drm.handler("quick")
+        async def quick(hold):
+            await asyncio.sleep(0.001)
+            holders[hold.resource.id] = hold.node
+            hold.ready()
+            try:
+                await asyncio.Event().wait()
+            finally:
+                del holders[hold.resource.id]
 
-    assert sorted(loads(cluster)) == [0, 300, 300]
-    assert status()["applied"] - before <= 26
+    with SimulatedCluster(1, lease_ttl=TTL_S, set_up=set_up) as cluster:
+        cluster.run(2.0)
+        for number in range(600):
+            cluster.add(Resource(f"r{number}", kind="quick"), via="a")
+        cluster.run(1.0)
+        status = cluster.nodes[leader(cluster)].manager.status
+        follower = next(name for name in "cba" if name != leader(cluster))
+        before = status()["applied"]
+
+        cluster.stop(follower)
+        cluster.run(0.5)
+
+        assert Counter(holders.values()) == {name: 300 for name in "abc" if name != follower}
+        assert status()["applied"] - before <= 26
 
 
 @pytest.mark.parametrize("name", "abc")

@@ -40,7 +40,10 @@ def test_a_voter_with_an_old_disk_is_refused_at_each_start_whichever_node_leads(
         cluster.kill(other)
         cluster.start("b")
         cluster.run(3.0)
-        assert "b runs on an old copy of its data directory" in problem(cluster, "b")
+        # Twice, because each attempt to connect clears the problem until the rejection arrives.
+        first = problem(cluster, "b")
+        cluster.run(0.1)
+        assert "b runs on an old copy of its data directory" in first + problem(cluster, "b")
         assert not has(cluster, "b", "new")
         cluster.kill("b")
         cluster.kill(leads)

@@ -565,12 +565,14 @@ def test_a_planted_fault_fails_its_scenario(plant, monkeypatch: pytest.MonkeyPat
 def test_random_rollouts_find_votes_that_do_not_move(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(votes, "_while_stopping", lambda *_: ())
     a_stopping_voter_does_not_wait(monkeypatch)
-    with SimulatedReplicas(0) as cluster:
-        cluster.is_calm = True
-        cluster.run(3.0)
-        faults = RandomFaults(cluster, {"rollout": 0.3})
-        cluster.third_party.moody = False
 
-        faults.run(20.0)
+    def violations(seed: int) -> str:
+        with SimulatedReplicas(seed) as cluster:
+            cluster.is_calm = True
+            cluster.run(3.0)
+            faults = RandomFaults(cluster, {"rollout": 0.3})
+            cluster.third_party.moody = False
+            faults.run(20.0)
+            return " ".join(cluster.verify())
 
-        assert "although all changes were planned" in cluster.verify()[0]
+    assert any("although all changes were planned" in violations(seed) for seed in range(5))

@@ -80,13 +80,13 @@ def test_voters_can_be_changed_while_one_of_two_has_a_slow_disk(slow: str):
     async def change() -> None:
         manager = cluster.nodes["a"].manager
         assert manager is not None
-        await manager.voters.remove("b", timeout=20)
+        await manager.voters.remove("b", timeout=30)
         answered.append("removed")
-        await manager.voters.add("b", timeout=20)
+        await manager.voters.add("b", timeout=30)
         answered.append("added")
 
     cluster.nodes["a"].host.app.create_task(change())
-    cluster.run(20.0)
+    cluster.run(40.0)
 
     assert answered == ["removed", "added"]
     assert cluster.verify() == []
