@@ -57,6 +57,12 @@ class Process:
         pages = int(Path(f"/proc/{self._pid}/statm").read_text().split()[1])
         return pages * os.sysconf("SC_PAGE_SIZE") / 1e6
 
+    @property
+    def written_mb(self) -> float:
+        """Return how much it has written to disk, which the kernel counts in whole pages."""
+        counts = dict(line.split(": ") for line in Path(f"/proc/{self._pid}/io").read_text().splitlines())
+        return int(counts["write_bytes"]) / 1e6
+
     def send(self, number: signal.Signals) -> None:
         if self.running:
             os.kill(self._pid, number)
