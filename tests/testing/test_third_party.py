@@ -5,8 +5,11 @@ from __future__ import annotations
 import asyncio
 import socket
 import struct
+import subprocess
+import sys
 import time
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 
 import pytest
 from websockets.asyncio.client import ClientConnection, connect
@@ -236,3 +239,19 @@ def test_listener_receives_every_event_in_order() -> None:
         return heard
 
     assert asyncio.run(scenario()) == [What.CONNECTED, What.MESSAGE, What.DISCONNECTED]
+
+
+def test_server_stops_quietly_while_a_client_is_connected(tmp_path: Path) -> None:
+    path = tmp_path / "diary.jsonl"
+    command = [sys.executable, "-m", "pydrm.testing.third_party", "--diary", str(path)]
+    with (
+        subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as server,
+        socket.create_connection(("127.0.0.1", int(server.stdout.readline())), PATIENCE_S) as client,
+    ):
+        client.sendall(request("r1", "a", 1))
+        assert client.recv(12) == b"HTTP/1.1 101"
+
+        _, errors = server.communicate(timeout=PATIENCE_S)
+
+    assert errors == b""
+    assert len(path.read_text().splitlines()) == 2
