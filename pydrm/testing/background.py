@@ -67,7 +67,15 @@ class NodeFactory:
         self._background = background
 
     def __call__(self, manager: ResourceManager | None = None, **settings: Any) -> ResourceManager:
-        """Start a node in a background thread until the test ends; see `Background.start`."""
+        """
+        Start a node in a background thread until the test ends, and return it.
+
+        Its methods may be called from any event loop, as in `asyncio.run(drm.add(...))`.
+
+        Args:
+            manager: Your app's manager. If None, create a single-node in-memory cluster, passing *settings* to
+                `ResourceManager`.
+        """
         return self._background.start(manager, **settings)
 
     @asynccontextmanager
@@ -75,7 +83,7 @@ class NodeFactory:
         self, manager: ResourceManager | None = None, **settings: Any
     ) -> AsyncIterator[ResourceManager]:
         """
-        Run a node on the current event loop for the duration of the block. Takes the arguments of `Background.start`.
+        Run a node on the current event loop for the duration of the block. Takes the same arguments as a call.
 
         Its handlers, callbacks and sources can then use objects that are bound to this loop, such as a connection pool.
         """
