@@ -38,12 +38,12 @@ class Event(models.Model):
 
 @receiver(post_save, sender=Customer)
 def saved(**kwargs):
-    # With robust=True, a save succeeds while no node is up. The source's next poll applies it.
+    # With robust=True, a save succeeds while no node is up. The next poll applies it.
     transaction.on_commit(lambda: client.refresh("customers"), robust=True)
 
 
 @receiver(post_delete, sender=Customer)
 def deleted(instance, **kwargs):
-    # After a bulk deletion, the mass-deletion guard would withhold the removals of `refresh`.
+    # With `refresh`, the mass-deletion guard would withhold a bulk deletion.
     ids = f"mailbox-{instance.pk}", f"feed-{instance.pk}"
     transaction.on_commit(lambda: client.remove(*ids), robust=True)

@@ -16,15 +16,22 @@ from pydrm import HttpStream, Permanent, Resource, ResourceManager, Temporary
 
 class Customers:
     def fetch_resources(self):
-        # Django closes a thread's database connection after each request, and there are no requests here.
+        # Django closes database connections after requests, but there are none here.
         with closing(connection):
             customers = list(Customer.objects.all())
         for customer in customers:
-            # New credentials change the definition, which reconnects. The password itself stays in the database.
-            version = salted_hmac("inbox", f"{customer.login}:{customer.password}").hexdigest()[:12]
+            # New credentials change the definition, which reconnects.
+            # The password itself stays in the database.
+            credentials = f"{customer.login}:{customer.password}"
+            version = salted_hmac("inbox", credentials).hexdigest()[:12]
             values = {"customer": customer.pk, "version": version}
             budget = f"customer-{customer.pk}"
-            yield Resource(f"mailbox-{customer.pk}", kind="mailbox", budget=budget, **values)
+            yield Resource(
+                f"mailbox-{customer.pk}",
+                kind="mailbox",
+                budget=budget,
+                **values,
+            )
             yield HttpStream(
                 f"feed-{customer.pk}",
                 url=settings.FEED_URL,
@@ -47,7 +54,11 @@ def log_in(connect):
 
 def store_event(event):
     with closing(connection):
-        Event.objects.get_or_create(customer_id=event.resource["customer"], seq=event.id, defaults={"data": event.data})
+        Event.objects.get_or_create(
+            customer_id=event.resource["customer"],
+            seq=event.id,
+            defaults={"data": event.data},
+        )
 
 
 def mailbox(hold):
