@@ -21,6 +21,8 @@ exclude_patterns = ["_build"]
 
 html_theme = "furo"
 html_title = f"pydrm {version}"
+html_static_path = ["_static"]
+html_css_files = ["site.css"]
 
 autodoc_member_order = "bysource"
 autodoc_typehints_format = "short"
