@@ -1,8 +1,9 @@
 """
 `run_app`: the one function through which pydrm calls the application's code. See decision 0041.
 
-Handlers and message callbacks are called inline, where another coroutine would cost too much, and share
-`is_failure` with it. Plain functions get their thread from `handlers.blocking.calls`.
+It runs handlers, hooks, senders, reconnectors and sources. Only message callbacks are called inline, where another
+coroutine per message would cost too much; they share `is_failure` with it. Plain functions get their thread from
+`handlers.blocking.calls`.
 
 The context variables identify the resource for which a task or thread runs, for `guard_ports`, `leftovers` and logs.
 """
@@ -13,7 +14,7 @@ import asyncio
 import contextvars
 import enum
 import inspect
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import nullcontext
 from functools import partial
 from traceback import walk_tb
@@ -23,9 +24,10 @@ import attrs
 
 from pydrm.agent.handles.failure import FailedAttempt, Origin
 from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.kind import Kind
 from pydrm.agent.handles.running_call import NotCalled, Releasing
 from pydrm.agent.reports.bugs import log_bug
-from pydrm.agent.reports.redaction import without_secrets
+from pydrm.agent.reports.redaction import loggable, without_secrets
 from pydrm.agent.reports.truncation import message_of
 from pydrm.errors import Fenced, HandlerError, Temporary
 from pydrm.system.log import event, get_logger
@@ -34,6 +36,8 @@ logger = get_logger("pydrm.agent.handle")
 
 # Code that runs for longer than this is shown in the resource's detail.
 SLOW_CALL_S = 10.0
+
+_HANDLER = "the handler"
 
 
 class AtRelease(enum.Enum):
@@ -62,6 +66,45 @@ class AppFailed(Temporary):
     error: BaseException | None = None
 
 
+class HandlerFailed(Exception):
+    """
+    A run of a handler has failed. Create it with `of`.
+
+    Attributes:
+        attempt: Describes the failure. Its cause is redacted.
+        error: What was raised, not redacted.
+        is_logged: Whether *error* is a bug, and so has been passed to `log_bug`.
+    """
+
+    def __init__(self, attempt: FailedAttempt, error: BaseException, is_logged: bool) -> None:
+        super().__init__(attempt.cause)
+        self.attempt = attempt
+        self.error = error
+        self.is_logged = is_logged
+
+    @classmethod
+    def of(cls, hold: Hold, error: BaseException) -> HandlerFailed:
+        """Describe the *error* that has ended a run, and log it if it is a bug. Idempotent."""
+        if isinstance(error, HandlerFailed):
+            return error
+        attempt = FailedAttempt.of(error)
+        cause = hold.without_registered(attempt.cause)
+        if isinstance(error, asyncio.CancelledError):
+            cause = "an operation awaited by the handler was cancelled"
+        elif attempt.error is error:
+            cause = without_secrets(hold, cause)
+        return cls(attrs.evolve(attempt, cause=cause), error, log_bug(hold, _HANDLER, error))
+
+    def exc_info(self, hold: Hold) -> BaseException | None:
+        """Return the redacted error for a log record, or None if it is logged already."""
+        return None if self.is_logged else loggable(hold, self.error)
+
+
+def run_kind(kind: Kind, hold: Hold) -> Awaitable[None]:
+    """Run the handler of *kind*; see `run_app`. This is no coroutine, which saves one for each open resource."""
+    return run_app(hold, _HANDLER, kind.run, hold, at_release=AtRelease.CANCEL, is_handler=True)
+
+
 async def run_app(
     hold: Hold,
     label: str,
@@ -72,6 +115,7 @@ async def run_app(
     origin: Origin = Origin.APP,
     logs: bool = True,
     is_hook: bool = False,
+    is_handler: bool = False,
 ) -> Any:
     """
     Call *function* on the event loop, await its result if that is awaitable, and return it.
@@ -82,14 +126,17 @@ async def run_app(
         origin: Where its failures are said to arise. Pass UNKNOWN for code that talks to the third party.
         logs: Whether to log unexpected exceptions with `log_bug`. If false, the caller must log them.
         is_hook: Whether no callback or other hook can run meanwhile. It is then reported if it outlives the lease.
+        is_handler: Whether it is meant to run until it is cancelled. It then has no `Call`, and so no timers.
 
     Raises:
-        HandlerError: The code failed; `FailedAttempt.of` describes how. It is the code's own error, or `AppFailed`.
+        HandlerFailed: A handler failed, in whatever way.
+        HandlerError: Other code failed; `FailedAttempt.of` describes how. It is the code's own error, or `AppFailed`.
         Releasing: The hold is being released, and the code was not called.
         Fenced: The hold has ended. If it is `NotCalled`, the code was not called.
     """
-    running, call = hold.running_call, Call(hold, label, timeout_s, at_release is AtRelease.CLEANUP)
-    if not call.is_cleanup:
+    running = hold.running_call
+    call = None if is_handler else Call(hold, label, timeout_s, at_release is AtRelease.CLEANUP)
+    if at_release is not AtRelease.CLEANUP:
         if not hold.valid:
             raise NotCalled(f"resource {hold.resource.id!r} is no longer held under token {hold.token}")
         if running.is_closing:
@@ -101,6 +148,8 @@ async def run_app(
     if is_hook:
         hold.call_begins()
     try:
+        if call is None:
+            return await function(*arguments)
         with running.finishing(label, call.withdraw) if at_release is AtRelease.FINISH else nullcontext():
             async with call.limit:
                 call.started()
@@ -108,13 +157,17 @@ async def run_app(
                 return await result if inspect.isawaitable(result) else result
     except (NotCalled, Releasing):
         raise
-    except HandlerError as error:
-        if (cause := without_secrets(hold, message_of(error))) != message_of(error):
-            error.args = (cause,)
-        attrs.evolve(FailedAttempt.of(error), in_app=True, arose=origin).attach(error)
-        raise
     except BaseException as error:
-        if not is_failure(hold, label, error, cancellations) or (isinstance(error, Fenced) and not hold.valid):
+        if not is_failure(hold, label, error, cancellations):
+            raise
+        if isinstance(error, Fenced) and (is_handler or not hold.valid):
+            raise
+        if call is None:
+            raise HandlerFailed.of(hold, error) from None
+        if isinstance(error, HandlerError):
+            if (cause := without_secrets(hold, message_of(error))) != message_of(error):
+                error.args = (cause,)
+            attrs.evolve(FailedAttempt.of(error), in_app=True, arose=origin).attach(error)
             raise
         if isinstance(error, TimeoutError) and call.has_timed_out:
             failure = AppFailed(f"{label} timed out after {timeout_s:g} s")
@@ -125,11 +178,12 @@ async def run_app(
             failure.error = error
         raise FailedAttempt("", in_app=True, arose=origin, error=failure.error).attach(failure) from None
     finally:
-        call.end()
+        if call is not None:
+            call.end()
         if is_hook:
             hold.call_ends()
         # Not `reset`, which fails if the garbage collector closes this coroutine from another context.
-        if CURRENT_CALL.get() is call:
+        if CURRENT_CALL.get() is call and CURRENT_HOLD.get() is hold:
             CURRENT_HOLD.set(previous[0])
             CURRENT_CALL.set(previous[1])
 
@@ -178,7 +232,7 @@ def _cancellations() -> int:
 
 
 class Call:
-    """The timers of one call of `run_app`. Use it only on the event loop."""
+    """The timers of one call of `run_app`, unless it calls a handler. Use it only on the event loop."""
 
     __slots__ = ("_hold", "_slow", "_timeout_s", "_unqueue", "is_cleanup", "is_over", "label", "limit")
 

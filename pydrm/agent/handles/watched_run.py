@@ -19,11 +19,9 @@ from pydrm.agent.handles import guard_ports
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.kind import Kind, guarded_ports
 from pydrm.agent.handles.leftovers import Leftovers
-from pydrm.agent.handles.run import CURRENT_RUN, Run
+from pydrm.agent.handles.run import CURRENT_RUN, HandlerFailed, Run, run_kind
 from pydrm.agent.lease.early_close import EarlyClose
 from pydrm.agent.lease.fence import Fence
-from pydrm.agent.reports.bugs import log_bug
-from pydrm.agent.reports.redaction import loggable
 from pydrm.system.clock import Clock
 from pydrm.system.log import event, get_logger
 from pydrm.text.doc_pages import see
@@ -70,14 +68,14 @@ class WatchedRun:
         return self._cancellations > 0
 
     async def run(self) -> None:
-        """Run the handler. Raises `ClosedEarly` if it exits under rule 1, and otherwise whatever it raises."""
+        """Run the handler. Raises `ClosedEarly` if it exits under rule 1, and otherwise as `run_app` does."""
         try:
             await self._run_handler()
         except (Exception, asyncio.CancelledError) as error:
             if not self.is_cancelled:
                 raise
             if isinstance(error, Exception):
-                logged = None if log_bug(self._hold, "the handler", error) else loggable(self._hold, error)
+                logged = HandlerFailed.of(self._hold, error).exc_info(self._hold)
                 logger.warning("close failed", exc_info=logged, extra=event("handler.close_failed", self._run.fields))
         finally:
             # The task refers to this object through the traceback of its exception.
@@ -120,7 +118,7 @@ class WatchedRun:
             self._early_close.add(hold.token, self._cancel_early)
         CURRENT_RUN.set(run)
         try:
-            await self._kind.run(hold)
+            await run_kind(self._kind, hold)
         finally:
             CURRENT_RUN.set(None)
             run.hold = None

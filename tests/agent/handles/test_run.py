@@ -10,7 +10,7 @@ from pydrm import ConfigurationError, Elsewhere, Message, Permanent, Reconnect, 
 from pydrm.agent.handles.failure import FailedAttempt, Origin
 from pydrm.agent.handles.handle import OPENING_S, SOON_S
 from pydrm.agent.handles.hooks import HoldHooks
-from pydrm.agent.handles.run import AppFailed, AtRelease, run_app
+from pydrm.agent.handles.run import CURRENT_CALL, AppFailed, AtRelease, HandlerFailed, run_app
 from pydrm.agent.handles.running_call import NotCalled, Releasing
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.failures import Fault
@@ -179,17 +179,53 @@ async def test_handle_stays_fenced_until_its_tasks_have_ended(ending):
     assert fenced_while_closing == [True] and handle.token not in fence.tokens()
 
 
-def test_exit_on_the_loop_ends_the_app_and_names_the_resource(caplog):
+@pytest.mark.parametrize(
+    ("function", "cause", "is_bug"),
+    [
+        (raising(ValueError("wrong password hunter2")), "ValueError: wrong password {redacted}", True),
+        (raising(OSError("wrong password hunter2")), "OSError: wrong password {redacted}", False),
+        (raising(Permanent("wrong password hunter2")), "wrong password {redacted}", False),
+        (stray_cancellation, "an operation awaited by the handler was cancelled", False),
+    ],
+)
+@in_virtual_time
+async def test_failure_of_a_handler_is_described_redacted_and_logged(function, cause, is_bug, caplog):
+    _, handle = await start()
+    handle.hold.secret("hunter2")
+
+    with pytest.raises(HandlerFailed) as failed:
+        await run_app(handle.hold, "the handler", function, is_handler=True)
+
+    assert (failed.value.attempt.cause, failed.value.attempt.origin) == (cause, Origin.UNKNOWN)
+    assert ("the handler raised" in caplog.text) == is_bug and "hunter2" not in caplog.text
+
+
+@in_virtual_time
+async def test_handler_is_not_timed_like_a_hook():
+    seen = []
+
+    async def script(hold):
+        await run_app(hold, "hook", int)
+        seen.append((CURRENT_CALL.get(), log_context()["resource"]))
+        await stay_open(hold)
+
+    cluster, _ = await start(script)
+    await asyncio.sleep(60)
+
+    assert seen == [(None, "r")] and cluster.is_open("r") and cluster.claim("r").detail == ""
+
+
+@pytest.mark.parametrize("label", ["login", "the handler"])
+def test_exit_on_the_loop_ends_the_app_and_names_the_resource(label, caplog):
     async def scenario():
-        await start(lambda hold: run_app(hold, "login", raising(SystemExit(3))))
+        exits = raising(SystemExit(3))
+        await start(exits if label == "the handler" else lambda hold: run_app(hold, label, exits))
         await asyncio.sleep(1)
 
     with pytest.raises(SystemExit):
         run_scenario(scenario)
 
-    assert [(one.resource, one.args[0]) for one in caplog.records if one.levelno == logging.CRITICAL] == [
-        ("r", "login")
-    ]
+    assert [(one.resource, one.args[0]) for one in caplog.records if one.levelno == logging.CRITICAL] == [("r", label)]
 
 
 # --- on_assigned and on_released -------------------------------------------------------------------------------------
