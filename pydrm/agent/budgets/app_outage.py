@@ -15,8 +15,9 @@ from collections.abc import Callable
 
 from pydrm.agent.budgets.outages import NEXT_S, WORKS_S, end_quarantines, paced
 from pydrm.agent.cluster import Cluster
-from pydrm.agent.handles.handle import STABLE_S, Handle
+from pydrm.agent.handles.handle import Handle
 from pydrm.agent.handles.kind import Kinds
+from pydrm.agent.reports.handle_status import STABLE_S
 from pydrm.core.state.records.assignments import Condition
 from pydrm.core.state.records.failures import Origin
 from pydrm.system.clock import Clock

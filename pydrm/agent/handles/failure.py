@@ -176,7 +176,7 @@ class Step(enum.Enum):
     What follows a failed attempt.
 
     Attributes:
-        WAIT: Retry on this node. `Handle` moves the resource if too many failures count, or they last too long.
+        WAIT: Retry on this node. `RetrySchedule` moves the resource after too many failures, or too long a time.
         REOPEN: Start again; it was not a failure.
         MOVE: Another node tries at once.
         STOP: The resource is `failed`.

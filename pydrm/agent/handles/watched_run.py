@@ -141,17 +141,20 @@ class WatchedRun:
         self._overdue = asyncio.get_running_loop().call_later(timeout_s, self._force_close, timeout_s)
 
     def _force_close(self, timeout_s: float) -> None:
-        logger.warning(
-            "close timed out after %.3g s; force-closing",
-            timeout_s,
-            extra=event("resource.close_overdue", self._run.fields),
-        )
+        warn_of_overdue_close(timeout_s, self._run.fields)
         self._hold.cut()
         self._cancel()
 
     def _cancel(self) -> None:
         self._cancellations += 1
         self._task.cancel()
+
+
+def warn_of_overdue_close(timeout_s: float, fields: Mapping[str, object]) -> None:
+    """Log that the handler which *fields* identify is about to be force-closed."""
+    logger.warning(
+        "close timed out after %.3g s; force-closing", timeout_s, extra=event("resource.close_overdue", fields)
+    )
 
 
 def _current_task() -> asyncio.Task[Any]:

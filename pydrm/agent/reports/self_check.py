@@ -28,8 +28,9 @@ from itertools import islice
 import attrs
 
 from pydrm.agent.cluster import Cluster, ask
-from pydrm.agent.handles.handle import STABLE_S, Handle
+from pydrm.agent.handles.handle import Handle
 from pydrm.agent.handles.hold import Probe
+from pydrm.agent.reports.handle_status import STABLE_S
 from pydrm.core.command_table import speaks
 from pydrm.core.commands.nodes import Assess
 from pydrm.core.decide.placement.candidates import Candidates

@@ -16,8 +16,9 @@ from __future__ import annotations
 import asyncio
 
 from pydrm.agent.cluster import Cluster
-from pydrm.agent.handles.handle import STABLE_S, Handle
-from pydrm.agent.handles.reconcile import HandleStage
+from pydrm.agent.handles.handle import Handle
+from pydrm.agent.reconcile import HandleStage
+from pydrm.agent.reports.handle_status import STABLE_S
 from pydrm.system.clock import Clock
 
 # Longer than most rolling deploys. A resource is interrupted for an attempt on another node at most once in this

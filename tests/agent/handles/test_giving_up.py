@@ -7,9 +7,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from pydrm.agent.handles.handle import STABLE_S
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.leader.quarantines import QuarantineWatch
+from pydrm.agent.reports.handle_status import STABLE_S
 from pydrm.agent.reports.stability import REMEMBERED_S
 from pydrm.core.commands.handles import GiveUp
 from pydrm.core.commands.resources import EndQuarantine

@@ -8,8 +8,9 @@ import pytest
 
 from pydrm import ConfigurationError, Elsewhere, Message, Permanent, Reconnect, Temporary, log_context
 from pydrm.agent.handles.failure import FailedAttempt, Origin
-from pydrm.agent.handles.handle import OPENING_S, SOON_S
+from pydrm.agent.handles.handle import OPENING_S
 from pydrm.agent.handles.hooks import HoldHooks
+from pydrm.agent.handles.retry_schedule import SOON_S
 from pydrm.agent.handles.run import CURRENT_CALL, AppFailed, AtRelease, HandlerFailed, run_app
 from pydrm.agent.handles.running_call import NotCalled, Releasing
 from pydrm.core.state.records.assignments import Condition

@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable
 import pytest
 from msgspec.structs import replace
 
-from pydrm.agent.handles.handle import FAILING_S
 from pydrm.agent.handles.hold import Hold
+from pydrm.agent.handles.retry_schedule import FAILING_S
 from pydrm.core.commands.handles import GiveUp
 from pydrm.core.commands.nodes import Assess
 from pydrm.core.decide.placement.rebalance_delay import impaired

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import random
 
 import pytest
 
+from pydrm import Message
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.reports.slow_calls import LOST, SLOW, SLOW_CALL_S
 from pydrm.core.state.records.assignments import Condition
+from pydrm.handlers.delivery.callbacks import call
+from pydrm.handlers.delivery.counters import Counts
+from pydrm.handlers.delivery.retries import Retried
 from tests.agent.agent_cluster import AgentCluster, run_scenario, until
 
 
@@ -57,6 +62,38 @@ def test_slow_callback_is_shown_until_it_returns(caplog: pytest.LogCaptureFixtur
             "a callback has been running for more than 10 s; further messages are delayed resource=r token=3 node=a",
         )
     ]
+
+
+def test_retry_that_hangs_is_shown_before_the_last_failure() -> None:
+    async def scenario() -> None:
+        attempts, returns = [], asyncio.Event()
+
+        async def store(message: Message) -> None:
+            attempts.append(message)
+            if len(attempts) == 1:
+                raise ConnectionError("the database is down")
+            await returns.wait()
+
+        async def script(hold: Hold) -> None:
+            hold.ready()
+            callback = Retried("store", store, hold._clock, random.Random(1))
+            await call(callback, Message("m", hold), Counts(), logging.getLogger("pydrm"))
+            await asyncio.Event().wait()
+
+        cluster = AgentCluster()
+        cluster.add_node("a").actor.script = script
+        cluster.add("r")
+        await asyncio.sleep(SLOW_CALL_S / 2)
+        stuck = cluster.claim("r").detail
+        assert stuck.startswith("callback 'store' is stuck on the message: ConnectionError")
+
+        await asyncio.sleep(2 * SLOW_CALL_S)
+        assert cluster.claim("r").detail == f"{SLOW}; last failure: {stuck}"
+        assert cluster.claim("r").condition is Condition.RETRYING
+        returns.set()
+        await until(lambda: cluster.is_open("r") and cluster.claim("r").detail == "")
+
+    run_scenario(scenario)
 
 
 def test_hanging_callback_does_not_make_a_disconnected_resource_look_open(

@@ -16,7 +16,7 @@ from aiohttp import web
 from redis.asyncio import Redis
 
 from pydrm import ConfigurationError, Hold, Message, Permanent, Resource, ResourceManager, Temporary
-from pydrm.agent.handles import handle
+from pydrm.agent.handles import handle, retry_schedule
 from pydrm.agent.reports.reporter import Reporter
 from tests.handlers.http_server import site
 from tests.servers import redis_server
@@ -109,7 +109,7 @@ def test_a_failed_message_is_retried_in_order_and_a_poison_message_is_skipped(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The node would give up a failing resource at once, but a failing callback doesn't count."""
-    monkeypatch.setattr(handle, "FAILING_S", 0.0)
+    monkeypatch.setattr(retry_schedule, "FAILING_S", 0.0)
     stored: list[int] = []
     attempts: list[int] = []
     is_down = True

@@ -147,7 +147,7 @@ def test_all_resources_reconnect_with_the_first(tmp_path: Path) -> None:
         many = [Held(inbox.kind, resource(server, f"r{n}", channels=[f"c{n}"]), token=n) for n in range(1, 11)]
         await until(lambda: all(held.is_open for held in many))
         for held in many[1:]:
-            held.handle._backoff.base_s = held.handle._backoff.cap_s = 1000.0
+            held.handle._retries.backoff.base_s = held.handle._retries.backoff.cap_s = 1000.0
         await asyncio.to_thread(server.kill)
         await until(lambda: all(held.handle.condition is Condition.RETRYING for held in many))
         await asyncio.to_thread(server.start)

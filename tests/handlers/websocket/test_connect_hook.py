@@ -430,7 +430,7 @@ def test_hook_runs_after_the_backoff() -> None:
 
         async with exchange.served() as url:
             held = Held(kind_with(account), resource(url))
-            held.handle._backoff.base_s = held.handle._backoff.cap_s = 1e6
+            held.handle._retries.backoff.base_s = held.handle._retries.backoff.cap_s = 1e6
             await until(lambda: Condition.RETRYING in held.conditions)
             await asyncio.sleep(0.3)
             await held.release()

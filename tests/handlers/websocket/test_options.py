@@ -291,7 +291,7 @@ def test_a_connection_that_flaps_does_not_reset_the_backoff() -> None:
 
         async with server(talk) as url:
             held = Held(Inbox().kind, resource(url))
-            held.handle._backoff.base_s, held.handle._backoff.cap_s = 0.01, 30.0
+            held.handle._retries.backoff.base_s, held.handle._retries.backoff.cap_s = 0.01, 30.0
             await asyncio.sleep(2.0)
             await held.release()
 

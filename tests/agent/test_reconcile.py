@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from pydrm.agent.handles.reconcile import Action, ActionType, Desired, HandleStage, desired, reconcile
+from pydrm.agent.reconcile import Action, ActionType, Desired, HandleStage, desired, reconcile
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 from pydrm.core.state.records.definitions import Definition, Record
 

@@ -1,0 +1,275 @@
+"""
+`HandleStatus`: what a node reports about one of its handles, such as the condition and the detail.
+
+It tells the agent about each change, and knows nothing about running a handler. Each report costs a Raft log entry, so
+a status that is set again unchanged is not reported.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Any, Self
+
+import attrs
+
+from pydrm.agent.budgets.limiter import Gate
+from pydrm.agent.handles.failure import FailedAttempt
+from pydrm.agent.handles.hold import Hold
+from pydrm.agent.reconcile import HandleStage
+from pydrm.agent.reports.truncation import Errors, shown
+from pydrm.core.state.records.assignments import AssignmentKey, Condition
+from pydrm.core.state.records.failures import Fault
+from pydrm.system.clock import Clock
+from pydrm.system.log import event, get_logger
+
+logger = get_logger("pydrm.agent.handle")
+
+# Once a resource has been open for this long, its failure count and its backoff are reset.
+STABLE_S = 5.0
+
+# The time of the next attempt is only reported for longer delays, because each report costs a Raft log entry.
+NEXT_TRY_SHOWN_S = 1.0
+
+_UNEXPLAINED = FailedAttempt("").fault
+
+
+class HandleStatus:
+    """
+    The base class of `Handle`.
+
+    Attributes:
+        hold: The handler's hold, or None before the first run and after the handle is gone.
+        opened_at: When the current or last run reported that it was open, or None if it hasn't.
+        stage: LIVE or CLOSING.
+        condition, detail, next_try_ms: The status to report; see `core.state.records.assignments.Holder`.
+        own_detail: The detail without what was passed to `waiting`.
+        stall, stall_ms: What the running handler is going to retry, or "", and when. They only affect the status.
+        proven: Whether the cluster may forget which nodes gave the resource up; see `reports.stability`.
+        failing_s: How long it had been failing when it was given up, or 0 if the failure count was the cause.
+        fault: Where and how it last failed. None if it hasn't, or if a request has succeeded since.
+        errors: The errors since it was last open for `STABLE_S`, or None.
+    """
+
+    __slots__ = (
+        "_clock",
+        "_gate",
+        "_is_explained",
+        "_on_change",
+        "_on_give_up",
+        "_on_open",
+        "_waits",
+        "condition",
+        "detail",
+        "errors",
+        "failing_s",
+        "fault",
+        "hold",
+        "key",
+        "next_try_ms",
+        "opened_at",
+        "own_detail",
+        "proven",
+        "stage",
+        "stall",
+        "stall_ms",
+        "token",
+    )
+
+    def __init__(
+        self,
+        key: AssignmentKey,
+        token: int,
+        clock: Clock,
+        gate: Gate | None,
+        on_change: Callable[[Self], None],
+        on_give_up: Callable[[Self], None],
+        on_open: Callable[[Self], None],
+    ) -> None:
+        self.key = key
+        self.token = token
+        self.stage = HandleStage.LIVE
+        self.condition = Condition.OPENING
+        self.detail = self.own_detail = ""
+        self._waits: dict[object, str] | None = None
+        self.stall = ""
+        self.stall_ms = 0
+        self.next_try_ms = 0
+        self.proven = False
+        self.errors: Errors | None = None
+        self.failing_s = 0
+        self.fault: Fault | None = None
+        # Whether `fault` describes the next report of a failure.
+        self._is_explained = False
+        self.hold: Hold | None = None
+        self.opened_at: float | None = None
+        self._clock = clock
+        self._gate = gate
+        self._on_change: Callable[[Any], None] = on_change
+        self._on_give_up: Callable[[Any], None] = on_give_up
+        self._on_open: Callable[[Any], None] = on_open
+
+    @property
+    def settled(self) -> bool:
+        """Whether the first attempt to open has finished, successfully or not."""
+        return self.condition.settled
+
+    @property
+    def valid(self) -> bool:
+        """Whether the handle is not closing and its hold is valid right now."""
+        return self.hold is not None and self.stage is HandleStage.LIVE and self.hold.valid
+
+    @property
+    def stable(self) -> bool:
+        """Whether the resource has been continuously open for `STABLE_S`."""
+        return self.condition is Condition.OPEN and self.was_stable()
+
+    @property
+    def works(self) -> bool:
+        """Whether the resource is open, and nothing waits to be retried."""
+        return self.condition is Condition.OPEN and not self.stall
+
+    @property
+    def open_since(self) -> float | None:
+        """When the current connection was opened, or None if the resource isn't open."""
+        return self.opened_at if self.condition is Condition.OPEN else None
+
+    @property
+    def works_since(self) -> float | None:
+        """When it was opened, if it is open and the third party has responded; None otherwise."""
+        works = self.condition is Condition.OPEN and self.hold is not None and not self.hold.untested
+        return self.opened_at if works else None
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the condition is that of a failure."""
+        return self.condition in (Condition.RETRYING, Condition.FAILED)
+
+    @property
+    def stall_detail(self) -> str:
+        """The detail to report while `stall` is set. The retry itself may hang, or wait for a thread."""
+        return self._after_waits(self.stall, is_failure=True)
+
+    def was_stable(self) -> bool:
+        """Return whether the current or last connection was opened at least `STABLE_S` ago."""
+        return self.opened_at is not None and self._clock.now() - self.opened_at >= STABLE_S
+
+    def explain(self, attempt: FailedAttempt | None) -> None:
+        """Set `fault` for the failure that is reported next, or clear it because a request has succeeded."""
+        self._is_explained = attempt is not None
+        if attempt is not None:
+            self.blame(attempt)
+            return
+        self.fault = None
+        if self.stage is HandleStage.LIVE and self.condition is Condition.OPEN:
+            self._on_change(self)
+
+    def remark(self, detail: str) -> None:
+        """Set `own_detail` without changing the condition."""
+        if self.stage is HandleStage.LIVE:
+            self._set(self.condition, detail, self.next_try_ms)
+
+    def waiting(self, key: object, text: str) -> None:
+        """Show *text* in the detail, until this is called with the same *key* and an empty text."""
+        if text or (self._waits is not None and key in self._waits):
+            self._waits = {one: said for one, said in {**(self._waits or {}), key: text}.items() if said} or None
+            if self.stage is HandleStage.LIVE:
+                self._show(self.condition, self.own_detail, self.next_try_ms)
+
+    def stalled(self, detail: str, delay_s: float = 0.0) -> None:
+        """Set `stall`. It is ignored once the handle is closing."""
+        self._is_explained = False
+        stall = (shown(detail), self._wall_ms_after(delay_s) if detail else 0)
+        # Each report is a Raft log entry, and thousands of callbacks may be retrying during one database outage.
+        if self.stage is HandleStage.LIVE and stall != (self.stall, self.stall_ms):
+            self.stall, self.stall_ms = stall
+            self._on_change(self)
+
+    def prove(self) -> None:
+        """Report the handle as proven."""
+        self.proven = True
+        self._on_change(self)
+
+    def give_up(self, failing_s: int = 0) -> None:
+        """Ask the cluster to try the resource on another node."""
+        self.failing_s = failing_s
+        self._on_give_up(self)
+
+    def blame(self, attempt: FailedAttempt) -> None:
+        """Set `fault` to that of *attempt*."""
+        if attempt.brief and self.hold is not None:
+            attempt = attrs.evolve(attempt, brief=self.hold.without_registered(attempt.brief))
+        self._set_fault(attempt.fault)
+
+    def report_failure(
+        self, condition: Condition, detail: str, error: BaseException | None = None, delay_s: float = 0.0
+    ) -> None:
+        """Log and report a failed run, which is retried in *delay_s* seconds."""
+        if self.stage is not HandleStage.LIVE:
+            return
+        # Warn once per outage, because an hour of downtime causes thousands of failed attempts.
+        level = logging.DEBUG if self.condition is Condition.RETRYING is condition else logging.WARNING
+        logger.log(
+            level,
+            "%s: %s",
+            condition.value,
+            detail,
+            exc_info=error,
+            extra=event(f"resource.{condition.value}", self._fields()),
+        )
+        self.set_condition(condition, detail, delay_s)
+
+    def report_reconnect(self, why: str, delay_s: float, *, is_repeated: bool) -> None:
+        """Log and report that the resource is reopened in *delay_s* seconds, although it has not failed."""
+        if self.stage is HandleStage.LIVE:
+            level = logging.DEBUG if is_repeated else logging.INFO
+            logger.log(level, "reconnecting: %s", why, extra=event("resource.reconnecting", self._fields()))
+            condition = Condition.OPENING if self.condition is Condition.OPEN else self.condition
+            self.set_condition(condition, f"reconnecting: {why}", delay_s)
+
+    def set_condition(self, condition: Condition, detail: str, delay_s: float = 0.0) -> None:
+        """Set the status, even if the handle is closing. *delay_s* is the time until the next attempt."""
+        self._set(condition, detail, self._wall_ms_after(delay_s))
+
+    def _set(self, condition: Condition, detail: str, next_try_ms: int) -> None:
+        if condition is Condition.OPEN and (self.opened_at is None or self.condition is not Condition.OPEN):
+            self.opened_at = self._clock.now()
+            self._on_open(self)
+        if condition is not Condition.OPEN:
+            self.proven = False
+        if self._gate is not None:
+            self._gate.note(works=condition is Condition.OPEN)
+        self._show(condition, shown(detail), next_try_ms)
+
+    def _use_explanation(self, condition: Condition) -> None:
+        """Record that the handler itself reports *condition*, whether or not it has called `explain`."""
+        if condition is Condition.RETRYING and not self._is_explained:
+            self._set_fault(_UNEXPLAINED)
+        self._is_explained = False
+
+    def _set_fault(self, fault: Fault) -> None:
+        is_shown = self.stall or self.has_failed
+        before, self.fault = self.fault, fault
+        if fault != before and is_shown and self.stage is HandleStage.LIVE:
+            self._on_change(self)
+
+    def _show(self, condition: Condition, detail: str, next_try_ms: int) -> None:
+        self.own_detail = detail
+        if self.stage is HandleStage.LIVE:
+            detail = self._after_waits(detail, is_failure=condition in (Condition.RETRYING, Condition.FAILED))
+        if (condition, detail, next_try_ms) != (self.condition, self.detail, self.next_try_ms):
+            self.condition, self.detail, self.next_try_ms = condition, detail, next_try_ms
+            self._on_change(self)
+
+    def _after_waits(self, detail: str, *, is_failure: bool) -> str:
+        """Return what was passed to `waiting`, if anything, in place of *detail* or before it."""
+        if self._waits is None:
+            return detail
+        waits = next(iter(self._waits.values()))
+        return shown(f"{waits}; last failure: {detail}" if detail and is_failure else waits)
+
+    def _wall_ms_after(self, delay_s: float) -> int:
+        return round((self._clock.wall() + delay_s) * 1000) if delay_s > NEXT_TRY_SHOWN_S else 0
+
+    def _fields(self) -> dict[str, object]:
+        return {"resource": self.key[0], "token": self.token, "node": self.hold.node if self.hold else ""}
