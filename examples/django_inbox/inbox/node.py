@@ -16,7 +16,7 @@ from pydrm import HttpStream, Permanent, Resource, ResourceManager, Temporary
 
 class Customers:
     def fetch_resources(self):
-        # Django closes database connections after requests, but there are none here.
+        # Django only closes a database connection after a request. This isn't one.
         with closing(connection):
             customers = list(Customer.objects.all())
         for customer in customers:
