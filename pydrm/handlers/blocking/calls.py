@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextvars import Context, ContextVar, Token, copy_context
@@ -37,12 +38,14 @@ class BlockingCalls:
     Args:
         pool: May be shared with other resources.
         waits: If false, a cancelled call abandons its thread. Only for code that cannot act on a third party.
+        wakeups: Shared by the users of *pool* on this event loop.
     """
 
-    __slots__ = ("_context", "_group", "_inherited", "_key", "_pool", "_tokens", "_waits")
+    __slots__ = ("_context", "_group", "_inherited", "_key", "_pool", "_tokens", "_waits", "_wakeups")
 
-    def __init__(self, hold: Hold, pool: Pool, *, waits: bool = True) -> None:
+    def __init__(self, hold: Hold, pool: Pool, *, waits: bool = True, wakeups: Wakeups | None = None) -> None:
         self._pool = pool
+        self._wakeups = wakeups or Wakeups()
         self._key = hold.resource.id
         self._group = str(hold.resource.get("budget") or "")
         self._waits = waits
@@ -77,7 +80,7 @@ class BlockingCalls:
         checked = None if call is not None and call.is_cleanup else hold
         run = partial(self._context.run, self._run, copy_context(), checked, started, function, arguments)
         job = self._pool.submit_for(self._key, run, self._group, hold)
-        job.add_done_callback(lambda _: _post(loop, _resolve, returned))
+        job.add_done_callback(partial(self._wakeups.resolve, returned))
         if call is not None:
             call.queued(job.cancel, pauses=not is_blocked)
         try:
@@ -123,6 +126,34 @@ class BlockingCalls:
         return without_exit(function, *arguments)
 
 
+class Wakeups:
+    """
+    Resumes the callers of finished jobs on one event loop, and wakes the loop once for all that are pending.
+
+    Waking it is a system call, at which the thread loses the GIL. That costs more than a short callback.
+    """
+
+    __slots__ = ("_is_posted", "_pending")
+
+    def __init__(self) -> None:
+        self._pending: deque[asyncio.Future[None]] = deque()
+        self._is_posted = False
+
+    def resolve(self, future: asyncio.Future[None], job: object) -> None:
+        """Resolve *future* soon. This method may be called from any thread."""
+        self._pending.append(future)
+        if not self._is_posted:
+            self._is_posted = True
+            _post(future.get_loop(), self._resolve_pending)
+
+    def _resolve_pending(self) -> None:
+        # Cleared first, so that a future that is appended meanwhile is either seen here or posted again.
+        self._is_posted = False
+        while self._pending:
+            if not (future := self._pending.popleft()).done():
+                future.set_result(None)
+
+
 def _post(loop: asyncio.AbstractEventLoop, function: Callable[..., object], *arguments: object) -> None:
     try:
         loop.call_soon_threadsafe(function, *arguments)
@@ -134,11 +165,6 @@ def _started(hold: Hold, call: Call | None, key: object) -> None:
     hold.waiting(key, "")
     if call is not None:
         call.started()
-
-
-def _resolve(future: asyncio.Future[None]) -> None:
-    if not future.done():
-        future.set_result(None)
 
 
 def _log_outcome(job: Future[object], hold: Hold, label: str) -> None:

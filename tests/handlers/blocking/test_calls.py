@@ -287,3 +287,35 @@ def test_wrapped_generator_that_cannot_run_is_a_failure():
             await run(CallbackThreads(1), partial(load), WatchedHold("a"))
 
     asyncio.run(scenario())
+
+
+def test_callbacks_that_finish_together_wake_the_loop_once(unlocked):
+    async def scenario():
+        loop, threads, posted = asyncio.get_running_loop(), CallbackThreads(1), []
+        post = loop.call_soon_threadsafe
+        loop.call_soon_threadsafe = lambda *arguments: (posted.append(arguments), post(*arguments))
+        callback = threads.as_async(lambda message: unlocked.wait() and message.data, "on_message")
+        calls = [asyncio.create_task(callback(Message(n, WatchedHold(f"r{n}")))) for n in range(20)]
+        await asyncio.sleep(0)
+
+        unlocked.set()
+        threads._pool.submit(int).result(60)  # blocks the loop until all have finished
+
+        assert await asyncio.gather(*calls) == list(range(20))
+        assert len(posted) == 1
+
+    asyncio.run(scenario())
+
+
+def test_no_wakeup_is_lost_on_successive_loops():
+    callback = CallbackThreads(8).as_async(lambda message: message.data, "on_message")
+
+    async def receive(hold):
+        return [await callback(Message(n, hold)) for n in range(100)]
+
+    async def scenario():
+        async with asyncio.timeout(60):
+            return await asyncio.gather(*(receive(WatchedHold(f"r{n}")) for n in range(10)))
+
+    for _ in range(2):
+        assert asyncio.run(scenario()) == [list(range(100))] * 10
