@@ -51,6 +51,8 @@ _ANSWER_LEAST_S = 0.3
 _ANSWER_S = 0.25
 _ANSWER_SHARE = 0.1
 
+_TIMED_OUT = OrderAnswer("unknown", "the handler timed out")
+
 
 class Messenger(Cluster, Protocol):
     """The relay's interface to the engine."""
@@ -91,23 +93,28 @@ class Relay:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + min(timeout, TIMEOUT_S_MAX)
         last_ask_at = deadline - min(_ANSWER_S, _ANSWER_SHARE * timeout)
-        refusal: DrmError = _not_held(resource)
+        refusal: DrmError | None = None
         pause_s = 0.0
         with self._send_queues.queue(resource) as queue:
             place = queue.place()
             while True:
-                try:
-                    async with asyncio.timeout_at(deadline), queue.turn(place):
-                        if queue.is_late(place):
-                            raise refusal
-                        if pause_s:
-                            await asyncio.sleep(pause_s)
-                        holder = await self._holder(resource)
-                        if pause_s and loop.time() > last_ask_at:
-                            raise refusal
-                        queue.asked()
-                except TimeoutError:
-                    raise refusal from None
+                # Most sends have nothing to wait for, and save the cost of a timer and a turn.
+                if refusal is None and queue.is_empty and (holder := self._holder(resource)) is not None:
+                    queue.asked()
+                else:
+                    refusal = refusal or _not_held(resource)
+                    try:
+                        async with asyncio.timeout_at(deadline), queue.turn(place):
+                            if queue.is_late(place):
+                                raise refusal
+                            if pause_s:
+                                await asyncio.sleep(pause_s)
+                            holder = await self._wait_for_holder(resource)
+                            if pause_s and loop.time() > last_ask_at:
+                                raise refusal
+                            queue.asked()
+                    except TimeoutError:
+                        raise refusal from None
                 order = Order(resource, holder.token, isinstance(data, str), content, deadline - loop.time())
                 answer: Delivered | DrmError | None = None
                 try:
@@ -150,21 +157,23 @@ class Relay:
 
     # --- the sender's side -------------------------------------------------------------------------------------------
 
-    async def _holder(self, resource: str) -> Holder:
-        """Return the holder of *resource*; wait for one while there is none."""
+    def _holder(self, resource: str) -> Holder | None:
+        """Return the holder of *resource*, or None if it is worth waiting for one."""
+        if self.is_stopping:
+            raise _unsent("this node is stopping")
+        assignment = self._messenger.state.assignments.get((resource, 0))
+        if assignment is None:
+            raise ClusterRefused(f"there is no resource {resource!r}", reason="not-found")
+        if assignment.holder is None and assignment.phase is Phase.PARKED:
+            raise _not_held(resource)
+        return assignment.holder
+
+    async def _wait_for_holder(self, resource: str) -> Holder:
         pause_s = _ASK_SOON_S
-        while True:
-            if self.is_stopping:
-                raise _unsent("this node is stopping")
-            assignment = self._messenger.state.assignments.get((resource, 0))
-            if assignment is None:
-                raise ClusterRefused(f"there is no resource {resource!r}", reason="not-found")
-            if assignment.holder is not None:
-                return assignment.holder
-            if assignment.phase is Phase.PARKED:
-                raise _not_held(resource)
+        while (holder := self._holder(resource)) is None:
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, _ASK_AGAIN_S)
+        return holder
 
     async def _request(self, holder: Holder, order: Order) -> Delivered | DrmError:
         """
@@ -248,36 +257,52 @@ class Relay:
             data = order.data
         except UnicodeDecodeError:
             return OrderAnswer("refused", "the text is not UTF-8")
-        try:
-            async with asyncio.timeout(min(order.timeout_s, TIMEOUT_S_MAX)):
-                # A built-in sender only writes to a guarded socket, so it saves the cost of a task.
-                if hold.is_sender_built_in:
-                    return await self._run_sender(hold, data)
-                return await self._run_sender_in_task(handle, hold, data)
-        except TimeoutError:
-            return OrderAnswer("unknown", "the handler timed out")
+        timeout_s = min(order.timeout_s, TIMEOUT_S_MAX)
+        # A built-in sender only writes to a guarded socket, so it saves the cost of a task.
+        if hold.is_sender_built_in:
+            return await self._run_sender(hold, data, timeout_s)
+        return await self._run_sender_in_task(handle, hold, data, timeout_s)
 
-    async def _run_sender_in_task(self, handle: Handle, hold: Hold, data: str | bytes) -> OrderAnswer:
+    async def _run_sender_in_task(self, handle: Handle, hold: Hold, data: str | bytes, timeout_s: float) -> OrderAnswer:
         """Make the sender part of the handler's run, so that the resource isn't released while it may still act."""
-        sending = handle.spawn(self._run_sender(hold, data))
+        loop = asyncio.get_running_loop()
+        woken: asyncio.Future[None] = loop.create_future()
+
+        def wake(_: object = None) -> None:
+            if not woken.done():
+                woken.set_result(None)
+
+        async def run() -> OrderAnswer:
+            answer = await self._run_sender(hold, data)
+            wake()  # one loop iteration before the task's callback would
+            return answer
+
+        sending = handle.spawn(run())
+        sending.add_done_callback(wake)
+        timer = loop.call_later(timeout_s, wake)
         try:
             # Unlike `await sending`, a timeout doesn't wait for a sender that is slow to stop.
-            await asyncio.wait({sending})
+            await woken
         finally:
-            if sending.cancel():
+            timer.cancel()
+            if is_unfinished := sending.cancel():
                 await asyncio.sleep(0)  # its `finally` blocks run before the caller sees the timeout
+        if is_unfinished:
+            return _TIMED_OUT
         if sending.cancelled():
             return OrderAnswer("unknown", "the handler was stopped while sending")
         return sending.result()
 
-    async def _run_sender(self, hold: Hold, data: str | bytes) -> OrderAnswer:
+    async def _run_sender(self, hold: Hold, data: str | bytes, timeout_s: float | None = None) -> OrderAnswer:
         try:
-            reply = await run_app(hold, "on_send", hold.send_for_caller, data)
+            reply = await run_app(hold, "on_send", hold.send_for_caller, data, timeout_s=timeout_s)
         except (Releasing, NotCalled):
             return OrderAnswer("not-held")
         except Fenced:
             return OrderAnswer("unknown", "the hold ended while sending")
         except AppFailed as failed:
+            if failed.error is None:
+                return _TIMED_OUT
             # Omit the error message, which may contain the secrets used to open the connection.
             name = type(failed.error).__name__
             if not isinstance(failed.error, DrmError):

@@ -68,6 +68,11 @@ class SendQueue:
                 self._has_turn = False
                 self._advance()
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether a new request may be sent without taking a turn, provided that nothing is awaited before `asked`."""
+        return not (self._waiting or self._has_turn or self._was_refused)
+
     def asked(self) -> None:
         """Record that a response is outstanding."""
         self._unanswered += 1
