@@ -153,7 +153,7 @@ class HookKind:
             await self._close(hooks, hold)
 
     async def _open(self, hooks: Any, hold: Hold) -> None:
-        # This is the body of the handler, so `Handle` judges its exceptions.
+        # This is the body of the handler, so it is already running inside `run_app`.
         try:
             if inspect.isawaitable(result := hooks.open(hold)):
                 await result
