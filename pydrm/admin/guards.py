@@ -17,9 +17,9 @@ from aiohttp import web
 from pydrm.admin.access import Access
 from pydrm.admin.answers import MANAGER, failure
 from pydrm.admin.bodies import BODY_BYTES_MAX, LINES_TYPES
+from pydrm.admin.manager import Manager
 from pydrm.admin.problem import Problem, problem_of
 from pydrm.admin.read_only import IS_READ_ONLY, may_request
-from pydrm.admin.server import Manager
 from pydrm.errors import DrmError, Unavailable
 from pydrm.monitoring.probes import PATHS
 from pydrm.system.forks import keep_from_children

@@ -9,7 +9,7 @@ import socket
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from pydrm.admin.server import Manager
+from pydrm.admin.manager import Manager
 from pydrm.errors import ConfigurationError
 from pydrm.system.forks import keep_from_children
 from pydrm.system.threads import to_thread

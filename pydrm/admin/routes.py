@@ -28,7 +28,7 @@ from pydrm.admin.guards import (
     keep_connection_from_children,
     refuse_web_pages,
 )
-from pydrm.admin.server import Manager
+from pydrm.admin.manager import Manager
 from pydrm.admin.watch import add_watch
 
 __all__ = ["application", "probes_application", "serve", "serve_also"]

@@ -25,8 +25,8 @@ from aiohttp import web
 
 from pydrm.admin.answers import MANAGER, ROWS_MAX
 from pydrm.admin.guards import role_of
+from pydrm.admin.manager import Manager
 from pydrm.admin.read_only import IS_READ_ONLY, visible
-from pydrm.admin.server import Manager
 from pydrm.errors import DrmError
 from pydrm.system.threads import to_thread
 
