@@ -2,9 +2,9 @@
 The table of all commands. The codec, the state machine and the protocol checks read it.
 
 To add a command, define a subclass of `Command` in `core.commands`, write its `decide_*` function in `core.decide`, and
-add a row here with an unused number and a protocol that is not released yet. Until that protocol is active, an API call
-that proposes the command fails with the reason "unsupported". Background tasks must check `speaks` before they propose
-it. `decide.protocol` has the compatibility rules.
+add a row here with an unused number and a name from `Since` whose protocol is not released yet. Until that protocol is
+active, an API call that proposes the command fails with the reason "unsupported". Background tasks must check `speaks`
+before they propose it. `decide.protocol` has the compatibility rules.
 """
 
 from __future__ import annotations
@@ -67,6 +67,7 @@ from pydrm.core.decide.settings import (
     decide_remove_voter,
     decide_start_tokens,
 )
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Reason, Refused
 from pydrm.core.state.records.settings import Settings
 from pydrm.core.state.state import State
@@ -101,61 +102,61 @@ class Row(NamedTuple):
 
 
 COMMANDS: dict[type[Command], Row] = {
-    settings.Form: Row(1, decide_form, 1, Moves.NONE),
-    nodes.Join: Row(2, decide_join, 1, Moves.MANY),
-    nodes.Renew: Row(3, decide_renew, 1, Moves.NONE),
-    nodes.Expire: Row(4, decide_expire, 1, Moves.MANY),
-    nodes.Drain: Row(5, decide_drain, 1, Moves.MANY),
-    nodes.Resign: Row(6, decide_resign, 1, Moves.MANY),
-    resources.AddResources: Row(7, decide_add, 1, Moves.FEW),
-    resources.RemoveResources: Row(8, decide_remove, 1, Moves.FEW),
-    handles.Release: Row(9, decide_release, 1, Moves.FEW),
-    handles.Report: Row(10, decide_report, 1, Moves.NONE),
-    resources.ForceRelease: Row(11, decide_force, 1, Moves.FEW),
-    resources.Place: Row(12, decide_place, 1, Moves.MANY),
-    settings.AddVoter: Row(13, decide_add_voter, 1, Moves.NONE),
-    settings.RemoveVoter: Row(14, decide_remove_voter, 1, Moves.NONE),
-    settings.RaiseProtocol: Row(15, decide_raise_protocol, 1, Moves.NONE),
-    settings.EndRecovery: Row(16, decide_end_recovery, 1, Moves.MANY),
-    handles.SaveCheckpoints: Row(17, decide_save, 1, Moves.NONE),
-    resources.PauseResources: Row(18, decide_pause, 1, Moves.FEW),
-    resources.ResumeResources: Row(19, decide_resume, 1, Moves.FEW),
-    handles.GiveUp: Row(20, decide_give_up, 1, Moves.FEW),
-    resources.EndQuarantine: Row(21, decide_end_quarantine, 1, Moves.FEW),
-    ledger.Publish: Row(22, decide_publish, 1, Moves.NONE),
-    ledger.ClaimDeliveries: Row(23, decide_claim, 1, Moves.NONE),
-    ledger.SettleDeliveries: Row(24, decide_settle, 1, Moves.NONE),
-    ledger.ReplayDeliveries: Row(25, decide_replay, 1, Moves.NONE),
-    ledger.ForgetPublished: Row(26, decide_forget, 1, Moves.NONE),
-    handles.RaiseWatermark: Row(27, decide_raise_watermark, 1, Moves.NONE),
-    budgets.SetBudget: Row(30, decide_set_budget, 1, Moves.NONE),
-    budgets.TakePermits: Row(31, decide_take, 1, Moves.NONE),
-    budgets.HoldBack: Row(32, decide_hold_back, 1, Moves.NONE),
-    budgets.EndHoldback: Row(33, decide_end_holdback, 1, Moves.NONE),
-    budgets.EndHour: Row(34, decide_end_hour, 1, Moves.NONE),
-    budgets.ReturnPermits: Row(35, decide_return, 1, Moves.NONE),
-    nodes.ForgetNode: Row(36, decide_forget_node, 2, Moves.NONE),
-    settings.ChangeSettings: Row(37, decide_change_settings, 2, Moves.NONE),
-    nodes.Even: Row(38, decide_even, 2, Moves.MANY),
-    nodes.Trust: Row(39, decide_trust, 2, Moves.MANY),
-    settings.ConfirmLog: Row(40, decide_confirm_log, 2, Moves.NONE),
-    nodes.Cordon: Row(41, decide_cordon, 2, Moves.MANY),
-    nodes.Uncordon: Row(42, decide_uncordon, 2, Moves.MANY),
-    resources.Move: Row(43, decide_move, 2, Moves.FEW),
-    nodes.Describe: Row(44, decide_describe, 2, Moves.MANY),
-    nodes.Assess: Row(50, decide_assess, 3, Moves.MANY),
-    settings.StartTokens: Row(55, decide_start_tokens, 3, Moves.NONE),
-    resources.SetCheckpoint: Row(56, decide_set_checkpoint, 3, Moves.FEW),
-    resources.AddConfigured: Row(57, decide_add_configured, 3, Moves.FEW),
-    resources.RemoveConfigured: Row(58, decide_remove_configured, 3, Moves.FEW),
-    settings.NoteFounding: Row(70, decide_note_founding, 4, Moves.NONE),
-    ledger.DiscardDeliveries: Row(85, decide_discard, 5, Moves.NONE),
+    settings.Form: Row(1, decide_form, Since.FIRST_RELEASE, Moves.NONE),
+    nodes.Join: Row(2, decide_join, Since.FIRST_RELEASE, Moves.MANY),
+    nodes.Renew: Row(3, decide_renew, Since.FIRST_RELEASE, Moves.NONE),
+    nodes.Expire: Row(4, decide_expire, Since.FIRST_RELEASE, Moves.MANY),
+    nodes.Drain: Row(5, decide_drain, Since.FIRST_RELEASE, Moves.MANY),
+    nodes.Resign: Row(6, decide_resign, Since.FIRST_RELEASE, Moves.MANY),
+    resources.AddResources: Row(7, decide_add, Since.FIRST_RELEASE, Moves.FEW),
+    resources.RemoveResources: Row(8, decide_remove, Since.FIRST_RELEASE, Moves.FEW),
+    handles.Release: Row(9, decide_release, Since.FIRST_RELEASE, Moves.FEW),
+    handles.Report: Row(10, decide_report, Since.FIRST_RELEASE, Moves.NONE),
+    resources.ForceRelease: Row(11, decide_force, Since.FIRST_RELEASE, Moves.FEW),
+    resources.Place: Row(12, decide_place, Since.FIRST_RELEASE, Moves.MANY),
+    settings.AddVoter: Row(13, decide_add_voter, Since.FIRST_RELEASE, Moves.NONE),
+    settings.RemoveVoter: Row(14, decide_remove_voter, Since.FIRST_RELEASE, Moves.NONE),
+    settings.RaiseProtocol: Row(15, decide_raise_protocol, Since.FIRST_RELEASE, Moves.NONE),
+    settings.EndRecovery: Row(16, decide_end_recovery, Since.FIRST_RELEASE, Moves.MANY),
+    handles.SaveCheckpoints: Row(17, decide_save, Since.FIRST_RELEASE, Moves.NONE),
+    resources.PauseResources: Row(18, decide_pause, Since.FIRST_RELEASE, Moves.FEW),
+    resources.ResumeResources: Row(19, decide_resume, Since.FIRST_RELEASE, Moves.FEW),
+    handles.GiveUp: Row(20, decide_give_up, Since.FIRST_RELEASE, Moves.FEW),
+    resources.EndQuarantine: Row(21, decide_end_quarantine, Since.FIRST_RELEASE, Moves.FEW),
+    ledger.Publish: Row(22, decide_publish, Since.FIRST_RELEASE, Moves.NONE),
+    ledger.ClaimDeliveries: Row(23, decide_claim, Since.FIRST_RELEASE, Moves.NONE),
+    ledger.SettleDeliveries: Row(24, decide_settle, Since.FIRST_RELEASE, Moves.NONE),
+    ledger.ReplayDeliveries: Row(25, decide_replay, Since.FIRST_RELEASE, Moves.NONE),
+    ledger.ForgetPublished: Row(26, decide_forget, Since.FIRST_RELEASE, Moves.NONE),
+    handles.RaiseWatermark: Row(27, decide_raise_watermark, Since.FIRST_RELEASE, Moves.NONE),
+    budgets.SetBudget: Row(30, decide_set_budget, Since.FIRST_RELEASE, Moves.NONE),
+    budgets.TakePermits: Row(31, decide_take, Since.FIRST_RELEASE, Moves.NONE),
+    budgets.HoldBack: Row(32, decide_hold_back, Since.FIRST_RELEASE, Moves.NONE),
+    budgets.EndHoldback: Row(33, decide_end_holdback, Since.FIRST_RELEASE, Moves.NONE),
+    budgets.EndHour: Row(34, decide_end_hour, Since.FIRST_RELEASE, Moves.NONE),
+    budgets.ReturnPermits: Row(35, decide_return, Since.FIRST_RELEASE, Moves.NONE),
+    nodes.ForgetNode: Row(36, decide_forget_node, Since.FORGET_NODES, Moves.NONE),
+    settings.ChangeSettings: Row(37, decide_change_settings, Since.CHANGE_SETTINGS, Moves.NONE),
+    nodes.Even: Row(38, decide_even, Since.DELAYED_REBALANCING, Moves.MANY),
+    nodes.Trust: Row(39, decide_trust, Since.DELAYED_REBALANCING, Moves.MANY),
+    settings.ConfirmLog: Row(40, decide_confirm_log, Since.CONFIRM_LOG, Moves.NONE),
+    nodes.Cordon: Row(41, decide_cordon, Since.MAINTENANCE, Moves.MANY),
+    nodes.Uncordon: Row(42, decide_uncordon, Since.MAINTENANCE, Moves.MANY),
+    resources.Move: Row(43, decide_move, Since.MAINTENANCE, Moves.FEW),
+    nodes.Describe: Row(44, decide_describe, Since.PLACEMENT_CONSTRAINTS, Moves.MANY),
+    nodes.Assess: Row(50, decide_assess, Since.IMPAIRED_NODES, Moves.MANY),
+    settings.StartTokens: Row(55, decide_start_tokens, Since.FIRST_TOKEN, Moves.NONE),
+    resources.SetCheckpoint: Row(56, decide_set_checkpoint, Since.SET_CHECKPOINT, Moves.FEW),
+    resources.AddConfigured: Row(57, decide_add_configured, Since.APPLY_ON_DEPLOY, Moves.FEW),
+    resources.RemoveConfigured: Row(58, decide_remove_configured, Since.APPLY_ON_DEPLOY, Moves.FEW),
+    settings.NoteFounding: Row(70, decide_note_founding, Since.BOOTSTRAP_HISTORY, Moves.NONE),
+    ledger.DiscardDeliveries: Row(85, decide_discard, Since.DISCARD_DEAD_LETTERS, Moves.NONE),
 }
 
 
 def speaks(settings: Settings | None, command: type[Command]) -> bool:
     """Return whether the active protocol allows commands of this type."""
-    return COMMANDS[command].protocol <= (settings.protocol if settings is not None else 1)
+    return COMMANDS[command].protocol <= (settings.protocol if settings is not None else Since.FIRST_RELEASE)
 
 
 def rejection_reason(settings: Settings | None, command: type[Command]) -> Refused | None:

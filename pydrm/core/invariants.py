@@ -16,6 +16,7 @@ from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.decide.placement.rebalance import is_exempt, shunned
 from pydrm.core.decide.placement.rebalance_delay import unsteady, waits
 from pydrm.core.decide.protocol import in_force
+from pydrm.core.protocol_history import Since
 from pydrm.core.sections import Section
 from pydrm.core.state.indexes.assignments import Index, is_movable
 from pydrm.core.state.indexes.ownership import Ownership
@@ -320,7 +321,7 @@ def _check_failing(state: State) -> Iterator[str]:
             yield f"{name} is failing and removed"
         elif record.parked is not None and name not in state.quarantined:
             yield f"{name} is failing and paused"
-    if state.failing and not in_force(state.settings, 5):
+    if state.failing and not in_force(state.settings, Since.FAILURE_RECORDS):
         yield "failures are recorded before protocol 5"
 
 
@@ -339,7 +340,7 @@ def _check_kept(state: State) -> Iterator[str]:
         yield "the index of the kept checkpoints does not match its records"
     if len(fresh) > kept_checkpoints.KEPT_MAX or fresh.value_bytes > kept_checkpoints.KEPT_BYTES_MAX:
         yield f"{len(fresh)} checkpoints with {fresh.value_bytes} bytes are kept, which exceeds the limits"
-    if fresh and not in_force(state.settings, 4):
+    if fresh and not in_force(state.settings, Since.KEPT_CHECKPOINTS):
         yield "checkpoints are kept before protocol 4"
 
 

@@ -51,6 +51,7 @@ from pydrm.core.decide.ledger import clear
 from pydrm.core.decide.placement import placement
 from pydrm.core.decide.placement.rebalance_delay import forget_cleared
 from pydrm.core.decide.protocol import in_force
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Answer, Reason, Refused
 from pydrm.core.state.changes import Answered, Change, FloorRaised
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
@@ -102,7 +103,7 @@ def apply(state: State, request: Request) -> Outcome:
             state.parked_for,
             lease=_expired_ttl(state, request),
             errors=_errors(request),
-            explains_reopening=in_force(state.settings, 4),
+            explains_reopening=in_force(state.settings, Since.REOPEN_REASONS),
         )
     return Outcome(decision.answer, tuple(changes), bug)
 

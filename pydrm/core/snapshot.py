@@ -33,7 +33,7 @@ _DIGESTS: list[Section] = [section for section in Section if section is not Sect
 _DIGESTS.insert(_DIGESTS.index(Section.PUBLISHED) + 1, Section.CLEANUPS)
 
 # Older nodes cannot decode unknown section names, so these are omitted before protocol 2.
-_SINCE_2 = (Section.HISTORY, Section.CORDONS, Section.TRAITS)
+_ADDED_WITH_HISTORY = (Section.HISTORY, Section.CORDONS, Section.TRAITS)
 # These are empty before protocol 3, 4 or 5, and omitted while they are empty.
 _OPTIONAL = (Section.OVERFLOWS, Section.KEPT, Section.FAILING)
 
@@ -92,7 +92,7 @@ class StateSnapshot:
 
 def take(state: State) -> StateSnapshot:
     """Take a snapshot of *state*. Must be called on the writer thread."""
-    sections = [section for section in Section if section not in _SINCE_2 or state.history.is_kept]
+    sections = [section for section in Section if section not in _ADDED_WITH_HISTORY or state.history.is_kept]
     sections = [section for section in sections if section not in _OPTIONAL or len(section.table(state))]
     tables = {section: section.table(state) for section in sections}
     head = Head(

@@ -18,6 +18,7 @@ import msgspec
 from pydrm.agent.agent import Agent
 from pydrm.agent.relay.relay import Messenger
 from pydrm.core.codec import UNREADABLE
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.state import State
 from pydrm.errors import DrmError
 from pydrm.results import Activity, ActivityRow, MessageCounts
@@ -25,7 +26,6 @@ from pydrm.system.clock import Clock
 
 # MessagePack never uses this byte, so it distinguishes these requests from those for `Relay`.
 _PREFIX = b"\xc1"
-_SINCE_PROTOCOL = 3
 
 # Resources per request: about 2 ms on the holder's event loop, and far below the size limit of a message.
 BATCH = 500
@@ -147,7 +147,7 @@ class ActivityQueries:
             await asyncio.sleep(0)
             return self._report(query)
         node = self._messenger.state.nodes.get(name)
-        if node is None or node.protocol < _SINCE_PROTOCOL or name in self._overdue:
+        if node is None or node.protocol < Since.ACTIVITY_QUERIES or name in self._overdue:
             return None
         request = asyncio.create_task(self._request(name, query, timeout), name=f"pydrm activity {name}")
         self._requests.add(request)

@@ -20,6 +20,7 @@ from pydrm.agent.cluster import ANSWER_TIMEOUT_S, Cluster
 from pydrm.agent.handles.early_attempts import PendingRefreshes
 from pydrm.agent.relay.messages import TIMEOUT_S_MAX, Order, OrderAnswer
 from pydrm.core.commands.resources import RemoveResources
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Refused
 from pydrm.core.state.records.assignments import Condition, Holder, Phase
 from pydrm.errors import ClusterRefused, Permanent, Temporary, Unavailable
@@ -178,7 +179,8 @@ class Refreshes:
         if holder.condition is Condition.FAILED:
             return ClusterRefused(f"{self._name(source)} has failed: {holder.detail}", reason="not-open")
         node = state.nodes.get(holder.node)
-        if node is not None and node.protocol < (4 if self._is_poll(source) else 3):
+        needed = Since.REFRESH_POLLS if self._is_poll(source) else Since.REFRESH_SOURCES
+        if node is not None and node.protocol < needed:
             return ClusterRefused(
                 f"{self._name(source)} is held by {holder.node}, whose version of pydrm cannot refresh it: upgrade "
                 "that node, or wait for the next poll",

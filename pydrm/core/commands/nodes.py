@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from pydrm.core.commands.request import Command
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.nodes import Role
 
 IN_MEMORY = "memory:"
@@ -28,7 +29,7 @@ class Join(Command, frozen=True):
     lease_ttl_ms: int
     directory: str = ""
     address: str = ""
-    protocol: int = 1
+    protocol: int = Since.FIRST_RELEASE
     role: Role = Role.VOTER
 
 

@@ -31,6 +31,7 @@ from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.protocol import in_force
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import BudgetChanged, BudgetDropped, Cause, Change
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
@@ -48,7 +49,7 @@ _HOLDBACKS_MAX = 8
 
 def may_wait_to_connect(state: State, group: str) -> bool:
     """Return whether *group* is in a cooldown, or has a limit on connects or sessions (rule 6)."""
-    if not in_force(state.settings, 2):
+    if not in_force(state.settings, Since.NEXT_HOLDER_WAITS):
         return False
     budget = state.budgets.get(group) if group else None
     if budget is not None and (budget.connects_per_s or budget.sessions_per_day):
@@ -60,7 +61,7 @@ def may_wait_to_connect(state: State, group: str) -> bool:
 def decide_set_budget(state: State, command: SetBudget) -> Decision:
     if not 1 <= len(command.group) <= GROUP_CHARACTERS_MAX:
         return refused(Reason.INVALID, f"the name of a group has 1 to {GROUP_CHARACTERS_MAX} characters")
-    per_node = command.connections_per_node if in_force(state.settings, 2) else 0
+    per_node = command.connections_per_node if in_force(state.settings, Since.CONNECTIONS_PER_NODE) else 0
     connections = command.connections or (CONNECTIONS_MAX if per_node else 0)
     limits = (command.connects_per_s, connections, command.requests_per_s, command.sessions_per_day)
     if not all(isfinite(limit) and limit >= 0 for limit in (*limits, per_node)):

@@ -16,6 +16,7 @@ from pydrm.core.commands.resources import AddConfigured, AddResources, RemoveCon
 from pydrm.core.decide.decision import Decision, refused
 from pydrm.core.decide.protocol import in_force
 from pydrm.core.decide.resources import decide_add, decide_remove
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Reason
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.definitions import APPLIED
@@ -48,7 +49,7 @@ def disagreeing(state: State, config: str) -> list[str]:
         )
     )
     settings = state.settings
-    if running or settings is None or not in_force(settings, 4):
+    if running or settings is None or not in_force(settings, Since.DOWN_VOTERS_BLOCK_DEPLOY):
         return running
     voters = [voter.name for voter in settings.voters if _differs(state, voter.name, config)]
     return voters if 2 * len(voters) >= len(settings.voters) else []

@@ -21,6 +21,7 @@ from pydrm.core.commands.resources import Place, SetCheckpoint
 from pydrm.core.decide.decision import Decision, current, refused
 from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.handoff import Trigger
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Cause, WatermarkRaised
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Condition, Phase
@@ -104,7 +105,9 @@ def note_streak(state: State, draft: Draft, assignment: Assignment, streak: Stre
     record = draft.record(resource)
     assert record is not None and holder is not None
     is_paused = record.parked is not None and record.parked.cause is ParkedCause.PAUSED
-    if not draft.in_force(5) or is_paused or assignment.phase is Phase.REMOVING or holder.revision != record.revision:
+    if not draft.in_force(Since.FAILURE_RECORDS):
+        return
+    if is_paused or assignment.phase is Phase.REMOVING or holder.revision != record.revision:
         return
     old = draft.failing(resource)
     new = failing_after(resource, old, streak)
@@ -161,8 +164,10 @@ def save_one(draft: Draft, by: Incarnation, key: AssignmentKey, token: int, valu
     if old is not None and old.token > token:
         record = draft.record(key[0])
         assert record is not None
-        # The second case protects a checkpoint that an operator has set; see `decide_set_checkpoint`.
-        if assignment.holder_under(old.token) is not None or (draft.in_force(3) and old.token <= record.revision):
+        if assignment.holder_under(old.token) is not None:
+            return False
+        # Protect a checkpoint that an operator has set; see `decide_set_checkpoint`.
+        if draft.in_force(Since.SET_CHECKPOINT) and old.token <= record.revision:
             return False
     draft.save(Checkpoint(*key, token, value))
     return True

@@ -10,6 +10,7 @@ from pydrm.core.decide.placement.rebalance_delay import after_join, after_loss, 
 from pydrm.core.decide.protocol import in_force
 from pydrm.core.decide.settings import is_name
 from pydrm.core.decide.timeline import after_renewal
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import (
     Change,
@@ -159,7 +160,7 @@ def decide_describe(state: State, command: Describe) -> Decision:
         return refused(Reason.INVALID, f"the labels of {command.node} are no table of short texts")
     if not 1 <= command.capacity <= CAPACITY_MAX:
         return refused(Reason.INVALID, f"the capacity of {command.node} is not from 1 to {CAPACITY_MAX} thousandths")
-    traits = traits_of(command if in_force(state.settings, 3) else replace(command, config=""))
+    traits = traits_of(command if in_force(state.settings, Since.APPLY_ON_DEPLOY) else replace(command, config=""))
     if state.traits.get(command.node) == traits:
         return Decision(Done(unchanged=1))
     return Decision(Done(updated=1), (Described(traits),))
@@ -227,7 +228,7 @@ def surplus(state: State, joining: str) -> tuple[Change, ...]:
     A non-voting node may have a new name at each start, so their records would otherwise accumulate.
     """
     settings = state.settings
-    if settings is None or not in_force(settings, 2) or len(state.nodes) <= LEFT_KEPT:
+    if settings is None or not in_force(settings, Since.FORGET_NODES) or len(state.nodes) <= LEFT_KEPT:
         return ()
     kept = {joining, *(voter.name for voter in settings.voters)}
     left = [node for node in state.nodes.values() if not node.lives and node.name not in kept]

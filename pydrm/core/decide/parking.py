@@ -27,6 +27,7 @@ from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.placement.rebalance_delay import impaired
 from pydrm.core.decide.protocol import in_force
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Cause, ImpairmentChanged
 from pydrm.core.state.records.assignments import Assignment, Condition, Phase
@@ -41,7 +42,7 @@ def decide_pause(state: State, command: PauseResources) -> Decision:
     draft = Draft(state)
     missing = []
     paused = 0
-    duration_ms = SELF_PAUSED if command.disabled is True and in_force(state.settings, 4) else 0
+    duration_ms = SELF_PAUSED if command.disabled is True and in_force(state.settings, Since.SELF_PAUSE) else 0
     for name in dict.fromkeys(command.ids):
         record = state.records.get(name)
         if record is None or state.assignments[name, 0].phase is Phase.REMOVING:
@@ -65,7 +66,7 @@ def decide_resume(state: State, command: ResumeResources) -> Decision:
             resumed += 1
             draft.forget_failures((name, 0), Cause.RESUMED)
             _unpark(draft, name)
-        elif in_force(state.settings, 3) and _has_failed(state.assignments[name, 0]):
+        elif in_force(state.settings, Since.RESUME_FAILED) and _has_failed(state.assignments[name, 0]):
             resumed += 1
             draft.forget_failures((name, 0), Cause.RESUMED)
             draft.apply_trigger((name, 0), Trigger.UPDATED, Cause.RESUMED)
@@ -91,7 +92,7 @@ def decide_give_up(state: State, command: GiveUp) -> Decision:
     if isinstance(node, Refused):
         return Decision(node)
     draft = Draft(state)
-    is_new = in_force(state.settings, 3)
+    is_new = in_force(state.settings, Since.MOVE_FAILING)
     must_assess = False
     for failure in command.failures:
         key = (failure.resource, failure.slot)

@@ -15,6 +15,8 @@ Protocol versions, which restrict the commands in the log while nodes run differ
     Rule 7.  A voter raises the protocol automatically once all nodes have supported it for a day. Until then, a node
              can be rolled back. `agent.leader.upgrade` tracks that day. The wait is skipped if no node was ever older
              (`seen_since`), and an operator can end it early.
+    Rule 8.  Code refers to a protocol by the feature that it needs, such as `Since.KEPT_CHECKPOINTS`, never by its
+             number. `core.protocol_history` lists the features of each protocol.
 
 `core.command_table` has the protocol of each command, and explains how to add one.
 """
@@ -28,7 +30,7 @@ PROTOCOL = 5
 
 
 def in_force(settings: Settings | None, protocol: int) -> bool:
-    """Return whether *protocol* or a later one is active. Use it to gate new fields and new behaviour."""
+    """Return whether *protocol*, a member of `Since`, or a later one is active. It gates new fields and behaviour."""
     return settings is not None and settings.protocol >= protocol
 
 

@@ -27,6 +27,7 @@ from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates, accepts
 from pydrm.core.decide.placement.placement import admit
 from pydrm.core.decide.protocol import in_force
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Audited, Cause
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
@@ -51,7 +52,8 @@ def decide_add(state: State, command: AddResources, *, from_config: bool = False
     newcomers: list[Assignment] = []
     foreign = []
     done = {"created": 0, "updated": 0, "unchanged": 0}
-    configured = from_config or (command.if_absent and not owner and in_force(state.settings, 3))
+    is_seeded = command.if_absent and not owner and in_force(state.settings, Since.CONFIGURED_RESOURCES)
+    configured = from_config or is_seeded
     for given in command.definitions:
         if owner and _is_foreign(state, given.id, owner):
             foreign.append(given.id)
@@ -142,7 +144,7 @@ def decide_remove(state: State, command: RemoveResources) -> Decision:
     missing = []
     foreign = []
     removed = 0
-    keeps = bool(owner) and command.keep_s > 0 and in_force(state.settings, 4)
+    keeps = bool(owner) and command.keep_s > 0 and in_force(state.settings, Since.KEPT_CHECKPOINTS)
     for name in dict.fromkeys(command.ids):
         record = state.records.get(name)
         if not owner:

@@ -23,6 +23,7 @@ from pydrm.core.commands.settings import (
 )
 from pydrm.core.decide.decision import Decision, refused
 from pydrm.core.decide.protocol import seen_since
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Formed, FoundingNoted, SettingsChanged, TokensStarted, VotersChanged
 from pydrm.core.state.records.nodes import NodeState
@@ -49,7 +50,7 @@ def decide_form(state: State, command: Form) -> Decision:
     voters = tuple(sorted(command.voters, key=lambda voter: voter.name))
     settings = Settings(command.cluster_id, voters, command.lease_ttl_ms)
     if command.identical:
-        settings = replace(settings, protocol=3, recovering=True)
+        settings = replace(settings, protocol=Since.IDENTICAL_REPLICAS, recovering=True)
     if state.settings == settings:
         return Decision(Done())
     if state.settings is not None:
@@ -126,7 +127,8 @@ def decide_raise_protocol(state: State, command: RaiseProtocol) -> Decision:
     ways_out += [f"{name} has a vote and never joined: start it, or pydrm nodes remove {name}" for name in absent]
     if ways_out:
         return refused(Reason.UNSUPPORTED, "; ".join(ways_out))
-    was_older = settings.protocol < 2 and not seen_since(state, 1, 2)
+    needed = Since.PLACEMENT_CONSTRAINTS
+    was_older = settings.protocol < needed and not seen_since(state, 1, needed)
     return Decision(Done(), (SettingsChanged(replace(settings, protocol=command.to), was_older),))
 
 

@@ -19,13 +19,9 @@ from pydrm.core.state.changes import Cause
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Condition, Phase
 from pydrm.core.tables.table import ShortTable
 
-# The protocol that introduced the history.
-SINCE = 2
-
 ROWS_MAX = 20_000
 RESOURCE_ROWS_MAX = 50
 # Since protocol 5, a full history first evicts the rows that a resource has beyond its latest few.
-FAIR_SINCE = 5
 RESOURCE_ROWS_FAIR = 10
 
 

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from pydrm.config.budget_limits import budget_of, checked_group, host_in
 from pydrm.core.commands.budgets import EndHoldback, SetBudget
 from pydrm.core.decide.protocol import in_force
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Reason
 from pydrm.core.state.records.budgets import CONNECTIONS_MAX, Budget
 from pydrm.core.state.state import State
@@ -85,7 +86,7 @@ class Budgets:
         }
         budget = budget_of(group, limits)
         state = self._running().engine.state
-        if budget.connections_per_node and not in_force(state.settings, 2):
+        if budget.connections_per_node and not in_force(state.settings, Since.CONNECTIONS_PER_NODE):
             message = "connections_per_node needs protocol 2; to activate it now, run: pydrm upgrade finish"
             raise ClusterRefused(message, reason="unsupported")
         groups = groups_named(group, state)

@@ -16,6 +16,7 @@ from pydrm.config.config import Config
 from pydrm.core.commands.resources import AddConfigured, RemoveConfigured
 from pydrm.core.decide.configured import disagreeing, is_configured, outnumbering, without_setting
 from pydrm.core.decide.protocol import in_force
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.nodes import Incarnation
 from pydrm.engine import definition_of
@@ -79,7 +80,11 @@ class Deploy:
     async def apply_if_due(self) -> None:
         """Apply the configuration if the nodes agree on it, and this node hasn't done so since they began to."""
         state = self._node.engine.state
-        if not in_force(state.settings, 3) or self._node.is_leaving or disagreeing(state, self._digest):
+        if (
+            not in_force(state.settings, Since.APPLY_ON_DEPLOY)
+            or self._node.is_leaving
+            or disagreeing(state, self._digest)
+        ):
             self._applied = None
             return
         # While this node was cut off, the others may have applied another configuration. It has rejoined since.
@@ -96,7 +101,7 @@ class Deploy:
     def waits_for(self) -> str:
         """Return what has to happen before the configuration is applied."""
         state = self._node.engine.state
-        if not in_force(state.settings, 3):
+        if not in_force(state.settings, Since.APPLY_ON_DEPLOY):
             return "protocol 3 is active; see `pydrm upgrade`"
         others = ", ".join(disagreeing(state, self._digest))
         if not others and (down := self._awaited()):

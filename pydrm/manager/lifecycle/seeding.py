@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from pydrm.config.config import Config
 from pydrm.core.decide.protocol import in_force, raisable
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.definitions import SOURCE_PREFIX
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.records.resource import changed_fields
@@ -170,7 +171,7 @@ async def _wait_for_newest_protocol(node: RunningNode, clock: Clock) -> None:
 
 def _all_traits_known(state: State) -> bool:
     living = [name for name, known in dict(state.nodes).items() if known.lives]
-    return in_force(state.settings, 2) and all(name in state.traits for name in living)
+    return in_force(state.settings, Since.PLACEMENT_CONSTRAINTS) and all(name in state.traits for name in living)
 
 
 async def _wait_for_peers(config: Config, node: RunningNode, clock: Clock) -> None:

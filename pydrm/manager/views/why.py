@@ -7,6 +7,7 @@ from shlex import quote
 
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.protocol import in_force
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
 from pydrm.core.state.records.definitions import APPLIED, ParkedCause, Record
 from pydrm.core.state.state import State
@@ -120,7 +121,7 @@ def _held(state: State, assignment: Assignment, holder: Holder) -> tuple[str, st
             return because, _budget(state, assignment.group, holder) or now
         case Condition.FAILED:
             remedy = _redefine(state, assignment.resource)
-            if in_force(state.settings, 3):
+            if in_force(state.settings, Since.RESUME_FAILED):
                 remedy += f"; or, to retry it unchanged: pydrm resume {quote(assignment.resource)}"
             return f"it failed permanently on {holder.node}: {holder.detail}", remedy
         case Condition.STUCK:

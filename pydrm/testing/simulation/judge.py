@@ -17,6 +17,7 @@ from collections.abc import Collection, Mapping
 
 from pydrm.core.decide.placement.rebalance import shunned
 from pydrm.core.decide.protocol import in_force
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.assignments import Assignment, Phase
 from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.state import State
@@ -177,7 +178,8 @@ def _can_rebalance(state: State, loads: Mapping[str, int], *, are_alike: bool) -
     if traits and not are_alike and (traits.capacities_differ or not traits.are_alike):
         return any(a.failed and not _is_pinned(state, a) for a in state.assignments.values())
     there = (a for a in state.assignments.values() if not a.previous and not shunned(state, a.resource))
-    there = (a for a in there if not (in_force(state.settings, 4) and state.records[a.resource].definition.is_source))
+    if in_force(state.settings, Since.SOURCES_STAY):
+        there = (a for a in there if not state.records[a.resource].definition.is_source)
     free = (a for a in there if not _is_pinned(state, a))
     movable = [loads[a.holder.node] for a in free if a.holder is not None and a.holder.node in loads]
     return max(movable, default=0) - min(loads.values()) > 1

@@ -22,6 +22,7 @@ from typing import Any
 import attrs
 
 from pydrm.core.codec import decode_json
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.settings import Settings
 from pydrm.engine.disk.data_directory import IDENTITY, Identity
 from pydrm.engine.disk.entries import FIRST_INDEX
@@ -287,7 +288,8 @@ class SimulatedReplicas(SimulatedCluster):
 
     def _crash_holders(self) -> None:
         for id, times in self.crashing.items():
-            is_suspect = times >= _SUSPECTED_AFTER and all(one.protocol >= 4 for one in self._newest.values())
+            is_protected = all(one.protocol >= Since.PROTECT_IN_MEMORY_VOTERS for one in self._newest.values())
+            is_suspect = times >= _SUSPECTED_AFTER and is_protected
             for connection in self.third_party.held().get(id, ()):
                 if connection.host.alive and not connection.host.app.held_up:
                     self.crashing[id] += 1

@@ -10,7 +10,8 @@ from pydrm.core.commands.handles import HandleReport, Report
 from pydrm.core.commands.nodes import Renew
 from pydrm.core.commands.request import RequestId
 from pydrm.core.commands.resources import PauseResources
-from pydrm.core.state import history, state
+from pydrm.core.protocol_history import Since
+from pydrm.core.state import history
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.history import Happened, HistoryRow
 from pydrm.core.state.records.assignments import Condition
@@ -19,7 +20,7 @@ from tests.core.build import LEASE_TTL_MS, Cluster, add, cluster, numbered, remo
 
 @pytest.fixture(autouse=True)
 def kept_from_the_beginning(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(state, "HISTORY_SINCE", 1)
+    monkeypatch.setattr(Since, "HISTORY", Since.FIRST_RELEASE)
 
 
 def told(machine: Cluster, resource: str, since: int = 0) -> list[tuple[Happened, Cause, str, str]]:
@@ -131,7 +132,7 @@ def test_the_history_survives_in_snapshots():
 
 
 def test_history_is_disabled_until_all_nodes_support_it(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(state, "HISTORY_SINCE", 2)
+    monkeypatch.setattr(Since, "HISTORY", 2)
     machine = cluster("a", "b", resources=["r"])
     machine.expire("a")
     machine.give_up("r", "refused\nagain")

@@ -10,7 +10,8 @@ from pydrm import ClusterRefused
 from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.commands.handles import HandleReport, Report
 from pydrm.core.commands.resources import PauseResources
-from pydrm.core.state import history, state
+from pydrm.core.protocol_history import Since
+from pydrm.core.state import history
 from pydrm.core.state.answers import Done
 from pydrm.core.state.records.assignments import Condition
 from pydrm.manager.views.history import history_of, watch
@@ -22,7 +23,7 @@ from tests.core.timed_cluster import timed_cluster
 
 @pytest.fixture(autouse=True)
 def kept_from_the_beginning(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(state, "HISTORY_SINCE", 1)
+    monkeypatch.setattr(Since, "HISTORY", Since.FIRST_RELEASE)
 
 
 def report(timed_cluster: Cluster, resource: str, condition: Condition, detail: str = "") -> None:
@@ -87,7 +88,7 @@ def test_reader_resumes_on_another_node_without_gaps_or_duplicates(monkeypatch: 
 
 def test_placement_reason_can_age_out_of_the_history(monkeypatch: pytest.MonkeyPatch):
     """As after an upgrade from a version without a history."""
-    monkeypatch.setattr(state, "HISTORY_SINCE", 2)
+    monkeypatch.setattr(Since, "HISTORY", 2)
 
     here = why_of(cluster("a", resources=["r"]).state, "r")["here"]
 

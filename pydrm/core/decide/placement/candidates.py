@@ -15,6 +15,7 @@ from pydrm.core.decide.placement.isolation import is_confirmed_suspect, isolated
 from pydrm.core.decide.placement.loads import Loads
 from pydrm.core.decide.placement.rebalance_delay import impaired, passed_over, silent, unsteady
 from pydrm.core.decide.protocol import in_force
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.assignments import Assignment
 from pydrm.core.state.records.budgets import CONNECTIONS_MAX
 from pydrm.core.state.records.nodes import Node, NodeState
@@ -62,14 +63,14 @@ class Candidates:
         self._state = state
         self._needs = needs or state.needs
         self._silent: tuple[str, ...] = ()
-        if state.traits and in_force(state.settings, 3):
+        if state.traits and in_force(state.settings, Since.CURRENT_LABELS):
             self._silent = tuple(sorted(name for name in silent(state) if name in self.nodes))
         elif state.traits:
             self._silent = tuple([name for name in self.nodes if name not in state.traits])
         if state.traits.capacities_differ:
             said = {name: state.traits.get(name) for name in self.nodes}
             self.capacities = {name: traits.capacity if traits else CAPACITY_ONE for name, traits in said.items()}
-        self.spreads = in_force(state.settings, 2)
+        self.spreads = in_force(state.settings, Since.PLACEMENT_CONSTRAINTS)
         self._accepting = self.nodes
         self._are_equal = not (self.capacities or self.cordoned or self.passed_over or self.suspects or self._withheld)
         self.differ = bool(state.index.companions.counts) or bool(self._silent) or not state.traits.are_alike
@@ -91,7 +92,7 @@ class Candidates:
             return self._least(loads, assignment, previous, barred)
         tried = self.barred_or_tried(assignment)
         unwanted = [self._or_passed_over(assignment.group, tried), tried, barred]
-        if assignment.failed and in_force(self._state.settings, 3):
+        if assignment.failed and in_force(self._state.settings, Since.IMPAIRED_NODES):
             # Every node has given up. One that always fails has the least load, and must not get every retry.
             healthy = (*barred, *impaired(self._state))
             unwanted[2:2] = [(*healthy, assignment.failed[-1][0]), healthy]

@@ -37,6 +37,7 @@ from pydrm.core.decide.placement.rebalance import (
 )
 from pydrm.core.decide.placement.rebalance_delay import waits
 from pydrm.core.decide.protocol import in_force
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.changes import Cause, Change
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 from pydrm.core.state.records.nodes import NodeState
@@ -58,7 +59,7 @@ def admit(state: State, draft: Draft, newcomers: Sequence[Assignment]) -> None:
     candidates = Candidates(state, draft.needs)
     left_behind = state.index.dead or state.ownership.gone or (state.index.waiting and candidates.placeable())
     others_first = draft.touches_assignments or left_behind or _recovers(state)
-    if state.evenness.suspects and in_force(state.settings, 4):
+    if state.evenness.suspects and in_force(state.settings, Since.PROTECT_IN_MEMORY_VOTERS):
         # `place` assigns a suspect first, even one that was removed and is now added again.
         recorded = {one.resource for one in state.evenness.suspects}
         others_first = others_first or any(one.resource in recorded for one in newcomers)

@@ -29,6 +29,7 @@ from pydrm.core.decide.placement.candidates import Candidates, accepts
 from pydrm.core.decide.placement.loads import Loads, difference, distribute
 from pydrm.core.decide.placement.rebalance_delay import unsteady
 from pydrm.core.decide.protocol import in_force
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.history import Happened
 from pydrm.core.state.indexes.assignments import Lot, is_movable
@@ -74,13 +75,13 @@ def is_even(state: State) -> bool:
 
 def is_exempt(state: State, needs: Requirements) -> bool:
     """Return whether rebalancing leaves resources with these requirements where they are (rule 4)."""
-    return needs.kind.startswith(SOURCE_PREFIX) and in_force(state.settings, 4)
+    return needs.kind.startswith(SOURCE_PREFIX) and in_force(state.settings, Since.SOURCES_STAY)
 
 
 def shunned(state: State, resource: str) -> list[str]:
     """Return the nodes to which rebalancing does not move *resource* again, according to its history (rule 5)."""
     givers: list[str] = []
-    for row in state.history.of(resource) if in_force(state.settings, 4) else ():
+    for row in state.history.of(resource) if in_force(state.settings, Since.NO_REBALANCING_BACK) else ():
         if row.happened is Happened.MOVES and row.cause is Cause.BALANCED:
             givers.append(row.node)
         elif row.happened in (Happened.MOVES, Happened.ADDED) or row.cause is Cause.EXPIRED:
@@ -264,7 +265,7 @@ def begin_move(
     record = state.records[assignment.resource]
     # A resource that isn't open gains nothing by staying, and its cooldown could delay a drain for hours.
     is_open = assignment.holder is not None and assignment.holder.condition is Condition.OPEN
-    may_stay = is_open or not in_force(state.settings, 3)
+    may_stay = is_open or not in_force(state.settings, Since.MOVE_UNOPENED_AT_ONCE)
     prepares = record.definition.overlap or (may_stay and may_wait_to_connect(state, record.definition.group))
     # Count it on its next node at once. Otherwise that node could exceed its limit, and resources would come back.
     prepares = prepares or assignment.group in state.per_node
@@ -273,7 +274,7 @@ def begin_move(
     if prepares and receiver is not None and receiver not in candidates.barred(assignment):
         target = Holder(receiver, candidates.nodes[receiver].incarnation, draft.number(), record.revision)
     # For the other causes, `next_holders` has reserved the connection.
-    if cause is Cause.BALANCED and receiver is not None and in_force(state.settings, 4):
+    if cause is Cause.BALANCED and receiver is not None and in_force(state.settings, Since.REBALANCING_RESERVES):
         candidates.take_room(assignment.group, receiver)
     draft.apply_trigger(assignment.key, Trigger.MOVED, cause, target=target)
 

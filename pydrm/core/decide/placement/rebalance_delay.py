@@ -27,6 +27,7 @@ from pydrm.core.commands.nodes import Even, Trust
 from pydrm.core.decide.decision import Decision, refused
 from pydrm.core.decide.placement.isolation import active_suspects, isolated, suspects_after
 from pydrm.core.decide.protocol import in_force
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.changes import Change, EvennessChanged
 from pydrm.core.state.records.nodes import Node, NodeState
@@ -121,7 +122,7 @@ def after_loss(state: State, node: Node) -> Evenness:
     cordon = state.cordons.get(node.name)
     hands_over = node.state is NodeState.DRAINING or (cordon is not None and cordon.drains)
     has_handed_over = hands_over and not state.held_count(node.name, node.incarnation)
-    if has_handed_over or not in_force(state.settings, 2):
+    if has_handed_over or not in_force(state.settings, Since.DELAYED_REBALANCING):
         return state.evenness
     now_ms = state.wall_ms
     kept = [_recent(one, now_ms) for one in state.evenness.unstable if one.node in state.nodes]

@@ -6,6 +6,8 @@ import enum
 
 import msgspec
 
+from pydrm.core.protocol_history import Since
+
 Incarnation = tuple[str, int]  # (node name, incarnation number)
 
 
@@ -44,7 +46,7 @@ class Node(msgspec.Struct, frozen=True, gc=False, array_like=True):
     ttl_ms: int
     directory: str = ""
     address: str = ""
-    protocol: int = 1
+    protocol: int = Since.FIRST_RELEASE
     role: Role = Role.VOTER
 
     @property

@@ -101,8 +101,8 @@ def requirements_of(definition: Definition) -> Requirements:
         return _made(kind, fields)
 
 
-def before_protocol_3(needs: Requirements) -> Requirements:
-    """Return *needs* as older nodes read them from the same definition."""
+def without_hook_requirements(needs: Requirements) -> Requirements:
+    """Return *needs* as nodes before `Since.HOOK_REQUIREMENTS` read them from the same definition."""
     if needs.kind == "http_stream":
         return replace(needs, callbacks=(), hooks=())
     return replace(needs, request_hook="") if needs.request_hook else needs

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from pydrm.core.protocol_history import Since
+
 
 class Voter(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     """
@@ -42,7 +44,7 @@ class Settings(msgspec.Struct, frozen=True, gc=False, array_like=True):
     cluster_id: str
     voters: tuple[Voter, ...]
     lease_ttl_ms: int
-    protocol: int = 1
+    protocol: int = Since.FIRST_RELEASE
     voters_revision: int = 1
     recovering: bool = False
 

@@ -1,0 +1,66 @@
+"""
+The features that each protocol version enables. `decide.protocol` has the compatibility rules.
+
+Add a name under the unreleased protocol for each new gate. Never change a released number.
+"""
+
+from __future__ import annotations
+
+
+class Since:
+    """The protocol that introduced each feature, as a plain integer."""
+
+    # Protocol 1: commit 42c4291, the first build of 0.1.0.
+    FIRST_RELEASE = 1
+
+    # Protocol 2: commit d7b5d51, the second build of 0.1.0.
+    CHANGE_SETTINGS = 2  # lease_ttl can change in a running cluster
+    CONFIRM_LOG = 2  # voters confirm their logs, which exposes an outdated disk
+    CONNECTIONS_PER_NODE = 2
+    DELAYED_REBALANCING = 2  # a join doesn't start it at once, and flapping nodes are avoided
+    FORGET_NODES = 2  # on request, or the oldest of too many that are down
+    HISTORY = 2
+    IDS_WITH_JOINERS = 2
+    MAINTENANCE = 2  # cordon, drain and move
+    NEXT_HOLDER_WAITS = 2  # a moving resource stays open while its next holder waits to connect
+    PLACEMENT_CONSTRAINTS = 2  # nodes report their kinds, callbacks, labels and capacity; anti-affinity
+
+    # Protocol 3: 0.2.0.
+    ACTIVITY_QUERIES = 3  # a holder reports its message counts to other nodes
+    APPLY_ON_DEPLOY = 3
+    BACKLOG_EVICTION = 3  # a full event store shortens the largest backlog
+    CONFIGURED_RESOURCES = 3  # a definition records that it came from the configuration
+    CURRENT_LABELS = 3  # placement ignores the labels of a node's previous process
+    DURABLE_TIMERS = 3  # delays, cooldowns and quarantines survive restarts
+    EARLY_ATTEMPTS = 3  # an early delivery attempt doesn't use up a retry
+    FIRST_TOKEN = 3
+    HOOK_REQUIREMENTS = 3  # placement by on_request, and by the callbacks of an http_stream
+    IDENTICAL_REPLICAS = 3  # such a cluster starts with this protocol
+    IMPAIRED_NODES = 3  # placement avoids a node whose resources work elsewhere
+    LARGE_FANOUT = 3  # an event may match up to FANOUT_HARD_MAX subscriptions
+    MOVE_FAILING = 3  # a resource that keeps failing is tried on other nodes
+    MOVE_UNOPENED_AT_ONCE = 3  # an exception to NEXT_HOLDER_WAITS
+    REFRESH_SOURCES = 3
+    RESUME_FAILED = 3
+    SET_CHECKPOINT = 3
+    SOURCE_BASELINES = 3  # additions are applied while the mass-deletion guard blocks removals
+
+    # Protocol 4: 0.3.0.
+    BOOTSTRAP_HISTORY = 4  # the history records bootstraps and automatic recoveries
+    DOWN_VOTERS_BLOCK_DEPLOY = 4  # they count with their last configuration
+    EQUAL_BACKLOG_SHARES = 4  # eviction starts with defunct subscriptions, and leaves the others an equal share
+    KEPT_CHECKPOINTS = 4  # a checkpoint outlives a resource that its source removes
+    NO_REBALANCING_BACK = 4  # rebalancing doesn't return a resource to a node that it took it from
+    PROTECT_IN_MEMORY_VOTERS = 4  # from resources that may crash their holders
+    REBALANCING_RESERVES = 4  # a move counts towards connections_per_node as soon as it is planned
+    REFRESH_POLLS = 4
+    REOPEN_REASONS = 4  # the history records why a connection was replaced
+    RETRY_ON_REQUEST = 4  # another node can end a holder's backoff
+    SELF_PAUSE = 4  # the pause of a webhook records that it disabled itself
+    SOURCES_STAY = 4  # rebalancing never moves a source
+
+    # Protocol 5: 0.4.0.
+    DISCARD_DEAD_LETTERS = 5
+    EVICT_FAILING_BACKLOGS = 5  # an equal share no longer protects a failing subscription
+    FAILURE_RECORDS = 5  # since when, where and why a resource is failing
+    FAIR_HISTORY = 5  # a full history first evicts the rows that a resource has beyond its latest few
