@@ -16,6 +16,7 @@ from pydrm.core.command_table import speaks
 from pydrm.core.commands.nodes import Describe
 from pydrm.core.decide.nodes import traits_of
 from pydrm.core.decide.protocol import in_force
+from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Refused
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock
@@ -94,7 +95,7 @@ class NodeTraits:
             tuple(self._abilities.hooks()),
             dict(self._abilities.labels),
             round(self._abilities.capacity * 1000),
-            self._abilities.config if in_force(state.settings, 3) else "",
+            self._abilities.config if in_force(state.settings, Since.APPLY_ON_DEPLOY) else "",
         )
         return command if state.traits.get(self._node) != traits_of(command) else None
 
