@@ -19,7 +19,7 @@ from pydrm.handlers.base import held_back_as
 from pydrm.handlers.fields.route import DIRECT
 from pydrm.handlers.http.rejection import failed_response
 from pydrm.handlers.http.response import HttpResponse, RequestFailed
-from pydrm.handlers.webhook.poster import NotSent, Post, Reply
+from pydrm.handlers.webhook.poster import Post, Reply
 from pydrm.testing.simulation.cluster import SimulatedCluster, Version
 from pydrm.testing.simulation.host import SimHost
 from pydrm.testing.simulation.publishing import SECRET
@@ -143,7 +143,7 @@ class Customers(SimulatedCluster):
             try:
                 return await self._serve(hold, host)
             except ConnectionError as error:
-                raise NotSent(str(error)) from None
+                raise RequestFailed(str(error), sent=False) from None
 
         async def send(hold: Hold, *request: object, **options: object) -> HttpResponse:
             try:

@@ -25,6 +25,10 @@ from pydrm.handlers.http.response import HttpResponse
 UNCONDITIONAL_EVERY = 10
 
 
+class LinkOutdated(Exception):
+    """A page was rejected whose link is from an earlier pass. That is no failure; see rule 3."""
+
+
 @attrs.frozen
 class CachedPage:
     """

@@ -20,7 +20,8 @@ import attrs
 from pydrm.agent.handles.failure import FailedAttempt, Step, decide
 from pydrm.agent.handles.hold import Hold
 from pydrm.errors import HandlerError, Permanent, Reconnect, Temporary
-from pydrm.handlers.http.response import ResponseHead
+from pydrm.handlers.fields.route import Route
+from pydrm.handlers.http.response import RequestFailed, ResponseHead
 from pydrm.handlers.http.retry_after import RETRY_AFTER_S_MAX, requested_delay_s
 from pydrm.system.clock import Clock, Random
 
@@ -41,6 +42,14 @@ def failed_response(
     status, headers = response.status, response.headers
     asked_s = requested_delay_s(status, lambda name: headers.get(name, ""), wall=clock.wall(), most_s=most_s)
     return FailedAttempt(cause, status, asked_s=asked_s, reached=not by_proxy)
+
+
+def failed_request(
+    error: RequestFailed, route: Route, clock: Clock, *, most_s: float = RETRY_AFTER_S_MAX
+) -> FailedAttempt:
+    """Describe a request over *route* that got no response, except perhaps from its proxy."""
+    attempt = failed_response(str(error), error.by_proxy, clock, by_proxy=True, most_s=most_s)
+    return attempt.after(error.network_error or error, is_direct=not route.proxy)
 
 
 def refusal(response: ResponseHead, clock: Clock) -> FailedAttempt:

@@ -19,7 +19,7 @@ from pydrm.handlers.fields.route import Route
 from pydrm.handlers.http.client import HttpClient
 from pydrm.handlers.http.response import RequestFailed
 from pydrm.handlers.webhook.address_guard import Network, address_problem, network_of
-from pydrm.handlers.webhook.poster import NotSent, OutcomeUnknown, Post, Reply
+from pydrm.handlers.webhook.poster import Post, Reply
 
 RESPONSE_BYTES_MAX = 64 * 1024
 KEEPALIVE_S = 10.0
@@ -57,14 +57,7 @@ class HttpPoster:
                 status_only=True,
             )
         except Fenced as error:
-            raise NotSent(str(error)) from error
-        except RequestFailed as error:
-            if error.sent:
-                raise OutcomeUnknown(str(error)) from error
-            failure = NotSent(str(error))
-            if error.by_proxy is not None:
-                failure.by_proxy = Reply(error.by_proxy.status, error.by_proxy.headers)
-            raise failure from error
+            raise RequestFailed(str(error), sent=False) from error
         finally:
             pooled.requests -= 1
             pooled.used_at = asyncio.get_running_loop().time()

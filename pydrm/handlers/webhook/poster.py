@@ -9,28 +9,12 @@ from typing import Protocol
 
 import attrs
 
-from pydrm.agent.handles.failure import FailedAttempt
 from pydrm.agent.handles.hold import Hold
 from pydrm.handlers.fields.route import DIRECT, Route
 from pydrm.handlers.http.response import Decompressor
 from pydrm.handlers.webhook.address_guard import Network
 
 EXCERPT_CHARACTERS_MAX = 1000
-
-
-class PostFailed(Exception):
-    """
-    No response arrived.
-
-    Attributes:
-        network: What the network error reveals. It is kept here, because redaction removes the exception's cause.
-    """
-
-    network = FailedAttempt("")
-
-
-class OutcomeUnknown(PostFailed):
-    """The request was sent, but no response arrived. The receiver may or may not have processed it."""
 
 
 @attrs.frozen
@@ -77,25 +61,14 @@ class Reply:
         return redact(content.decode(errors="replace").replace("\0", "\ufffd"))[:EXCERPT_CHARACTERS_MAX]
 
 
-class NotSent(PostFailed):
-    """
-    Nothing was sent.
-
-    Attributes:
-        by_proxy: The response of a proxy that rejected the tunnel, if any.
-    """
-
-    by_proxy: Reply | None = None
-
-
 class Poster(Protocol):
     async def post(self, hold: Hold, post: Post) -> Reply:
         """
         Send *post* and return the response. Redirects are not followed.
 
         Raises:
-            NotSent: Nothing was sent, for example because *hold* had already ended.
-            OutcomeUnknown: No response arrived.
+            RequestFailed: No response arrived. If the request was `sent`, the receiver may or may not have processed
+                it. It is not sent if *hold* has already ended.
         """
 
     async def close(self) -> None:

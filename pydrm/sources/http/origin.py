@@ -26,8 +26,8 @@ from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.fields.route import DIRECT, Route
 from pydrm.handlers.fields.secrets import SecretMissing, Secrets, reading
 from pydrm.handlers.http.conditional import NO_VALIDATORS, Validators
-from pydrm.handlers.http.page_cache import UNCONDITIONAL_EVERY, CachedPage, PageCache, may_be_page_error
-from pydrm.handlers.http.rejection import failed_response
+from pydrm.handlers.http.page_cache import UNCONDITIONAL_EVERY, CachedPage, LinkOutdated, PageCache, may_be_page_error
+from pydrm.handlers.http.rejection import failed_request, failed_response
 from pydrm.handlers.http.response import BodyTooLong, HttpResponse, RequestFailed, all_lines
 from pydrm.handlers.net.urls import without_query
 from pydrm.sources.fetching import UNCONDITIONAL, Api, FetchedList, Fetcher, printable, unusable
@@ -67,10 +67,6 @@ class HttpOrigin:
         return _HttpFetcher(HttpRequest.read(read), SourceOptions.read(read, poll_s=POLL_S).poll_s, hold, self._clock)
 
 
-class _LinkOutdated(Exception):
-    """A page failed whose link is from an earlier fetch."""
-
-
 class _HttpFetcher:
     def __init__(self, request: HttpRequest, poll_s: float, hold: Hold, clock: Clock) -> None:
         self._poll_s = poll_s
@@ -94,7 +90,7 @@ class _HttpFetcher:
             self._cache.begin(unconditional=known is UNCONDITIONAL)
             try:
                 return await self._fetch(known, url, headers, body, secrets)
-            except _LinkOutdated:
+            except LinkOutdated:
                 self._cache.begin(after_rejection=True)
                 return await self._fetch(known, url, headers, body, secrets)
 
@@ -122,7 +118,7 @@ class _HttpFetcher:
                     cached = self._record(url, at, response, page)
             except Temporary as error:
                 if is_link_old and may_be_page_error(FailedAttempt.of(error)):
-                    raise _LinkOutdated from None
+                    raise LinkOutdated from None
                 raise
             if not pages and request.trust_first_page and known.get("digest") == cached.digest:
                 return None
@@ -234,8 +230,7 @@ class _HttpFetcher:
                 validated_at=validators.at,
             )
         except RequestFailed as error:
-            attempt = failed_response(str(error), error.by_proxy, self._clock, by_proxy=True)
-            raise attempt.after(error, is_direct=not self._route.proxy).attach(Temporary(str(error))) from None
+            raise failed_request(error, self._route, self._clock).attach(Temporary(str(error))) from None
         except BodyTooLong as error:
             raise unusable(f"{error} (max_bytes)") from None
         if response.status == 304 or 200 <= response.status < 300:

@@ -18,7 +18,8 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.core.state.records.events import DeliveryState
 from pydrm.core.state.state import State
 from pydrm.engine import resource_of
-from pydrm.handlers.webhook.poster import NotSent, OutcomeUnknown, Post, Reply
+from pydrm.handlers.http.response import RequestFailed
+from pydrm.handlers.webhook.poster import Post, Reply
 from pydrm.testing.simulation.order import Order
 from pydrm.testing.simulation.third_party import CallLater, Host, SimThirdParty
 
@@ -155,11 +156,11 @@ class SimPoster:
                 await self.outside.leave(self.host, post.timeout_s)
             except ConnectionError as error:
                 hold.probe = partial(self.outside.leave, self.host)
-                raise NotSent(str(error)) from None
+                raise RequestFailed(str(error), sent=False) from None
         if receiver.refuses:
-            raise NotSent("the receiver refused the connection")
+            raise RequestFailed("the receiver refused the connection", sent=False)
         if not hold.valid:
-            raise NotSent("the hold is no longer valid")
+            raise RequestFailed("the hold is no longer valid", sent=False)
         answered: asyncio.Future[int] = asyncio.get_running_loop().create_future()
 
         def answer(status: int) -> None:
@@ -172,7 +173,7 @@ class SimPoster:
             async with asyncio.timeout(post.timeout_s):
                 return Reply(await answered)
         except TimeoutError:
-            raise OutcomeUnknown(f"no response within {post.timeout_s:g} s") from None
+            raise RequestFailed(f"no response within {post.timeout_s:g} s", sent=True) from None
 
     async def close(self) -> None:
         """Do nothing: there are no connections to close."""

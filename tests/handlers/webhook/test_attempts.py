@@ -15,6 +15,7 @@ from pydrm import DeliveryAttempt, Permanent, ResourceManager, Temporary, log_co
 from pydrm.errors import ConfigurationError
 from pydrm.handlers.webhook import attempts as webhook_attempts
 from pydrm.handlers.webhook import dispatcher
+from tests.handlers.proxy_server import Proxy
 from tests.handlers.webhook.test_kind import SECRET, dead, delivered, hook, parked, run, statuses
 from tests.waiting import until
 
@@ -100,6 +101,25 @@ def test_failure_without_a_response_has_its_origin_and_a_safe_summary(fault, ori
         assert (seen[0].status, seen[0].body, seen[0].origin, seen[0].outcome) == (None, "", origin, "retry")
         assert ("db.internal" in seen[0].error) == (fault == "hook")
         assert seen[0].summary and "db.internal" not in seen[0].summary
+
+    run(scenario)
+
+
+def test_tunnel_that_a_proxy_rejects_is_retried_even_at_most_once():
+    """The request never left, and the proxy's 410 is not the receiver's."""
+
+    async def scenario(drm, receiver):
+        seen = recorded(drm)
+        async with Proxy() as proxy:
+            proxy.refusal = b"HTTP/1.1 410 Gone\r\n\r\n"
+            url = receiver.url.replace("http:", "https:")
+            await drm.add(hook(receiver, url=url, proxy=proxy.url, delivery="at_most_once"))
+            await drm.publish("orders", 1)
+            await until(lambda: seen)
+
+        assert (seen[0].status, seen[0].outcome, seen[0].pauses) == (None, "retry", False)
+        assert (seen[0].origin, seen[0].summary) == ("unknown", "the connection failed")
+        assert seen[0].error.startswith("not sent: ")
 
     run(scenario)
 

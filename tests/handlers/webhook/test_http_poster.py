@@ -14,15 +14,23 @@ import pytest
 from aiohttp import web
 
 from pydrm.handlers.http import client as http_client
+from pydrm.handlers.http.response import RequestFailed
 from pydrm.handlers.webhook import http_poster
 from pydrm.handlers.webhook.address_guard import Network, network_of
 from pydrm.handlers.webhook.http_poster import HttpPoster
-from pydrm.handlers.webhook.poster import NotSent, OutcomeUnknown, Post
+from pydrm.handlers.webhook.poster import Post
 from tests.handlers.webhook.receiver import Received, Receiver
 from tests.waiting import PATIENCE_S, until
 
 LOOPBACK = (network_of("127.0.0.0/8"), network_of("::1"))
 HOLD: Any = SimpleNamespace(valid=True, token=7, guard=lambda sock, shared: None)
+
+
+@contextlib.contextmanager
+def fails(*, sent, match=None):
+    with pytest.raises(RequestFailed, match=match) as raised:
+        yield
+    assert raised.value.sent is sent
 
 
 def talk(scenario: Callable[[HttpPoster, Receiver], Awaitable[None]]) -> None:
@@ -48,7 +56,7 @@ def test_non_public_address_is_never_reached(host: str):
     """In any notation: the resolved address is checked."""
 
     async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
-        with pytest.raises(NotSent):
+        with fails(sent=False):
             await poster.post(HOLD, post_to(receiver.url.replace("127.0.0.1", host), ()))
         assert receiver.received == []
 
@@ -62,7 +70,7 @@ def test_one_non_public_address_rejects_the_hostname(monkeypatch: pytest.MonkeyP
     async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
         url = receiver.url.replace("127.0.0.1", "receiver.example")
-        with pytest.raises(NotSent, match="::1 is not a public address"):
+        with fails(sent=False, match="::1 is not a public address"):
             await poster.post(HOLD, post_to(url, (network_of("127.0.0.0/8"),)))
         assert receiver.received == []
 
@@ -91,11 +99,11 @@ def test_unanswered_request_is_lost_and_unconnected_one_is_not_sent():
             return web.Response()
 
         receiver.answer = hang
-        with pytest.raises(OutcomeUnknown, match=r"no response within 0\.2 s"):
+        with fails(sent=True, match=r"no response within 0\.2 s"):
             await poster.post(HOLD, post_to(receiver.url, timeout_s=0.2))
-        with pytest.raises(NotSent):
+        with fails(sent=False):
             await poster.post(HOLD, post_to("http://127.0.0.1:1/"))
-        with pytest.raises(NotSent):
+        with fails(sent=False):
             await poster.post(SimpleNamespace(valid=False, token=7, guard=HOLD.guard), post_to(receiver.url))  # type: ignore[arg-type]
         assert len(receiver.received) == 1
 
@@ -197,7 +205,7 @@ def test_a_status_counts_if_the_rest_of_its_packet_is_malformed(answer: bytes):
 def test_outcome_is_unknown_for_blank_lines_without_a_status():
     async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         async with scripted(b"\r\n\r\nno status\r\n\r\n", in_one=True) as (url, _):
-            with pytest.raises(OutcomeUnknown):
+            with fails(sent=True):
                 await poster.post(HOLD, post_to(url))
 
     talk(scenario)
@@ -220,7 +228,7 @@ def test_lost_pooled_connection_is_not_a_failure():
 def test_a_new_connection_that_is_lost_is_a_failure():
     async def scenario(poster: HttpPoster, receiver: Receiver) -> None:
         async with scripted(None, OK) as (url, asked):
-            with pytest.raises(OutcomeUnknown):
+            with fails(sent=True):
                 await poster.post(HOLD, post_to(url))
             assert asked == [1]
 
@@ -261,7 +269,7 @@ def test_connection_is_not_reused_after_a_dns_change(monkeypatch: pytest.MonkeyP
             await poster.post(HOLD, post_to(named))
             assert asked == [1, 1]
             found.append("127.0.0.2")
-            with pytest.raises(NotSent):
+            with fails(sent=False):
                 await poster.post(HOLD, post_to(named))
 
     talk(scenario)
