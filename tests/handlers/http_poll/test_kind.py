@@ -366,7 +366,7 @@ def test_validators_survive_a_move() -> None:
             inbox = Inbox()
             subject = resource(at)
             held = Held(inbox.kind, subject, checkpoint=position(subject, etag='"1"', modified="yesterday"))
-            await until(lambda: len(at.asked) == 1)
+            await until(lambda: at.asked)
             await held.release()
 
             assert at.asked[0].headers["If-None-Match"] == '"1"'
