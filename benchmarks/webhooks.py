@@ -193,7 +193,7 @@ async def latency(drm: ResourceManager, url: str, count: int) -> str:
 
 
 def undelivered(drm: ResourceManager) -> int:
-    return len(drm._running().engine.state.ledger.by_subscription)
+    return len(drm._running().engine.state.event_store.by_subscription)
 
 
 async def wait(condition: Any) -> None:
@@ -205,7 +205,7 @@ async def wait(condition: Any) -> None:
 
 
 def steps() -> None:
-    from pydrm.core.commands.ledger import Publish
+    from pydrm.core.commands.event_store import Publish
     from pydrm.core.commands.nodes import Join
     from pydrm.core.commands.request import Request
     from pydrm.core.commands.resources import AddResources, RemoveResources
@@ -235,12 +235,12 @@ def steps() -> None:
     fan_out = [timed(Publish(f"e{number}", "all", b"{}", "application/json")) for number in range(20)]
     subscribe(names[500:], "none")
     number = 0
-    while len(state.ledger.by_subscription) + 500 <= events.DELIVERIES_MAX:
+    while len(state.event_store.by_subscription) + 500 <= events.DELIVERIES_MAX:
         number += 1
         timed(Publish(f"f{number}", "all", b"{}", "application/json"))
     print(f"step: one event for {events.FANOUT_MAX} webhooks: {statistics.median(fan_out):.1f} ms")
     few = names[500 - 100 : 500]
-    held = sum(len(state.ledger.of(name)) for name in few)
+    held = sum(len(state.event_store.of(name)) for name in few)
     print(f"step: the end of {len(few)} webhooks with {held} deliveries: {timed(RemoveResources(tuple(few))):.1f} ms")
 
 

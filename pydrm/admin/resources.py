@@ -196,13 +196,13 @@ async def _send(request: web.Request) -> web.Response:
 
 async def _added(request: web.Request, resources: Sequence[Resource]) -> dict[str, object]:
     """Return the response body for added *resources*: their count, and any warnings about their ids."""
-    remarks = []
+    warnings = []
     for number, resource in enumerate(resources, 1):
         if number % PART_MAX == 0:
             await asyncio.sleep(0)
-        if remark := lookalike_warning(resource.id, lambda id: request.app[MANAGER].get(id) is not None):
-            remarks.append(remark)
-    return {"added": len(resources), "remarks": remarks} if remarks else {"added": len(resources)}
+        if warning := lookalike_warning(resource.id, lambda id: request.app[MANAGER].get(id) is not None):
+            warnings.append(warning)
+    return {"added": len(resources), "remarks": warnings} if warnings else {"added": len(resources)}
 
 
 def _counted(request: web.Request, verb: str, ids: list[str], done: list[str]) -> web.Response:

@@ -18,7 +18,7 @@ or late events are therefore harmless, and it is always safe to reconcile again.
                  no handle    live     closing    gone
     OPEN         open         -        -          -
     KEEP         -            -        -          -
-    LET_GO       release      close    -          release
+    RELEASE      release      close    -          release
     CUT          release      cut      cut        release
     no claim     -            cut      cut        forget
 """
@@ -40,7 +40,7 @@ class Desired(enum.Enum):
 
     OPEN = "open"
     KEEP = "keep"  # keep an existing handle, but don't open a new one
-    LET_GO = "let-go"
+    RELEASE = "release"
     CUT = "cut"  # taken by force: another node may have the resource open already
 
 
@@ -81,7 +81,7 @@ def _desired(assignment: Assignment, claim: Holder, record: Record) -> Desired:
         return Desired.CUT
     phase = assignment.phase
     if phase is Phase.REMOVING or (phase is Phase.RELEASING and claim is assignment.holder):
-        return Desired.LET_GO
+        return Desired.RELEASE
     return Desired.OPEN if claim.revision == record.revision else Desired.KEEP
 
 
@@ -103,10 +103,10 @@ _TABLE: dict[tuple[Desired | None, HandleStage | None], ActionType | None] = {
     (Desired.KEEP, HandleStage.LIVE): None,
     (Desired.KEEP, HandleStage.CLOSING): None,
     (Desired.KEEP, HandleStage.GONE): None,
-    (Desired.LET_GO, None): ActionType.RELEASE,
-    (Desired.LET_GO, HandleStage.LIVE): ActionType.CLOSE,
-    (Desired.LET_GO, HandleStage.CLOSING): None,
-    (Desired.LET_GO, HandleStage.GONE): ActionType.RELEASE,
+    (Desired.RELEASE, None): ActionType.RELEASE,
+    (Desired.RELEASE, HandleStage.LIVE): ActionType.CLOSE,
+    (Desired.RELEASE, HandleStage.CLOSING): None,
+    (Desired.RELEASE, HandleStage.GONE): ActionType.RELEASE,
     (Desired.CUT, None): ActionType.RELEASE,
     (Desired.CUT, HandleStage.LIVE): ActionType.CUT,
     (Desired.CUT, HandleStage.CLOSING): ActionType.CUT,

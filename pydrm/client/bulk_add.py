@@ -46,8 +46,8 @@ def add_in_parts(
     try:
         for done, response in _each(path, parts, nodes, timeout):
             responses.append(response)
-            for remark in response.get("remarks", ()):
-                logger.warning("%s", remark, extra=event("client.remark"))
+            for warning in response.get("remarks", ()):
+                logger.warning("%s", warning, extra=event("client.remark"))
             report("adding", done)
     except DrmError as error:
         if done:

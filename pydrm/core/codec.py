@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from pydrm.core.command_table import COMMANDS
-from pydrm.core.commands.ledger import Publish
+from pydrm.core.commands.event_store import Publish
 from pydrm.core.commands.nodes import (
     Renew,
 )

@@ -3,8 +3,8 @@ The table of all commands. The codec, the state machine and the protocol checks 
 
 To add a command, define a subclass of `Command` in `core.commands`, write its `decide_*` function in `core.decide`, and
 add a row here with an unused number and a name from `Since` whose protocol is not released yet. Until that protocol is
-active, an API call that proposes the command fails with the reason "unsupported". Background tasks must check `speaks`
-before they propose it. `decide.protocol` has the compatibility rules.
+active, an API call that proposes the command fails with the reason "unsupported". Background tasks must check
+`supports` before they propose it. `decide.protocol` has the compatibility rules.
 """
 
 from __future__ import annotations
@@ -13,18 +13,26 @@ import enum
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from pydrm.core.commands import budgets, handles, ledger, nodes, resources, settings
+from pydrm.core.commands import budgets, event_store, handles, nodes, resources, settings
 from pydrm.core.commands.request import Command
 from pydrm.core.decide.budgets import (
-    decide_end_holdback,
+    decide_end_cooldown,
     decide_end_hour,
-    decide_hold_back,
     decide_return,
     decide_set_budget,
+    decide_start_cooldown,
     decide_take,
 )
 from pydrm.core.decide.configured import decide_add_configured, decide_remove_configured
 from pydrm.core.decide.decision import Decision
+from pydrm.core.decide.event_store import (
+    decide_claim,
+    decide_discard,
+    decide_forget,
+    decide_publish,
+    decide_replay,
+    decide_settle,
+)
 from pydrm.core.decide.handles import (
     decide_place,
     decide_raise_watermark,
@@ -32,14 +40,6 @@ from pydrm.core.decide.handles import (
     decide_report,
     decide_save,
     decide_set_checkpoint,
-)
-from pydrm.core.decide.ledger import (
-    decide_claim,
-    decide_discard,
-    decide_forget,
-    decide_publish,
-    decide_replay,
-    decide_settle,
 )
 from pydrm.core.decide.nodes import (
     decide_cordon,
@@ -52,9 +52,8 @@ from pydrm.core.decide.nodes import (
     decide_resign,
     decide_uncordon,
 )
-from pydrm.core.decide.parking import decide_end_quarantine, decide_give_up, decide_pause, decide_resume
 from pydrm.core.decide.placement.impairments import decide_assess
-from pydrm.core.decide.placement.rebalance_delay import decide_even, decide_trust
+from pydrm.core.decide.placement.rebalance_delay import decide_rebalance, decide_trust
 from pydrm.core.decide.recovery import decide_end_recovery
 from pydrm.core.decide.resources import decide_add, decide_force, decide_move, decide_remove
 from pydrm.core.decide.settings import (
@@ -62,11 +61,12 @@ from pydrm.core.decide.settings import (
     decide_change_settings,
     decide_confirm_log,
     decide_form,
-    decide_note_founding,
     decide_raise_protocol,
+    decide_record_bootstrap,
     decide_remove_voter,
     decide_start_tokens,
 )
+from pydrm.core.decide.suspension import decide_end_quarantine, decide_give_up, decide_pause, decide_resume
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Reason, Refused
 from pydrm.core.state.records.settings import Settings
@@ -123,21 +123,21 @@ COMMANDS: dict[type[Command], Row] = {
     resources.ResumeResources: Row(19, decide_resume, Since.FIRST_RELEASE, Moves.FEW),
     handles.GiveUp: Row(20, decide_give_up, Since.FIRST_RELEASE, Moves.FEW),
     resources.EndQuarantine: Row(21, decide_end_quarantine, Since.FIRST_RELEASE, Moves.FEW),
-    ledger.Publish: Row(22, decide_publish, Since.FIRST_RELEASE, Moves.NONE),
-    ledger.ClaimDeliveries: Row(23, decide_claim, Since.FIRST_RELEASE, Moves.NONE),
-    ledger.SettleDeliveries: Row(24, decide_settle, Since.FIRST_RELEASE, Moves.NONE),
-    ledger.ReplayDeliveries: Row(25, decide_replay, Since.FIRST_RELEASE, Moves.NONE),
-    ledger.ForgetPublished: Row(26, decide_forget, Since.FIRST_RELEASE, Moves.NONE),
+    event_store.Publish: Row(22, decide_publish, Since.FIRST_RELEASE, Moves.NONE),
+    event_store.ClaimDeliveries: Row(23, decide_claim, Since.FIRST_RELEASE, Moves.NONE),
+    event_store.SettleDeliveries: Row(24, decide_settle, Since.FIRST_RELEASE, Moves.NONE),
+    event_store.ReplayDeliveries: Row(25, decide_replay, Since.FIRST_RELEASE, Moves.NONE),
+    event_store.ForgetPublished: Row(26, decide_forget, Since.FIRST_RELEASE, Moves.NONE),
     handles.RaiseWatermark: Row(27, decide_raise_watermark, Since.FIRST_RELEASE, Moves.NONE),
     budgets.SetBudget: Row(30, decide_set_budget, Since.FIRST_RELEASE, Moves.NONE),
     budgets.TakePermits: Row(31, decide_take, Since.FIRST_RELEASE, Moves.NONE),
-    budgets.HoldBack: Row(32, decide_hold_back, Since.FIRST_RELEASE, Moves.NONE),
-    budgets.EndHoldback: Row(33, decide_end_holdback, Since.FIRST_RELEASE, Moves.NONE),
+    budgets.HoldBack: Row(32, decide_start_cooldown, Since.FIRST_RELEASE, Moves.NONE),
+    budgets.EndHoldback: Row(33, decide_end_cooldown, Since.FIRST_RELEASE, Moves.NONE),
     budgets.EndHour: Row(34, decide_end_hour, Since.FIRST_RELEASE, Moves.NONE),
     budgets.ReturnPermits: Row(35, decide_return, Since.FIRST_RELEASE, Moves.NONE),
     nodes.ForgetNode: Row(36, decide_forget_node, Since.FORGET_NODES, Moves.NONE),
     settings.ChangeSettings: Row(37, decide_change_settings, Since.CHANGE_SETTINGS, Moves.NONE),
-    nodes.Even: Row(38, decide_even, Since.DELAYED_REBALANCING, Moves.MANY),
+    nodes.Even: Row(38, decide_rebalance, Since.DELAYED_REBALANCING, Moves.MANY),
     nodes.Trust: Row(39, decide_trust, Since.DELAYED_REBALANCING, Moves.MANY),
     settings.ConfirmLog: Row(40, decide_confirm_log, Since.CONFIRM_LOG, Moves.NONE),
     nodes.Cordon: Row(41, decide_cordon, Since.MAINTENANCE, Moves.MANY),
@@ -149,19 +149,19 @@ COMMANDS: dict[type[Command], Row] = {
     resources.SetCheckpoint: Row(56, decide_set_checkpoint, Since.SET_CHECKPOINT, Moves.FEW),
     resources.AddConfigured: Row(57, decide_add_configured, Since.APPLY_ON_DEPLOY, Moves.FEW),
     resources.RemoveConfigured: Row(58, decide_remove_configured, Since.APPLY_ON_DEPLOY, Moves.FEW),
-    settings.NoteFounding: Row(70, decide_note_founding, Since.BOOTSTRAP_HISTORY, Moves.NONE),
-    ledger.DiscardDeliveries: Row(85, decide_discard, Since.DISCARD_DEAD_LETTERS, Moves.NONE),
+    settings.NoteFounding: Row(70, decide_record_bootstrap, Since.BOOTSTRAP_HISTORY, Moves.NONE),
+    event_store.DiscardDeliveries: Row(85, decide_discard, Since.DISCARD_DEAD_LETTERS, Moves.NONE),
 }
 
 
-def speaks(settings: Settings | None, command: type[Command]) -> bool:
+def supports(settings: Settings | None, command: type[Command]) -> bool:
     """Return whether the active protocol allows commands of this type."""
     return COMMANDS[command].protocol <= (settings.protocol if settings is not None else Since.FIRST_RELEASE)
 
 
 def rejection_reason(settings: Settings | None, command: type[Command]) -> Refused | None:
     """Return the rejection of a command that is newer than the active protocol, or None if it is allowed."""
-    if speaks(settings, command):
+    if supports(settings, command):
         return None
     detail = (
         f"{command.__name__} needs protocol {COMMANDS[command].protocol}, which comes into force a day after all nodes "

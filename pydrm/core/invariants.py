@@ -14,25 +14,25 @@ from pydrm.core.decide import kept_checkpoints
 from pydrm.core.decide.placement.candidates import accepts
 from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.decide.placement.rebalance import is_exempt, shunned
-from pydrm.core.decide.placement.rebalance_delay import unsteady, waits
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.placement.rebalance_delay import flapping, waits
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.sections import Section
+from pydrm.core.state.event_store import EventStore
 from pydrm.core.state.indexes.assignments import Index, is_movable
 from pydrm.core.state.indexes.ownership import Ownership
-from pydrm.core.state.ledger import Ledger
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.budgets import host_of
-from pydrm.core.state.records.definitions import ParkedCause
+from pydrm.core.state.records.capabilities import CAPACITY_ONE
+from pydrm.core.state.records.definitions import SuspensionCause
 from pydrm.core.state.records.events import DeliveryState, is_defunct
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.records.tables import KeptTable
-from pydrm.core.state.records.traits import CAPACITY_ONE
 from pydrm.core.state.state import State
 from pydrm.core.tables.queue import Queue
 from pydrm.core.tables.table import MODULUS, fingerprint
 
-_HAS_HOLDER = {phase: phase not in (Phase.WAITING, Phase.PARKED) for phase in Phase}
+_HAS_HOLDER = {phase: phase not in (Phase.WAITING, Phase.SUSPENDED) for phase in Phase}
 
 
 def check(state: State) -> list[str]:
@@ -64,7 +64,7 @@ def verify(state: State) -> list[str]:
         *_digests_follow_from_records(state),
         *_quarantines_follow_from_records(state),
         *_ownership_follows_from_records(state),
-        *_ledger_follows_from_its_records(state),
+        *_event_store_matches_records(state),
     ]
 
 
@@ -88,7 +88,7 @@ def _each_assignment(state: State) -> Iterator[str]:
             yield f"{key} is {assignment.phase.value} with holder {assignment.holder}"
         if (assignment.ticket > 0) != (assignment.phase is Phase.WAITING):
             yield f"{key} is {assignment.phase.value} with ticket {assignment.ticket}"
-        if assignment.target is not None and assignment.phase in (Phase.WAITING, Phase.HELD, Phase.PARKED):
+        if assignment.target is not None and assignment.phase in (Phase.WAITING, Phase.HELD, Phase.SUSPENDED):
             yield f"{key} is {assignment.phase.value} with a target"
         if assignment.phase is Phase.OPENING and assignment.target is None:
             yield f"{key} is opening without a target"
@@ -100,9 +100,9 @@ def _assignments_fit_records(state: State) -> Iterator[str]:
         if assignment is None:
             yield f"{name} is defined and has no assignment"
             continue
-        if (assignment.phase is Phase.PARKED) != (record.parked is not None and assignment.holder is None):
-            yield f"{name} is {assignment.phase.value}, and parked: {record.parked}"
-        if record.parked is not None and assignment.phase in (Phase.HELD, Phase.OPENING):
+        if (assignment.phase is Phase.SUSPENDED) != (record.suspension is not None and assignment.holder is None):
+            yield f"{name} is {assignment.phase.value}, and parked: {record.suspension}"
+        if record.suspension is not None and assignment.phase in (Phase.HELD, Phase.OPENING):
             yield f"{name} is {assignment.phase.value} although it is parked"
         if record.following is not None and assignment.phase is not Phase.REMOVING:
             yield f"{name} has a pending definition and is {assignment.phase.value}"
@@ -180,9 +180,9 @@ def _digests_follow_from_records(state: State) -> Iterator[str]:
 
 def _quarantines_follow_from_records(state: State) -> Iterator[str]:
     there = {
-        name: record.parked.number
+        name: record.suspension.number
         for name, record in state.records.items()
-        if record.parked is not None and record.parked.cause is ParkedCause.QUARANTINED
+        if record.suspension is not None and record.suspension.cause is SuspensionCause.QUARANTINED
     }
     if state.quarantined != there:
         yield f"the indexed quarantines are {_short(state.quarantined)}, should be {_short(there)}"
@@ -198,8 +198,8 @@ def _ownership_follows_from_records(state: State) -> Iterator[str]:
         yield f"sources own {_short(kept)}, should own {_short(fresh)}"
 
 
-def _ledger_follows_from_its_records(state: State) -> Iterator[str]:
-    kept, fresh = state.ledger, Ledger()
+def _event_store_matches_records(state: State) -> Iterator[str]:
+    kept, fresh = state.event_store, EventStore()
     for event in kept.events.values():
         fresh.keep(event)
     for delivery in kept.deliveries():
@@ -255,23 +255,26 @@ def _sessions_are_live(state: State) -> Iterator[str]:
 
 def _load_is_even(state: State) -> Iterator[str]:
     """Check that, once no resource is moving, no single move would improve the balance."""
-    apart = unsteady(state)
+    apart = flapping(state)
     alive = [name for name, node in state.nodes.items() if node.state is NodeState.ALIVE and name not in apart]
-    quiet = all(a.phase in (Phase.HELD, Phase.PARKED, Phase.WAITING) for a in state.assignments.values())
+    quiet = all(a.phase in (Phase.HELD, Phase.SUSPENDED, Phase.WAITING) for a in state.assignments.values())
     recovers = state.settings is not None and state.settings.recovering
     if not alive or not quiet or recovers or waits(state) or unfinished(state):
         return
     loads = {name: state.index.load.get(name, 0) for name in alive}
-    reported = {name: state.traits.get(name) for name in alive}
-    capacities = {name: traits.capacity if traits is not None else CAPACITY_ONE for name, traits in reported.items()}
-    places = {name: state.traits.zones.get(name, name) for name, node in state.nodes.items() if accepts(node)}
+    reported = {name: state.capabilities.get(name) for name in alive}
+    capacities = {
+        name: capabilities.capacity if capabilities is not None else CAPACITY_ONE
+        for name, capabilities in reported.items()
+    }
+    places = {name: state.capabilities.zones.get(name, name) for name, node in state.nodes.items() if accepts(node)}
     for assignment in filter(is_movable, state.assignments.values()):
         needs, weight, giver = state.needs(assignment.resource), assignment.weight, assignment.holder
         assert giver is not None
         if is_exempt(state, needs) or shunned(state, assignment.resource):
             continue
         for name in reported:
-            if giver.node not in loads or state.traits.lacks(name, needs):
+            if giver.node not in loads or state.capabilities.lacks(name, needs):
                 continue
             group = assignment.group
             if group in state.per_node and state.index.groups[group].get(name, 0) >= state.per_node[group]:
@@ -286,21 +289,21 @@ def _load_is_even(state: State) -> Iterator[str]:
 
 
 def _check_budgets(state: State) -> Iterator[str]:
-    held_back: dict[str, dict[str, None]] = {}
-    for group in [group for group, budget in state.budgets.items() if budget.holdbacks]:
+    in_cooldown: dict[str, dict[str, None]] = {}
+    for group in [group for group, budget in state.budgets.items() if budget.cooldowns]:
         for name in (group, host_of(group)):
-            held_back.setdefault(name, {})[group] = None
-    if state.held_back != held_back:
-        yield f"{_short(state.held_back)} are indexed as in cooldown, should be {_short(held_back)}"
+            in_cooldown.setdefault(name, {})[group] = None
+    if state.in_cooldown != in_cooldown:
+        yield f"{_short(state.in_cooldown)} are indexed as in cooldown, should be {_short(in_cooldown)}"
     for group, budget in state.budgets.items():
         if budget.group != group:
             yield f"the budget of {group} is stored under another name"
-        if not budget.limits and not budget.holdbacks:
+        if not budget.limits and not budget.cooldowns:
             yield f"{group} has a budget without limits and holdbacks"
-        durations = [holdback.duration_ms for holdback in budget.holdbacks]
+        durations = [cooldown.duration_ms for cooldown in budget.cooldowns]
         if durations != sorted(set(durations), reverse=True):
-            yield f"{group} has redundant cooldowns: {budget.holdbacks}"
-        numbers = [budget.hour, *(holdback.number for holdback in budget.holdbacks)]
+            yield f"{group} has redundant cooldowns: {budget.cooldowns}"
+        numbers = [budget.hour, *(cooldown.number for cooldown in budget.cooldowns)]
         if max(numbers) >= state.next_number:
             yield f"a number of the budget of {group} is not below the counter, {state.next_number}"
 
@@ -319,9 +322,9 @@ def _check_failing(state: State) -> Iterator[str]:
         record, assignment = state.records.get(name), state.assignments.get((name, 0))
         if record is None or assignment is None or assignment.phase is Phase.REMOVING:
             yield f"{name} is failing and removed"
-        elif record.parked is not None and name not in state.quarantined:
+        elif record.suspension is not None and name not in state.quarantined:
             yield f"{name} is failing and paused"
-    if state.failing and not in_force(state.settings, Since.FAILURE_RECORDS):
+    if state.failing and not protocol_active(state.settings, Since.FAILURE_RECORDS):
         yield "failures are recorded before protocol 5"
 
 
@@ -340,7 +343,7 @@ def _check_kept(state: State) -> Iterator[str]:
         yield "the index of the kept checkpoints does not match its records"
     if len(fresh) > kept_checkpoints.KEPT_MAX or fresh.value_bytes > kept_checkpoints.KEPT_BYTES_MAX:
         yield f"{len(fresh)} checkpoints with {fresh.value_bytes} bytes are kept, which exceeds the limits"
-    if fresh and not in_force(state.settings, Since.KEPT_CHECKPOINTS):
+    if fresh and not protocol_active(state.settings, Since.KEPT_CHECKPOINTS):
         yield "checkpoints are kept before protocol 4"
 
 

@@ -46,11 +46,11 @@ from pydrm.core.commands.resources import (
     SetCheckpoint,
 )
 from pydrm.core.decide.decision import Decision, refused
+from pydrm.core.decide.event_store import clear
 from pydrm.core.decide.kept_checkpoints import expire_kept, trim_kept
-from pydrm.core.decide.ledger import clear
 from pydrm.core.decide.placement import placement
 from pydrm.core.decide.placement.rebalance_delay import forget_cleared
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Answer, Reason, Refused
 from pydrm.core.state.changes import Answered, Change, FloorRaised
@@ -100,10 +100,10 @@ def apply(state: State, request: Request) -> Outcome:
         state.history.write(
             state.wall_ms,
             _responsible_node(request),
-            state.parked_for,
+            state.suspension_reason,
             lease=_expired_ttl(state, request),
             errors=_errors(request),
-            explains_reopening=in_force(state.settings, Since.REOPEN_REASONS),
+            explains_reopening=protocol_active(state.settings, Since.REOPEN_REASONS),
         )
     return Outcome(decision.answer, tuple(changes), bug)
 
@@ -157,7 +157,7 @@ def _stages_after(state: State, command: Command) -> Sequence[Callable[[State, i
     if type(command) is not Renew:
         return ()
     # A renewal advances the cluster's clock, which can clear suspects and expire kept checkpoints.
-    stages = (forget_cleared,) if state.evenness.suspects else ()
+    stages = (forget_cleared,) if state.rebalance_state.suspects else ()
     return (*stages, expire_kept) if state.kept else stages
 
 

@@ -23,12 +23,12 @@ from pydrm.core.state.history import HistoryRow
 from pydrm.core.state.records.assignments import Assignment, Holder
 from pydrm.core.state.records.audit import AuditEntry
 from pydrm.core.state.records.budgets import Budget
+from pydrm.core.state.records.capabilities import Capabilities
 from pydrm.core.state.records.checkpoints import Checkpoint, KeptCheckpoint, Watermark
 from pydrm.core.state.records.definitions import Record
 from pydrm.core.state.records.events import Cleanup, Delivery, Event, Overflow, Published
 from pydrm.core.state.records.failures import Failing
 from pydrm.core.state.records.nodes import Cordon, Node
-from pydrm.core.state.records.traits import Traits
 from pydrm.core.state.state import State
 from pydrm.core.tables.table import Digestible, Table
 
@@ -64,10 +64,10 @@ def _load_records(state: State, records: Sequence[Record]) -> None:
         newest = record.following or record.definition
         if newest.source:
             state.ownership.update(None, record)
-        if record.parked is not None:
-            state.note_parked(record)
+        if record.suspension is not None:
+            state.index_suspension(record)
         if newest.topics:
-            state.ledger.follow(record)
+            state.event_store.follow(record)
             state.note_health(record.definition.id)
 
 
@@ -133,44 +133,44 @@ def _load_watermarks(state: State, watermarks: Sequence[Watermark]) -> None:
 
 def _load_events(state: State, events: Sequence[Event]) -> None:
     for event in events:
-        if event.number in state.ledger.events:
+        if event.number in state.event_store.events:
             raise ValueError(f"event {event.number} occurs twice")
-        state.ledger.keep(event)
+        state.event_store.keep(event)
 
 
 def _load_deliveries(state: State, deliveries: Sequence[Delivery]) -> None:
-    ledger = state.ledger
+    event_store = state.event_store
     for delivery in deliveries:
         record = state.records.get(delivery.resource)
-        if record is None or delivery.event not in ledger.events:
+        if record is None or delivery.event not in event_store.events:
             raise ValueError(f"the delivery {delivery.key} refers to an event or a resource that does not exist")
-        if ledger.delivery(*delivery.key) is not None:
+        if event_store.delivery(*delivery.key) is not None:
             raise ValueError(f"the delivery {delivery.key} occurs twice")
         force_setattr(delivery, "resource", record.definition.id)
-        ledger.put(delivery)
+        event_store.put(delivery)
 
 
 def _load_cleanups(state: State, items: Sequence[Cleanup]) -> None:
     for cleanup in items:
-        if any(number not in state.ledger.events for number in cleanup.events):
+        if any(number not in state.event_store.events for number in cleanup.events):
             raise ValueError(f"cleanup {cleanup.number} refers to an event that does not exist")
-        state.ledger.add_cleanup(cleanup)
+        state.event_store.add_cleanup(cleanup)
 
 
 def _load_published(state: State, items: Sequence[Published]) -> None:
     for published in items:
-        _put(state.ledger.published, published.id, published, f"the published id {published.id}")
+        _put(state.event_store.published, published.id, published, f"the published id {published.id}")
 
 
 def _load_overflows(state: State, overflows: Sequence[Overflow]) -> None:
     for overflow in overflows:
-        _put(state.ledger.overflows, overflow.resource, overflow, f"the overflow count of {overflow.resource}")
+        _put(state.event_store.overflows, overflow.resource, overflow, f"the overflow count of {overflow.resource}")
 
 
 def _load_budgets(state: State, budgets: Sequence[Budget]) -> None:
     for budget in budgets:
         _put(state.budgets, budget.group, budget, f"the budget of {budget.group}")
-        state.note_held_back(budget.group, budget.holdbacks)
+        state.index_cooldowns(budget.group, budget.cooldowns)
 
 
 def _load_floors(state: State, floors: Sequence[Floor]) -> None:
@@ -201,9 +201,9 @@ def _load_cordons(state: State, cordons: Sequence[Cordon]) -> None:
         _put(state.cordons, cordon.node, cordon, f"the cordon of {cordon.node}")
 
 
-def _load_traits(state: State, records: Sequence[Traits]) -> None:
-    for traits in records:
-        _put(state.traits, traits.node, traits, f"the traits record of {traits.node}")
+def _load_capabilities(state: State, records: Sequence[Capabilities]) -> None:
+    for capabilities in records:
+        _put(state.capabilities, capabilities.node, capabilities, f"the traits record of {capabilities.node}")
 
 
 def _put(table: Table[K, R], key: K, record: R, name: str) -> None:
@@ -234,18 +234,18 @@ class Section(enum.Enum):
     ASSIGNMENTS = "assignments", Assignment, lambda state: state.assignments, _load_assignments
     CHECKPOINTS = "checkpoints", Checkpoint, lambda state: state.checkpoints, _load_checkpoints
     WATERMARKS = "watermarks", Watermark, lambda state: state.watermarks, _load_watermarks
-    EVENTS = "events", Event, lambda state: state.ledger.events, _load_events
-    DELIVERIES = "deliveries", Delivery, lambda state: state.ledger.by_subscription, _load_deliveries
-    CLEANUPS = "remains", Cleanup, lambda state: state.ledger.cleanups, _load_cleanups
-    PUBLISHED = "published", Published, lambda state: state.ledger.published, _load_published
+    EVENTS = "events", Event, lambda state: state.event_store.events, _load_events
+    DELIVERIES = "deliveries", Delivery, lambda state: state.event_store.by_subscription, _load_deliveries
+    CLEANUPS = "remains", Cleanup, lambda state: state.event_store.cleanups, _load_cleanups
+    PUBLISHED = "published", Published, lambda state: state.event_store.published, _load_published
     BUDGETS = "budgets", Budget, lambda state: state.budgets, _load_budgets
     FLOORS = "floors", Floor, lambda state: state.sessions.floors, _load_floors
     ANSWERS = "answers", Remembered, lambda state: state.sessions.answers, _load_answers
     AUDIT = "audit", AuditEntry, lambda state: state.audit, _load_audit
     HISTORY = "history", HistoryRow, lambda state: state.history.rows, _load_history
     CORDONS = "cordons", Cordon, lambda state: state.cordons, _load_cordons
-    TRAITS = "traits", Traits, lambda state: state.traits, _load_traits
-    OVERFLOWS = "overflows", Overflow, lambda state: state.ledger.overflows, _load_overflows
+    CAPABILITIES = "traits", Capabilities, lambda state: state.capabilities, _load_capabilities
+    OVERFLOWS = "overflows", Overflow, lambda state: state.event_store.overflows, _load_overflows
     KEPT = "kept", KeptCheckpoint, lambda state: state.kept, _load_kept
     FAILING = "failing", Failing, lambda state: state.failing, _load_failing
 

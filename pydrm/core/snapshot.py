@@ -19,7 +19,7 @@ from msgspec import Struct
 from pydrm.core.sections import Section
 from pydrm.core.state.changes import Marks
 from pydrm.core.state.records.events import Event
-from pydrm.core.state.records.rebalancing import Evenness, Impairment
+from pydrm.core.state.records.rebalancing import Impairment, RebalanceState
 from pydrm.core.state.records.settings import Settings
 from pydrm.core.state.state import State
 from pydrm.core.tables.sharded_table import ShardedTable
@@ -33,7 +33,7 @@ _DIGESTS: list[Section] = [section for section in Section if section is not Sect
 _DIGESTS.insert(_DIGESTS.index(Section.PUBLISHED) + 1, Section.CLEANUPS)
 
 # Older nodes cannot decode unknown section names, so these are omitted before protocol 2.
-_ADDED_WITH_HISTORY = (Section.HISTORY, Section.CORDONS, Section.TRAITS)
+_ADDED_WITH_HISTORY = (Section.HISTORY, Section.CORDONS, Section.CAPABILITIES)
 # These are empty before protocol 3, 4 or 5, and omitted while they are empty.
 _OPTIONAL = (Section.OVERFLOWS, Section.KEPT, Section.FAILING)
 
@@ -43,9 +43,9 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True):
     The snapshot header: the state's values outside tables, and the size and digest of each section.
 
     Attributes:
-        clocks, marks, lost_lease_ms, evenness: As in `State`.
+        clocks, marks, lost_lease_ms, rebalance_state: As in `State`.
         per_node, impairments: As in `State`.
-        was_older: As in `TraitsTable`.
+        was_older: As in `CapabilitiesTable`.
         counts: The number of records in each section.
         digests: The digest of each section. `State.digest` is computed from these and the rest of the head.
     """
@@ -58,7 +58,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True):
     clocks: dict[str, int] = {}
     marks: Marks = ()
     lost_lease_ms: int = 0
-    evenness: Evenness | None = None
+    rebalance_state: RebalanceState | None = msgspec.field(default=None, name="evenness")
     was_older: bool = False
     per_node: dict[str, int] = {}
     impairments: dict[str, Impairment] = {}
@@ -104,8 +104,8 @@ def take(state: State) -> StateSnapshot:
         clocks=dict(state.clocks),
         marks=state.marks,
         lost_lease_ms=state.lost_lease_ms,
-        evenness=state.evenness if state.evenness != Evenness() else None,
-        was_older=state.traits.was_older,
+        rebalance_state=state.rebalance_state if state.rebalance_state != RebalanceState() else None,
+        was_older=state.capabilities.was_older,
         per_node=dict(state.per_node),
         impairments=state.impairments,
     )
@@ -149,10 +149,10 @@ class Restoring:
         self._state.clocks = dict(head.clocks)
         self._state.marks = head.marks
         self._state.lost_lease_ms = head.lost_lease_ms
-        self._state.evenness = head.evenness or Evenness()
+        self._state.rebalance_state = head.rebalance_state or RebalanceState()
         self._state.per_node = dict(head.per_node)
         self._state.impairments = dict(head.impairments)
-        self._state.traits.was_older = head.was_older
+        self._state.capabilities.was_older = head.was_older
         self._state.next_number = head.next_number
         self._state.next_incarnation = head.next_incarnation
         self._counts: Counter[Section] = Counter()
@@ -183,7 +183,7 @@ class Restoring:
         for incarnation in index.handles:
             if not self._state.is_current(incarnation):
                 index.ended(incarnation)
-        self._state.ledger.restored()
+        self._state.event_store.restored()
         for section in Section:
             table = section.table(self._state)
             digest = int.from_bytes(self._head.digests.get(section, b""), "big")

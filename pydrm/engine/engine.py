@@ -219,7 +219,8 @@ class Engine:
         Run *command*, an `init` or a `recover` of identical replicas, on the engine's loop.
 
         Raises:
-            ClusterRefused, Unavailable: As in `discovery.founding`. Unavailable is also raised after *timeout* seconds.
+            ClusterRefused, Unavailable: As in `discovery.bootstrap`. Unavailable is also raised after *timeout*
+                seconds.
         """
         done: asyncio.Future[Founded] = self._futures.future()
 

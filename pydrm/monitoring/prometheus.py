@@ -59,7 +59,10 @@ def _node(reading: Reading) -> Iterator[Metric]:
     yield _counters("pydrm_lost_messages", "Messages that did not reach a callback.", "reason", reading.lost_messages)
     yield _counter("pydrm_elections_won", "Leader elections won by this node.", reading.elections_won)
     yield _gauges(
-        "pydrm_founded_timestamp_seconds", "When this node formed or recovered its cluster.", "how", reading.founded_at
+        "pydrm_founded_timestamp_seconds",
+        "When this node formed or recovered its cluster.",
+        "how",
+        reading.bootstrapped_at,
     )
     yield _histogram("pydrm_callback_seconds", "Duration of message callbacks.", reading.callbacks)
     yield _histogram("pydrm_lease_left_seconds", "Remaining lease time at each renewal.", reading.lease_left)
@@ -81,7 +84,7 @@ def _cluster(whole: ClusterReading) -> Iterator[Metric]:
         "pydrm_cluster_held_back_seconds",
         "Remaining cooldown requested by a third party, during which no node connects to it.",
         "third_party",
-        whole.held_back_s,
+        whole.cooldown_s,
     )
     yield _gauge(
         "pydrm_cluster_failed_deliveries", "Webhook deliveries that are no longer retried.", whole.failed_deliveries

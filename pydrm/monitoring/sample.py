@@ -19,7 +19,7 @@ class ClusterReading:
         failing, failing_s: The number of failing resources and the age of the oldest failure, by origin.
         nodes: The number of nodes by state; a voter that never joined is "absent".
         unheld_s: The longest time that a resource has currently been without a holder.
-        held_back_s: The remaining cooldown of each third party.
+        cooldown_s: The remaining cooldown of each third party.
         failed_deliveries: The number of webhook deliveries that are no longer retried.
         store_fill, dropped_deliveries: The used fraction of the event store, and the deliveries dropped when full.
         backlog_deliveries, backlog_bytes: The largest backlogs, by webhook.
@@ -30,7 +30,7 @@ class ClusterReading:
     failing_s: Mapping[str, float]
     nodes: Mapping[str, int]
     unheld_s: float
-    held_back_s: Mapping[str, float]
+    cooldown_s: Mapping[str, float]
     failed_deliveries: int
     store_fill: float
     dropped_deliveries: int
@@ -51,7 +51,7 @@ class Reading:
         moves: The number of resources moved to this node from another, by reason.
         reconnects, refusals: The numbers of reconnection attempts and of rate-limit responses, by third party.
         lost_messages: The number of messages that did not reach the app, by reason.
-        founded_at: The Unix time at which this node "formed" or "recovered" its cluster, with `pod_selector`.
+        bootstrapped_at: The Unix time at which this node "formed" or "recovered" its cluster, with `pod_selector`.
         lease_left: The remaining lease time at each renewal.
         whole: The cluster-wide metrics; None while the node has neither quorum nor a lease.
     """
@@ -70,7 +70,7 @@ class Reading:
     callback_failures: int
     lost_messages: Mapping[str, int]
     elections_won: int
-    founded_at: Mapping[str, float]
+    bootstrapped_at: Mapping[str, float]
     callbacks: Histogram
     lease_left: Histogram
     loop_lag: Histogram

@@ -17,8 +17,8 @@ import re
 from collections.abc import Collection, Mapping
 from urllib.parse import parse_qsl
 
+from pydrm.core.state.records.capabilities import REQUEST_HOOK, Capabilities
 from pydrm.core.state.records.resource import Json, Resource
-from pydrm.core.state.records.traits import REQUEST_HOOK, Traits
 from pydrm.errors import InvalidResource
 from pydrm.handlers.fields.reader import FieldReader
 from pydrm.handlers.fields.route import CLIENT_CERTIFICATE, tls_files
@@ -46,7 +46,7 @@ def chosen_server(resource: Resource, defaults: Mapping[str, Json], *, is_built_
     return _changed_server(resource, defaults) if inherits or (is_built_in and _client_key(resource)) else ""
 
 
-def chosen_for_hook(resource: Resource, defaults: Mapping[str, Json], nodes: Collection[Traits]) -> str:
+def chosen_for_hook(resource: Resource, defaults: Mapping[str, Json], nodes: Collection[Capabilities]) -> str:
     """
     Return the field with which *resource* chooses a hook, or the server that receives its credentials, or "".
 
@@ -69,7 +69,7 @@ def chosen_for_hook(resource: Resource, defaults: Mapping[str, Json], nodes: Col
         return error.field or field
 
 
-def check_hook_use(resource: Resource, source: Resource, nodes: Collection[Traits]) -> None:
+def check_hook_use(resource: Resource, source: Resource, nodes: Collection[Capabilities]) -> None:
     """Raise InvalidResource if rule 4 rejects *resource* by now. Its hook may not have existed when it was added."""
     defaults = source.get("defaults")
     if not source.get("allow_secrets"):

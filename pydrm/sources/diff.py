@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 import attrs
 
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.definitions import Definition
@@ -85,7 +85,7 @@ def compare(
     else:
         reason = "the list is empty, and allow_empty is not set"
         is_blocked = bool(gone) and not options.allow_empty
-    if is_blocked and not in_force(state.settings, Since.SOURCE_BASELINES):
+    if is_blocked and not protocol_active(state.settings, Since.SOURCE_BASELINES):
         return Comparison([], [], [], len(owned), len(gone), f"{reason}; before protocol 3, nothing else is applied")
     put, foreign = [], []
     for definition in entries.definitions.values():

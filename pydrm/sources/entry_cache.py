@@ -16,8 +16,8 @@ from typing import Any
 from msgspec.msgpack import encode
 from msgspec.structs import astuple
 
+from pydrm.core.state.records.capabilities import Capabilities
 from pydrm.core.state.records.definitions import Definition
-from pydrm.core.state.records.traits import Traits
 from pydrm.sources.formats.readings import CsvRow, written_in
 
 _SCALARS = frozenset({str, int, float, bool, type(None)})
@@ -40,7 +40,7 @@ class EntryCache:
         self,
         previous: dict[bytes, bool],
         validated: Callable[[str], Definition | None],
-        nodes: Collection[Traits],
+        nodes: Collection[Capabilities],
         is_built_in: Callable[[str], bool],
     ) -> None:
         self.digests: dict[bytes, bool] = {}

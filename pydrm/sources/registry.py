@@ -17,8 +17,8 @@ from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.kind import Kind, Kinds
 from pydrm.agent.handles.secret_policy import SecretPolicy
 from pydrm.core.codec import resource_of
+from pydrm.core.state.records.capabilities import Capabilities
 from pydrm.core.state.records.definitions import SOURCE_PREFIX
-from pydrm.core.state.records.traits import Traits
 from pydrm.errors import ConfigurationError, InvalidResource, Temporary
 from pydrm.sources.names import APPLIED
 from pydrm.system.clock import Clock, Random
@@ -104,7 +104,7 @@ class Sources:
             return
         from pydrm.sources.destination import check_hook_use
 
-        this_node = Traits(hold.node, hold.incarnation, (), hooks=self._intake.hook_names())
+        this_node = Capabilities(hold.node, hold.incarnation, (), hooks=self._intake.hook_names())
         try:
             check_hook_use(hold.resource, resource_of(source.definition), [this_node])
         except InvalidResource as error:

@@ -92,12 +92,12 @@ class _RichView:
     def __init__(self, title: str, live: Live) -> None:
         self._title = title
         self._live = live
-        self._said: list[tuple[float, str]] = []
+        self._lines: list[tuple[float, str]] = []
         self._shown_s = 0.0
         self._picture = Picture(0.0, (), ())
 
     def say(self, elapsed_s: float, text: str) -> None:
-        self._said.append((elapsed_s, text))
+        self._lines.append((elapsed_s, text))
         self._refresh()
 
     def show(self, picture: Picture) -> None:
@@ -139,7 +139,7 @@ class _RichView:
                 for name, state, load in self._picture.nodes
             ),
             Text(""),
-            *(Text(f"{elapsed_s:6.2f} s  {text}") for elapsed_s, text in self._said),
+            *(Text(f"{elapsed_s:6.2f} s  {text}") for elapsed_s, text in self._lines),
         )
 
 

@@ -14,7 +14,7 @@ from pydrm.agent.events.deliveries import Deliveries
 from pydrm.agent.events.due import DueDeliveries
 from pydrm.agent.events.publishing import Publishing
 from pydrm.agent.handles.kind import Kind, Kinds
-from pydrm.agent.handles.services import LedgerAccess
+from pydrm.agent.handles.services import EventStoreAccess
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.core.commands.nodes import Join
 from pydrm.core.commands.request import Command, Request
@@ -67,7 +67,7 @@ class HeldCluster:
             backoff=lambda: Backoff(random.Random(7), base_s=0.01, cap_s=0.05),
         )
         self._publishing = Publishing(self, SystemHost().new_id)
-        self.access = LedgerAccess(self._deliveries, self._publishing)
+        self.access = EventStoreAccess(self._deliveries, self._publishing)
         self._tasks = [asyncio.create_task(self._deliveries.run())]
         self._tasks += [asyncio.create_task(self._publish(_topic(pattern))) for pattern in definition.topics[:1]]
 

@@ -88,9 +88,9 @@ class FakeBudgets:
 
     async def resume(self, group: str, *, timeout: float = 10) -> bool:
         self._note(timeout)
-        was_held_back = group in self.held_back
+        was_in_cooldown = group in self.held_back
         self.held_back.discard(group)
-        return was_held_back
+        return was_in_cooldown
 
     def list(self) -> list[dict[str, Any]]:
         used = {"resources": 4, "connected": 3, "sessions": 0, "held_back": None}

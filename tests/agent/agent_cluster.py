@@ -26,7 +26,7 @@ from pydrm.agent.events.publishing import Publishing
 from pydrm.agent.handles.hold import Hold
 from pydrm.agent.handles.kind import Kinds
 from pydrm.agent.handles.secret_policy import SecretPolicy
-from pydrm.agent.handles.services import LedgerAccess
+from pydrm.agent.handles.services import EventStoreAccess
 from pydrm.agent.leader.budgets import BudgetWatch
 from pydrm.agent.leader.quarantines import QuarantineWatch
 from pydrm.agent.lease.fence import Fence
@@ -199,7 +199,7 @@ class AgentNode:
             kinds,
             clock=clock,
             random=rng,
-            ledger=LedgerAccess(deliveries, Publishing(self, lambda: "from-the-test")),
+            event_store=EventStoreAccess(deliveries, Publishing(self, lambda: "from-the-test")),
             shares=self.shares,
             readable=SecretPolicy(),
             move_log=MoveLog(name),

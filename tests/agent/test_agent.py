@@ -495,10 +495,10 @@ def test_a_kind_that_no_node_knows_is_quarantined_with_the_reason() -> None:
         cluster.add_node("a")
 
         cluster.add("r1", kind="mqtt")
-        await until(lambda: cluster.assignment("r1").phase is Phase.PARKED)
+        await until(lambda: cluster.assignment("r1").phase is Phase.SUSPENDED)
 
-        parked = cluster.state.records["r1"].parked
-        assert parked is not None and parked.reason == "kind 'mqtt' is not registered on node 'a'"
+        suspended = cluster.state.records["r1"].suspension
+        assert suspended is not None and suspended.reason == "kind 'mqtt' is not registered on node 'a'"
 
     run_scenario(scenario)
 

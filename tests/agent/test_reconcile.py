@@ -38,10 +38,10 @@ def actions(wanted: dict[int, Desired], had: dict[int, HandleStage]) -> list[Act
         (assignment(Phase.OPENING, mine(7), other(8)), {7: Desired.OPEN}),
         (assignment(Phase.OPENING, other(7), mine(8)), {8: Desired.OPEN}),
         (assignment(Phase.OPENING, mine(7, revision=4), mine(8)), {7: Desired.KEEP, 8: Desired.OPEN}),
-        (assignment(Phase.RELEASING, mine(7)), {7: Desired.LET_GO}),
-        (assignment(Phase.RELEASING, mine(7), mine(8)), {7: Desired.LET_GO, 8: Desired.OPEN}),
+        (assignment(Phase.RELEASING, mine(7)), {7: Desired.RELEASE}),
+        (assignment(Phase.RELEASING, mine(7), mine(8)), {7: Desired.RELEASE, 8: Desired.OPEN}),
         (assignment(Phase.RELEASING, other(7), mine(8, revision=4)), {8: Desired.KEEP}),
-        (assignment(Phase.REMOVING, mine(7), mine(8)), {7: Desired.LET_GO, 8: Desired.LET_GO}),
+        (assignment(Phase.REMOVING, mine(7), mine(8)), {7: Desired.RELEASE, 8: Desired.RELEASE}),
         (assignment(Phase.HELD, other(9), excluded=(mine(7),)), {7: Desired.CUT}),
     ],
 )
@@ -72,10 +72,10 @@ def test_unmanaged_resource_has_no_desired_state() -> None:
         (Desired.KEEP, HandleStage.LIVE, None),
         (Desired.KEEP, HandleStage.CLOSING, None),
         (Desired.KEEP, HandleStage.GONE, None),
-        (Desired.LET_GO, None, ActionType.RELEASE),
-        (Desired.LET_GO, HandleStage.LIVE, ActionType.CLOSE),
-        (Desired.LET_GO, HandleStage.CLOSING, None),
-        (Desired.LET_GO, HandleStage.GONE, ActionType.RELEASE),
+        (Desired.RELEASE, None, ActionType.RELEASE),
+        (Desired.RELEASE, HandleStage.LIVE, ActionType.CLOSE),
+        (Desired.RELEASE, HandleStage.CLOSING, None),
+        (Desired.RELEASE, HandleStage.GONE, ActionType.RELEASE),
         (Desired.CUT, None, ActionType.RELEASE),
         (Desired.CUT, HandleStage.LIVE, ActionType.CUT),
         (Desired.CUT, HandleStage.CLOSING, ActionType.CUT),
@@ -101,7 +101,7 @@ def test_released_token_is_never_reopened() -> None:
 
 def test_a_release_is_proposed_even_if_nothing_was_ever_opened() -> None:
     """Otherwise a resource that moves on before it was opened would wait for ever."""
-    assert actions({7: Desired.LET_GO}, {}) == [Action(ActionType.RELEASE, 7)]
+    assert actions({7: Desired.RELEASE}, {}) == [Action(ActionType.RELEASE, 7)]
 
 
 def test_nothing_is_opened_beside_a_handle_of_a_former_incarnation() -> None:

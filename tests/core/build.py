@@ -169,10 +169,10 @@ class Cluster:
             ReturnPermits(claim.node, claim.incarnation, (Return(resource, 0, claim.token, claim.permitted),))
         )
 
-    def hold_back(self, group: str, duration_ms: int, *, node: str = "a") -> Answer:
+    def start_cooldown(self, group: str, duration_ms: int, *, node: str = "a") -> Answer:
         return self.do(HoldBack(node, self.incarnation(node), group, duration_ms, "429"))
 
-    def end_holdback(self, group: str, number: int) -> Answer:
+    def end_cooldown(self, group: str, number: int) -> Answer:
         return self.do(EndHoldback(group, number))
 
     def end_hour(self, group: str) -> Answer:

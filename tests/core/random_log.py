@@ -26,6 +26,17 @@ from pydrm.core.commands.budgets import (
     Take,
     TakePermits,
 )
+from pydrm.core.commands.event_store import (
+    Claim,
+    ClaimDeliveries,
+    ForgetPublished,
+    Publish,
+    Publisher,
+    ReplayDeliveries,
+    SettleDeliveries,
+    Settlement,
+    Verdict,
+)
 from pydrm.core.commands.handles import (
     Failure,
     GiveUp,
@@ -36,17 +47,6 @@ from pydrm.core.commands.handles import (
     Report,
     Save,
     SaveCheckpoints,
-)
-from pydrm.core.commands.ledger import (
-    Claim,
-    ClaimDeliveries,
-    ForgetPublished,
-    Publish,
-    Publisher,
-    ReplayDeliveries,
-    SettleDeliveries,
-    Settlement,
-    Verdict,
 )
 from pydrm.core.commands.nodes import (
     Assess,
@@ -86,15 +86,15 @@ from pydrm.core.commands.settings import (
     StartTokens,
 )
 from pydrm.core.decide.placement import placement
-from pydrm.core.decide.protocol import PROTOCOL, in_force
+from pydrm.core.decide.protocol import PROTOCOL, protocol_active
 from pydrm.core.machine import Outcome, apply
 from pydrm.core.state.records.assignments import Condition
+from pydrm.core.state.records.capabilities import REQUEST_HOOK
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.events import Delivery, DeliveryState
 from pydrm.core.state.records.nodes import Node, Role
 from pydrm.core.state.records.requirements import BUILT_IN_MARKERS
 from pydrm.core.state.records.settings import Settings
-from pydrm.core.state.records.traits import REQUEST_HOOK
 from pydrm.core.state.state import State
 from tests.core.build import LEASE_TTL_MS, VOTERS
 
@@ -174,8 +174,8 @@ class RandomLog:
             (2, self._set_budget),
             (10, self._take),
             (3, self._return),
-            (2, self._hold_back),
-            (3, self._end_holdback),
+            (2, self._start_cooldown),
+            (3, self._end_cooldown),
             (2, self._end_hour),
             (1, self._forget_node),
             (3, self._even),
@@ -189,7 +189,10 @@ class RandomLog:
         ]
         if self._newest:
             makers += [
-                (40 if self.state.next_number == 1 and in_force(self.state.settings, 3) else 1, self._start_tokens),
+                (
+                    40 if self.state.next_number == 1 and protocol_active(self.state.settings, 3) else 1,
+                    self._start_tokens,
+                ),
                 (5, lambda: EndRecovery("orders")),
                 (4, self._set_checkpoint),
                 (4, self._add_configured),
@@ -197,8 +200,8 @@ class RandomLog:
                 (2, self._add_newer),
                 (3, self._fail),
                 (6, self._describe_newer),
-                (0 if in_force(self.state.settings, PROTOCOL) else 10, self._join),
-                (0 if in_force(self.state.settings, PROTOCOL) else 3, self._raise_protocol),
+                (0 if protocol_active(self.state.settings, PROTOCOL) else 10, self._join),
+                (0 if protocol_active(self.state.settings, PROTOCOL) else 3, self._raise_protocol),
                 (14, self._sync),
                 (6, self._renew_with_time),
                 (2, self._save_health),
@@ -412,7 +415,7 @@ class RandomLog:
         return Publish(id, topic, self.random.randbytes(3), "text/plain", self.random.random() < 0.7, by)
 
     def _some_deliveries(self) -> list[Delivery]:
-        deliveries = self.state.ledger.deliveries()
+        deliveries = self.state.event_store.deliveries()
         return self.random.sample(deliveries, min(len(deliveries), self.random.choice([1, 3, 20])))
 
     def _claim(self) -> Command:
@@ -434,7 +437,7 @@ class RandomLog:
         return ClaimDeliveries(node.name, node.incarnation, tuple(claims))
 
     def _settle_some(self) -> Command:
-        claimed = [d for d in self.state.ledger.deliveries() if d.state is DeliveryState.CLAIMED]
+        claimed = [d for d in self.state.event_store.deliveries() if d.state is DeliveryState.CLAIMED]
         if not claimed:
             return Place()
         one = self.random.choice(claimed)
@@ -454,7 +457,7 @@ class RandomLog:
         return SettleDeliveries(one.node, one.incarnation, tuple(settlements))
 
     def _replay(self) -> Command:
-        dead = list(self.state.ledger.dead.values())
+        dead = list(self.state.event_store.dead.values())
         return ReplayDeliveries(tuple(self.random.sample(dead, min(len(dead), 3))))
 
     def _forget(self) -> Command:
@@ -510,15 +513,15 @@ class RandomLog:
         ]
         return ReturnPermits(node.name, node.incarnation, tuple(self.random.sample(there, len(there) // 2)))
 
-    def _hold_back(self) -> Command:
+    def _start_cooldown(self) -> Command:
         node = self._node()
         if node is None:
             return Place()
         duration_ms = self.random.choice([0, 1, 1_000, 5_000, 60_000])
         return HoldBack(node.name, node.incarnation, self.random.choice(GROUPS), duration_ms, "429")
 
-    def _end_holdback(self) -> Command:
-        there = [(g, h.number) for g, budget in sorted(self.state.budgets.items()) for h in budget.holdbacks]
+    def _end_cooldown(self) -> Command:
+        there = [(g, h.number) for g, budget in sorted(self.state.budgets.items()) for h in budget.cooldowns]
         if not there:
             return EndHoldback("api.example.com", 1)
         return EndHoldback(*self.random.choice(there))
@@ -534,7 +537,7 @@ class RandomLog:
         return Even(self.state.next_incarnation - self.random.choice([1, 1, 1, 2]))
 
     def _trust(self) -> Command:
-        unstable = self.state.evenness.unstable
+        unstable = self.state.rebalance_state.unstable
         if not unstable:
             return Trust("a", 1)
         one = self.random.choice(unstable)

@@ -34,18 +34,7 @@ from pydrm.core.commands.budgets import (
     Take,
     TakePermits,
 )
-from pydrm.core.commands.handles import (
-    Failure,
-    GiveUp,
-    HandleRef,
-    HandleReport,
-    RaiseWatermark,
-    Release,
-    Report,
-    Save,
-    SaveCheckpoints,
-)
-from pydrm.core.commands.ledger import (
+from pydrm.core.commands.event_store import (
     Claim,
     ClaimDeliveries,
     DiscardDeliveries,
@@ -56,6 +45,17 @@ from pydrm.core.commands.ledger import (
     SettleDeliveries,
     Settlement,
     Verdict,
+)
+from pydrm.core.commands.handles import (
+    Failure,
+    GiveUp,
+    HandleRef,
+    HandleReport,
+    RaiseWatermark,
+    Release,
+    Report,
+    Save,
+    SaveCheckpoints,
 )
 from pydrm.core.commands.nodes import (
     Assess,
@@ -103,7 +103,7 @@ from pydrm.core.state.records.resource import FIELDS_BYTES_MAX, Resource
 from pydrm.core.state.records.settings import Voter
 from pydrm.engine.links.frames import (
     Append,
-    Charter,
+    ClusterSpec,
     Exited,
     Forward,
     Frame,
@@ -116,13 +116,13 @@ from pydrm.engine.links.frames import (
     Probe,
     ProbeAnswer,
     Refusal,
+    ReplicaStatus,
     RequestVote,
     RpcChunk,
     SnapshotDone,
     SnapshotOffer,
     SnapshotPiece,
     SnapshotWant,
-    Standing,
     StateDigest,
     TimeoutNow,
     Vote,
@@ -243,10 +243,10 @@ NUMBERS = {
     RemoveConfigured: 58,
 }
 
-STANDING = Standing("orders", "a", "replica-a", "voter", "a:7000", voters=(Voter("a", "replica-a"),), log_end=(2, 9))
+STATUS = ReplicaStatus("orders", "a", "replica-a", "voter", "a:7000", voters=(Voter("a", "replica-a"),), log_end=(2, 9))
 FRAMES: list[Frame] = [
-    Probe(STANDING, Charter("orders-2", STANDING.voters, ("orders-1",), recovers=True), commit=True),
-    ProbeAnswer(STANDING, "it has quorum"),
+    Probe(STATUS, ClusterSpec("orders-2", STATUS.voters, ("orders-1",), recovers=True), commit=True),
+    ProbeAnswer(STATUS, "it has quorum"),
     Hello(
         3,
         "orders",

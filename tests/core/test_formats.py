@@ -13,8 +13,8 @@ import msgspec
 import pytest
 
 from pydrm.core.commands.budgets import SetBudget
+from pydrm.core.commands.event_store import Claim, ClaimDeliveries, Publish, SettleDeliveries, Settlement, Verdict
 from pydrm.core.commands.handles import HandleRef, Save, SaveCheckpoints
-from pydrm.core.commands.ledger import Claim, ClaimDeliveries, Publish, SettleDeliveries, Settlement, Verdict
 from pydrm.core.commands.request import Command, RequestId
 from pydrm.core.commands.resources import AddResources, ForceRelease, PauseResources, RemoveResources, ResumeResources
 from pydrm.core.sections import Section
@@ -24,7 +24,7 @@ from pydrm.core.state.records.definitions import Definition
 from tests.core.build import Cluster, add, define, opening_at_b, remove
 
 # Those of protocol 1. `test_history` and `test_cordons` look at the others.
-LATER = (Section.HISTORY, Section.CORDONS, Section.TRAITS, Section.OVERFLOWS, Section.KEPT, Section.FAILING)
+LATER = (Section.HISTORY, Section.CORDONS, Section.CAPABILITIES, Section.OVERFLOWS, Section.KEPT, Section.FAILING)
 SECTIONS = [section for section in Section if section not in LATER]
 
 SUBSCRIPTIONS = tuple(Definition(name, "webhook", b"", topics=("a.#",)) for name in ("hook-1", "hook-2", "hook-3"))
@@ -56,7 +56,7 @@ def machine() -> Cluster:
     built.limit("api.example.com", connections=3, connects_per_s=2.5, sessions_per_day=9)
     built.apply(add("r4", group="api.example.com"))
     built.take("r4", group="api.example.com")
-    built.hold_back("feed.example.com", 1_000)
+    built.start_cooldown("feed.example.com", 1_000)
     _deliver(built)
     built.apply(PauseResources(("r3",), "maintenance"))
     built.give_up("r4")
@@ -73,7 +73,7 @@ def _deliver(built: Cluster) -> None:
     built.apply(AddResources(SUBSCRIPTIONS))
     for id in ("e1", "e2"):
         built.apply(Publish(id, "a.b", b"{}", "application/json", known=True))
-    first, second = built.state.ledger.events
+    first, second = built.state.event_store.events
     holder = built.claim("hook-1")
     claims = tuple(Claim("hook-1", 0, holder.token, event, 1) for event in (first, second))
     built.apply(ClaimDeliveries(holder.node, holder.incarnation, claims))

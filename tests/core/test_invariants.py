@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from pydrm.core.invariants import check
 from pydrm.core.state.records.assignments import Phase
-from pydrm.core.state.records.budgets import Budget, Holdback
+from pydrm.core.state.records.budgets import Budget, Cooldown
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.state import State
 from tests.core.build import add, cluster, remove
@@ -27,7 +27,7 @@ def machine() -> State:
     built.apply(add("r8", group="g"))
     built.limit("g", connections=3)
     built.take("r8")
-    built.hold_back("g", 1_000)
+    built.start_cooldown("g", 1_000)
     return built.state
 
 
@@ -89,11 +89,11 @@ DAMAGE: dict[str, tuple[Callable[[State], Any], str]] = {
     "a budget under another's name": (lambda s: s.budgets.put("h", s.budgets["g"]), "is stored under another name"),
     "a budget of nothing": (lambda s: s.budgets.put("g", Budget("g")), "has a budget without limits and holdbacks"),
     "a holdback that others outlast": (
-        lambda s: s.budgets.put("g", Budget("g", holdbacks=(Holdback(1, 1000), Holdback(2, 1000)))),
+        lambda s: s.budgets.put("g", Budget("g", cooldowns=(Cooldown(1, 1000), Cooldown(2, 1000)))),
         "has redundant cooldowns",
     ),
     "a holdback to come": (
-        lambda s: s.budgets.put("g", Budget("g", holdbacks=(Holdback(999, 1000),))),
+        lambda s: s.budgets.put("g", Budget("g", cooldowns=(Cooldown(999, 1000),))),
         "a number of the budget of g is not below the counter",
     ),
     "a session of the dead": (lambda s: s.sessions.forget_below(("a", 0), 7), "still has a session"),

@@ -18,7 +18,7 @@ PACKAGE = Path(pydrm.__file__).parent
 FEATURES = {name: number for name, number in vars(Since).items() if name.isupper()}
 
 # The position of the protocol among the arguments of each callable that takes one.
-POSITIONS = {protocol.in_force.__name__: -1, protocol.seen_since.__name__: -1, command_table.Row.__name__: 2}
+POSITIONS = {protocol.protocol_active.__name__: -1, protocol.seen_since.__name__: -1, command_table.Row.__name__: 2}
 
 
 def name_of(node: ast.AST) -> str:
@@ -60,8 +60,8 @@ def sources() -> dict[Path, str]:
         "2 < protocol",
         "node.protocol < (4 if is_poll else 3)",
         "settings.protocol in (1, 2)",
-        f"{protocol.in_force.__name__}(state.settings, 3)",
-        f"draft.{protocol.in_force.__name__}(protocol=3)",
+        f"{protocol.protocol_active.__name__}(state.settings, 3)",
+        f"draft.{protocol.protocol_active.__name__}(protocol=3)",
         "Row(85, decide, 5, Moves.NONE)",
     ],
 )

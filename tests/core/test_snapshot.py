@@ -33,7 +33,7 @@ def machine() -> Cluster:
     built.limit("api.example.com", connections=3, connects_per_s=2.5)
     built.apply(add("r6", group="api.example.com"))
     assert built.take("r6", group="api.example.com")
-    built.hold_back("feed.example.com", 1_000)
+    built.start_cooldown("feed.example.com", 1_000)
     return built
 
 

@@ -60,7 +60,7 @@ def kind_of(listener: Listener, hold_it: Callable[[Hold, Listener], object]) -> 
     return FunctionKind(function)
 
 
-async def as_it_should(hold: Hold, listener: Listener) -> None:
+async def well_behaved(hold: Hold, listener: Listener) -> None:
     sock = await dial(hold, "127.0.0.1", listener.port, timeout_s=5)
     try:
         hold.ready()
@@ -85,7 +85,7 @@ async def never_noticing(hold: Hold, listener: Listener) -> None:
         sock.close()
 
 
-async def too_sure(hold: Hold, listener: Listener) -> None:
+async def ignores_disconnect(hold: Hold, listener: Listener) -> None:
     hold.ready()
     await asyncio.Event().wait()
 
@@ -96,7 +96,7 @@ LEAKED: list[object] = []
 def test_conforming_kind_passes() -> None:
     async def scenario() -> None:
         listener = Listener()
-        await check_kind(kind_of(listener, as_it_should), Resource("r", kind="tcp"), listener)
+        await check_kind(kind_of(listener, well_behaved), Resource("r", kind="tcp"), listener)
 
     asyncio.run(scenario())
 
@@ -106,7 +106,7 @@ def test_registered_handler_can_be_checked_as_a_kind() -> None:
         listener = Listener()
 
         async def handler(hold: Hold) -> None:
-            await as_it_should(hold, listener)
+            await well_behaved(hold, listener)
 
         await check_kind(handler, Resource("r", kind="tcp"), listener)
 
@@ -118,7 +118,7 @@ def test_registered_handler_can_be_checked_as_a_kind() -> None:
     [
         (never_closing, "released"),
         (never_noticing, "still reported open"),
-        (too_sure, "does not see it"),
+        (ignores_disconnect, "does not see it"),
     ],
 )
 def test_nonconforming_kind_is_detected(

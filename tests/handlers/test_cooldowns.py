@@ -17,7 +17,7 @@ from websockets.asyncio.server import ServerConnection, serve
 from websockets.http11 import Request, Response
 
 from pydrm import Resource, ResourceManager
-from pydrm.agent.budgets import holdbacks
+from pydrm.agent.budgets import cooldowns
 from pydrm.agent.budgets import reconnect_spread as losses
 from pydrm.core.codec import decode_checkpoint
 from pydrm.core.state.records.assignments import Condition
@@ -60,10 +60,10 @@ class Budget:
         await self.open.wait()
 
     @property
-    def held_back(self) -> bool:
+    def in_cooldown(self) -> bool:
         return not self.open.is_set()
 
-    def hold_back(self, seconds: float | None, reason: str, *, spares_others: bool = False) -> float:
+    def start_cooldown(self, seconds: float | None, reason: str, *, spares_others: bool = False) -> float:
         self.said.append(seconds or 0.0)
         return seconds or 1.0
 
@@ -412,7 +412,7 @@ def test_healthy_service_behind_a_gateway_is_tried_before_failing_ones(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """While nothing is open there, a 503 pauses the whole host for up to a minute per attempt."""
-    monkeypatch.setattr(holdbacks, "DEFAULT_BACKOFF_FIRST_S", 0.5)
+    monkeypatch.setattr(cooldowns, "DEFAULT_BACKOFF_FIRST_S", 0.5)
 
     async def scenario() -> None:
         async with exchange() as at, ResourceManager(cluster="orders", node="a") as drm:

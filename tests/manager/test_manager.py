@@ -76,7 +76,7 @@ def test_a_handler_that_is_registered_while_the_node_runs_can_be_used_at_once() 
 
     async def scenario() -> None:
         async with ResourceManager(cluster="orders", node="a") as drm:
-            await until(lambda: drm._running().engine.state.traits.get("a"))
+            await until(lambda: drm._running().engine.state.capabilities.get("a"))
 
             @drm.handler("late")
             async def late(hold: Hold) -> None:

@@ -17,7 +17,7 @@ from pydrm import Resource, ResourceManager
 
 # Their values are words that answers, errors and commands are full of.
 _WORDS = {
-    "state of a resource": ("Phase", "Condition", "ParkedCause"),
+    "state of a resource": ("Phase", "Condition", "SuspensionCause"),
     "state of a node": ("NodeState",),
     "role of a node": ("Role",),
     "reason of a refusal": ("Reason",),

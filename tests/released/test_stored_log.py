@@ -1,5 +1,5 @@
 """
-This version decides like each release while that release's protocol is in force, so both can run in one cluster.
+This version decides like each release while that release's protocol is active, so both can run in one cluster.
 
 `stored/RELEASE.log.xz` has the entries of a long random log, each with the last 32 bits of the digest that the release
 had after it. A node whose digest differs stops.

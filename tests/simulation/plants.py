@@ -27,10 +27,10 @@ from pydrm.agent.lease.watchdog import Watchdog
 from pydrm.agent.supervisor import Supervisor
 from pydrm.core import machine
 from pydrm.core.command_table import COMMANDS
-from pydrm.core.commands.ledger import Publish
+from pydrm.core.commands.event_store import Publish
 from pydrm.core.commands.nodes import Expire, Renew
+from pydrm.core.decide import event_store as decide_event_store
 from pydrm.core.decide import handoff
-from pydrm.core.decide import ledger as decide_ledger
 from pydrm.core.decide import resources as decide_resources
 from pydrm.core.decide.decision import Decision, refused
 from pydrm.core.decide.draft import Draft
@@ -41,7 +41,7 @@ from pydrm.core.state.changes import Answered, AssignmentChanged, FloorRaised
 from pydrm.core.state.records.assignments import Phase
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.engine import applier, outbox
-from pydrm.engine.discovery import founding, votes
+from pydrm.engine.discovery import bootstrap, votes
 from pydrm.engine.discovery.discovery import Discovery
 from pydrm.engine.discovery.vote_keeper import VoteKeeper
 from pydrm.engine.links import handshake
@@ -276,7 +276,7 @@ def pre_votes_omit_the_commit_index(patch: pytest.MonkeyPatch) -> None:
 
 def open_claims_are_tried_again(patch: pytest.MonkeyPatch) -> None:
     """Resend deliveries that a former holder may have sent, even with at-most-once."""
-    claim_one = decide_ledger._claim_one
+    claim_one = decide_event_store._claim_one
 
     def again(state, draft, node, incarnation, claim):
         delivery = draft.delivery((claim.resource, claim.event))
@@ -284,7 +284,7 @@ def open_claims_are_tried_again(patch: pytest.MonkeyPatch) -> None:
             draft._deliveries[delivery.key] = replace(delivery, once=False)
         claim_one(state, draft, node, incarnation, replace(claim, once=False))
 
-    patch.setattr(decide_ledger, "_claim_one", again)
+    patch.setattr(decide_event_store, "_claim_one", again)
 
 
 def request_before_its_claim_is_committed(patch: pytest.MonkeyPatch) -> None:
@@ -301,7 +301,7 @@ def request_before_its_claim_is_committed(patch: pytest.MonkeyPatch) -> None:
 
 def failed_deliveries_are_dropped(patch: pytest.MonkeyPatch) -> None:
     """Remove a delivery whatever its result was."""
-    patch.setattr(decide_ledger, "_settle_one", lambda state, draft, delivery, _: draft.drop(delivery.key))
+    patch.setattr(decide_event_store, "_settle_one", lambda state, draft, delivery, _: draft.drop(delivery.key))
 
 
 def published_ids_are_not_remembered(patch: pytest.MonkeyPatch) -> None:
@@ -323,7 +323,7 @@ def waiting_deliveries_are_overtaken(patch: pytest.MonkeyPatch) -> None:
         if found is None or not self._subscription.ordered or found[0] <= self._clock.now():
             return found
         ready = sorted(event for event, at in self._at.items() if at <= self._clock.now())
-        if not ready or self._held_back_until > self._clock.now():
+        if not ready or self._cooldown_until > self._clock.now():
             return found
         # To the top of the heap, where the caller takes it from.
         self._queue.insert(0, (float(ready[0]), ready[0]))
@@ -534,13 +534,13 @@ def promotions_come_late(patch: pytest.MonkeyPatch) -> None:
 
 def recovery_keeps_the_shortest_log(patch: pytest.MonkeyPatch) -> None:
     """Recover from the survivor that has the fewest entries."""
-    plan = founding.plan_recovery
+    plan = bootstrap.plan_recovery
 
-    def backwards(survey):
-        found = {at: replace(one, log_end=(-one.log_end[0], -one.log_end[1])) for at, one in survey.found.items()}
-        return plan(replace(survey, found=found))
+    def backwards(probed):
+        found = {at: replace(one, log_end=(-one.log_end[0], -one.log_end[1])) for at, one in probed.found.items()}
+        return plan(replace(probed, found=found))
 
-    patch.setattr(founding, "plan_recovery", backwards)
+    patch.setattr(bootstrap, "plan_recovery", backwards)
 
 
 def absent_voters_are_not_probed(patch: pytest.MonkeyPatch) -> None:

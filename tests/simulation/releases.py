@@ -12,6 +12,7 @@ import inspect
 import re
 import sys
 from importlib.util import module_from_spec, spec_from_file_location
+from operator import attrgetter
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -27,6 +28,14 @@ CURRENT = Version()
 
 # Import statements, and the module names that are passed to `import_module`.
 _PACKAGE = re.compile(r'(?<=from )pydrm(?=[ .])|(?<=import )pydrm\b|(?<=")pydrm(?=\.[a-z_.]+")')
+
+# The simulator's checks read these attributes, which the releases have under another name: class, new name, old name.
+_RENAMED = (
+    ("State", "event_store", "ledger"),
+    ("State", "rebalance_state", "evenness"),
+    ("State", "capabilities", "traits"),
+    ("Record", "suspension", "parked"),
+)
 
 
 class Release:
@@ -54,6 +63,9 @@ class Release:
         spec = spec_from_file_location(self._name, package / "__init__.py")
         sys.modules[self._name] = module_from_spec(spec)
         spec.loader.exec_module(sys.modules[self._name])
+        state = sys.modules[self.module("core.machine").State.__module__]
+        for owner, new, old in _RENAMED:
+            setattr(getattr(state, owner), new, property(attrgetter(old)))
 
     def _manager_class(self) -> type:
         package = sys.modules[self._name]

@@ -24,6 +24,6 @@ def test_failing_webhook_becomes_defunct(monkeypatch: pytest.MonkeyPatch, defunc
         for number in range(10):
             cluster.publish(f"event-{number}", via="a")
             cluster.run(1.0)
-            defunct.append([*state.ledger.defunct])
+            defunct.append([*state.event_store.defunct])
 
         assert (defunct[1], defunct[-1]) == ([], ["hook"])

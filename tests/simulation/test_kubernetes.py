@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from pydrm.core.state.records.resource import Resource
-from pydrm.engine.discovery import auto_founding, founding
-from pydrm.engine.discovery.auto_founding import AutoFounding
+from pydrm.engine.discovery import auto_bootstrap, bootstrap
+from pydrm.engine.discovery.auto_bootstrap import AutoBootstrap
 from pydrm.engine.discovery.pods import Pod, Role
 from pydrm.manager.lifecycle import pod_objects
 from pydrm.manager.views.history import history_of
@@ -100,7 +100,7 @@ def test_restarted_replicas_wait_for_the_pod_list_and_back_off(cluster: Simulate
 @pytest.mark.parametrize("has_rule", [True, False])
 def test_silent_pods_block(cluster: SimulatedKubernetes, monkeypatch: pytest.MonkeyPatch, *, has_rule: bool):
     if not has_rule:
-        monkeypatch.setattr(auto_founding, "expected", lambda pods, *_: [pod for pod in pods if pod.name == "p3"])
+        monkeypatch.setattr(auto_bootstrap, "expected", lambda pods, *_: [pod for pod in pods if pod.name == "p3"])
 
     cluster.isolate_pods(["p1", "p2"])
     cluster.unreported |= {"p1", "p2"}
@@ -117,9 +117,9 @@ def test_force_deleted_pods_get_their_grace_period(
     cluster: SimulatedKubernetes, monkeypatch: pytest.MonkeyPatch, *, has_rule: bool
 ):
     if not has_rule:
-        note = AutoFounding._note_departures
+        note = AutoBootstrap._note_departures
         without_grace = lambda self, pods: note(self, [replace(pod, grace_s=0) for pod in pods])  # noqa: E731
-        monkeypatch.setattr(AutoFounding, "_note_departures", without_grace)
+        monkeypatch.setattr(AutoBootstrap, "_note_departures", without_grace)
 
     cluster.isolate_pods(cluster.running())
     for name in cluster.running():
@@ -134,7 +134,7 @@ def test_force_deleted_pods_get_their_grace_period(
 def test_late_list_is_checked_again(cluster: SimulatedKubernetes, monkeypatch: pytest.MonkeyPatch, *, has_rule: bool):
     """Only the list that is requested after the promises shows the pods of the running cluster."""
     if not has_rule:
-        monkeypatch.setattr(auto_founding, "_identities", lambda pods: set())
+        monkeypatch.setattr(auto_bootstrap, "_identities", lambda pods: set())
     cluster.replicas = None
     new = cluster.start_pod()
     cluster.isolate_pods([new])
@@ -155,7 +155,7 @@ def test_late_list_is_checked_again(cluster: SimulatedKubernetes, monkeypatch: p
 def test_unreported_pod_does_not_join(cluster: SimulatedKubernetes, monkeypatch: pytest.MonkeyPatch, *, has_rule: bool):
     """Otherwise it would inherit the cluster, and the list would show it as never started."""
     if not has_rule:
-        monkeypatch.setattr(AutoFounding, "may_join", property(lambda _: True, lambda *_: None), raising=False)
+        monkeypatch.setattr(AutoBootstrap, "may_join", property(lambda _: True, lambda *_: None), raising=False)
     cluster.replicas = None
     hidden = cluster.start_pod()
     cluster.unreported.add(hidden)
@@ -177,7 +177,7 @@ def test_crashed_pod_with_the_only_state_is_awaited(
     cluster: SimulatedKubernetes, monkeypatch: pytest.MonkeyPatch, *, has_rule: bool
 ):
     if not has_rule:
-        monkeypatch.setattr(auto_founding, "expected", lambda pods, *_: [pod for pod in pods if pod.is_running])
+        monkeypatch.setattr(auto_bootstrap, "expected", lambda pods, *_: [pod for pod in pods if pod.is_running])
 
     cluster.delete("p1")
     cluster.delete("p2")
@@ -227,12 +227,12 @@ def test_old_directories_do_not_return_while_stale_dns_hides_the_new_cluster(clu
     assert {cluster.cluster_id(name) for name in cluster.nodes} == {cluster.cluster_ids[-1]}
 
 
-def test_interrupted_founding_starts_again(monkeypatch: pytest.MonkeyPatch):
-    async def interrupted(via, charter, addresses, former):
+def test_interrupted_bootstrap_starts_again(monkeypatch: pytest.MonkeyPatch):
+    async def interrupted(via, spec, addresses, former):
         monkeypatch.undo()
-        await founding.commit(via, charter, addresses[:1], former)
+        await bootstrap.commit(via, spec, addresses[:1], former)
 
-    monkeypatch.setattr(founding, "commit", interrupted)
+    monkeypatch.setattr(bootstrap, "commit", interrupted)
     with SimulatedKubernetes(1) as cluster:
         assert foundings(cluster) == ["formed"]
         assert len(cluster.cluster_ids) == 2
@@ -308,7 +308,7 @@ def test_member_waits_for_voters_in_a_deployment_that_is_not_selected(
     new = surge(cluster, workload="shop", app="shop")
     run_until(cluster, lambda: not cluster.unready(new))
     if not has_rule:
-        monkeypatch.setattr(auto_founding, "replica_workloads", lambda *_: set())
+        monkeypatch.setattr(auto_bootstrap, "replica_workloads", lambda *_: set())
 
     cluster.nodes[new]._replica.discovery.auto._workloads.clear()  # as after a restart
     cluster.isolate_pods([new])
@@ -371,7 +371,7 @@ def test_leader_of_another_namespace_at_a_former_address_is_ignored(
     cluster: SimulatedKubernetes, monkeypatch: pytest.MonkeyPatch, *, has_rule: bool
 ):
     if not has_rule:
-        monkeypatch.setattr(AutoFounding, "is_foreign", lambda *_: False)
+        monkeypatch.setattr(AutoBootstrap, "is_foreign", lambda *_: False)
     # The list still has this pod's former address.
     cluster.unreported |= {"p1"}
     members = {node.member_name for node in cluster.nodes.values()}
@@ -390,7 +390,7 @@ def test_state_is_not_discarded_for_an_unlisted_leader(
 ):
     """That leader runs an older version, which doesn't name its namespace."""
     if not has_rule:
-        monkeypatch.setattr(AutoFounding, "may_discard", property(lambda _: True, lambda *_: None), raising=False)
+        monkeypatch.setattr(AutoBootstrap, "may_discard", property(lambda _: True, lambda *_: None), raising=False)
     members = {node.member_name for node in cluster.nodes.values()}
 
     cluster.reboot(cluster.running(), namespace="")

@@ -59,9 +59,9 @@ def with_all_timers(monkeypatch: pytest.MonkeyPatch, nodes: int) -> tuple[Simula
         now = state_of(cluster)
         runs = {
             "retry": cluster.receiver.arrived["hook", "e1"] == 1,
-            "event id": "e1" in now.ledger.published,
+            "event id": "e1" in now.event_store.published,
             "quarantine": "broken" in now.quarantined,
-            "holdback": "busy" in now.held_back,
+            "holdback": "busy" in now.in_cooldown,
             "hour": now.budgets["counted"].hour == hour,
         }
         return {name for name, does in runs.items() if does}

@@ -160,7 +160,7 @@ def test_a_webhook_whose_receiver_is_down_visits_each_node_once_and_keeps_its_sc
 
     state = cluster.nodes["a"].state
     assert state is not None
-    [delivery] = state.ledger.deliveries()
+    [delivery] = state.event_store.deliveries()
     assert sorted(holders) == ["a", "b", "c"]
     assert delivery.attempt - delivery.series == 2
     assert 150_000 < delivery.delay_ms < 360_000

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from pydrm import ClusterRefused, Founded, Resource
 from pydrm.core.decide import recovery
-from pydrm.engine.discovery import discovery, survey, vote_keeper, votes
+from pydrm.engine.discovery import discovery, probe_results, vote_keeper, votes
 from pydrm.engine.disk import recovery as disk_recovery
 from pydrm.testing.simulation.faults import RandomFaults
 from pydrm.testing.simulation.replicas import SimulatedReplicas
@@ -141,9 +141,9 @@ def test_an_interrupted_init_is_completed_by_repeating_it(monkeypatch: pytest.Mo
     cluster = unformed(3)
     request = discovery.Discovery.request
 
-    async def loses_commits(self, address, charter, *, commit):
+    async def loses_commits(self, address, spec, *, commit):
         is_lost = commit and address != cluster._addresses["p1"]
-        return "no response" if is_lost else await request(self, address, charter, commit=commit)
+        return "no response" if is_lost else await request(self, address, spec, commit=commit)
 
     with monkeypatch.context() as patch:
         patch.setattr(discovery.Discovery, "request", loses_commits)
@@ -320,7 +320,7 @@ def test_the_names_of_former_replicas_are_forgotten():
 
     for name in new:
         state, transport = cluster.nodes[name].state, cluster.nodes[name]._replica._transport
-        kept = repr([status(cluster, name), list(state.traits), state.clocks, transport._dialler._tasks.keys()])
+        kept = repr([status(cluster, name), list(state.capabilities), state.clocks, transport._dialler._tasks.keys()])
         assert [one for one in gone if one in kept] == []
 
 
@@ -477,13 +477,13 @@ def test_init_waits_for_the_longer_lease_of_the_cluster_that_it_discards():
 def promises_are_not_exclusive(patch: pytest.MonkeyPatch) -> None:
     make, carry_out = discovery.Discovery._make_promise, discovery.Discovery._carry_out
 
-    def promise_again(self, charter):
+    def promise_again(self, spec):
         self._promised = None
-        return make(self, charter)
+        return make(self, spec)
 
-    async def commit_late(self, address, charter, *, commit, request=discovery.Discovery.request):
+    async def commit_late(self, address, spec, *, commit, request=discovery.Discovery.request):
         await asyncio.sleep(0.05 * commit)
-        return await request(self, address, charter, commit=commit)
+        return await request(self, address, spec, commit=commit)
 
     patch.setattr(discovery.Discovery, "_make_promise", promise_again)
     patch.setattr(discovery.Discovery, "_carry_out", lambda self, one: promise_again(self, one) or carry_out(self, one))
@@ -494,7 +494,7 @@ def any_member_lets_a_replica_join(patch: pytest.MonkeyPatch) -> None:
     def any_member(self):
         return next((one for one in self.found.values() if one.cluster_id), None)
 
-    patch.setattr(survey.Survey, "leader_to_join", any_member)
+    patch.setattr(probe_results.ProbeResults, "leader_to_join", any_member)
 
 
 def the_voters_never_shrink(patch: pytest.MonkeyPatch) -> None:

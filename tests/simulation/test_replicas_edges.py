@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from pydrm import ClusterRefused, Founded, Resource, Unavailable
 from pydrm.agent.leader.rebalancing import RebalanceWatch
 from pydrm.core.state.records.settings import Voter
-from pydrm.engine.discovery import discovery, founding
-from pydrm.engine.discovery.survey import Survey
-from pydrm.engine.links.frames import Standing
+from pydrm.engine.discovery import bootstrap, discovery
+from pydrm.engine.discovery.probe_results import ProbeResults
+from pydrm.engine.links.frames import ReplicaStatus
 from pydrm.manager.lifecycle.node import PROGRESS_S
 from pydrm.testing.simulation.replicas import SimulatedReplicas
 from tests.simulation.test_fast_takeover import RESOURCES, filled, held
@@ -35,7 +35,7 @@ def test_an_event_that_is_published_before_init_does_not_keep_the_tokens_low():
     cluster.run(0.1)
 
     outcome(cluster, lambda: cluster.init(via="p1"))
-    until(cluster, lambda: "first" in cluster.nodes["p1"].state.ledger.published)
+    until(cluster, lambda: "first" in cluster.nodes["p1"].state.event_store.published)
     cluster.add(Resource("r", kind="held"), via="p1")
     until(cluster, cluster.third_party.held)
 
@@ -47,9 +47,9 @@ def test_interrupted_init_is_not_completed_with_other_voters(monkeypatch: pytest
     cluster = unformed(3)
     request, coordinator = discovery.Discovery.request, cluster.nodes["p1"]._replica.discovery
 
-    async def loses_commits(self, address, charter, *, commit):
-        is_lost = commit and address != charter.voters[0].address
-        return "no response" if is_lost else await request(self, address, charter, commit=commit)
+    async def loses_commits(self, address, spec, *, commit):
+        is_lost = commit and address != spec.voters[0].address
+        return "no response" if is_lost else await request(self, address, spec, commit=commit)
 
     with monkeypatch.context() as patch:
         patch.setattr(discovery.Discovery, "request", loses_commits)
@@ -135,22 +135,22 @@ def test_a_survivor_that_has_begun_to_stop_does_not_take_over(monkeypatch: pytes
     cluster.run(2.0)
     request, survivors = discovery.Discovery.request, list(cluster.nodes)
 
-    async def stops_first(self, address, charter, *, commit):
-        cluster.nodes[charter.voters[0].name.partition("-")[0]]._replica.give_up_vote()
-        return await request(self, address, charter, commit=commit)
+    async def stops_first(self, address, spec, *, commit):
+        cluster.nodes[spec.voters[0].name.partition("-")[0]]._replica.give_up_vote()
+        return await request(self, address, spec, commit=commit)
 
     with monkeypatch.context() as patch:
         patch.setattr(discovery.Discovery, "request", stops_first)
         assert "it is stopping" in str(outcome(cluster, lambda: cluster.recover(via=survivors[0])))
-    cluster.run(founding.PROMISE_S)
+    cluster.run(bootstrap.PROMISE_S)
 
     assert (list(cluster.nodes), len(cluster.cluster_ids)) == (survivors, 1)
     assert isinstance(outcome(cluster, lambda: cluster.recover(via=survivors[0])), Founded)
 
 
-def survey_of(**replicas: dict) -> Survey:
-    found = {name: Standing("orders", name, name, "voter", name, **fields) for name, fields in replicas.items()}
-    return Survey(tuple(found), found, {})
+def results_of(**replicas: dict) -> ProbeResults:
+    found = {name: ReplicaStatus("orders", name, name, "voter", name, **fields) for name, fields in replicas.items()}
+    return ProbeResults(tuple(found), found, {})
 
 
 def test_recover_is_not_blocked_by_a_voter_change_that_only_a_spare_has_applied():
@@ -159,18 +159,18 @@ def test_recover_is_not_blocked_by_a_voter_change_that_only_a_spare_has_applied(
     before = {"cluster_id": "x", "voters": voters, "revision": 2}
     after = {"cluster_id": "x", "voters": voters[:3], "revision": 3}
 
-    assert founding.plan_recovery(survey_of(b=before, c=before, spare=after))[0].replaces == ("x",)
+    assert bootstrap.plan_recovery(results_of(b=before, c=before, spare=after))[0].replaces == ("x",)
     with pytest.raises(ClusterRefused, match="a quorum of the voters"):
-        founding.plan_recovery(survey_of(b=before, c=after, spare=after))
+        bootstrap.plan_recovery(results_of(b=before, c=after, spare=after))
 
 
 def test_init_also_replaces_the_predecessors_of_the_cluster_that_it_discards():
     """A replica of the first one that returns from a partition would otherwise keep new replicas from joining."""
-    survey = survey_of(survivor={"cluster_id": "second", "replaces": ("first",)}, new={})
+    probed = results_of(survivor={"cluster_id": "second", "replaces": ("first",)}, new={})
 
-    charter, _ = founding.plan_init(survey, replicas=1, voters=3, replaces="second")
+    spec, _ = bootstrap.plan_init(probed, replicas=1, voters=3, replaces="second")
 
-    assert charter.replaces == ("second", "first")
+    assert spec.replaces == ("second", "first")
 
 
 @pytest.mark.parametrize("call", ["refresh", "pause"])

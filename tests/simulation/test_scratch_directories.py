@@ -12,7 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from pydrm import ClusterRefused, DrmError, Founded, Resource
-from pydrm.engine.discovery import founding, survey
+from pydrm.engine.discovery import bootstrap, probe_results
 from pydrm.testing.simulation.cluster import SimulatedCluster
 from tests.simulation.build import CLUSTERS
 
@@ -215,7 +215,7 @@ def test_old_directories_wait_while_the_new_cluster_does_not_respond(fault: str)
 
 
 def test_planted_fault_old_directories_that_do_not_wait_hold_resources_twice(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(survey.Survey, "silent", [])
+    monkeypatch.setattr(probe_results.ProbeResults, "silent", [])
 
     with pytest.raises(AssertionError):
         test_old_directories_wait_while_the_new_cluster_does_not_respond("partition")
@@ -280,7 +280,7 @@ def test_recover_ends_the_wait_and_keeps_the_state():
 def test_a_pending_recovery_delays_a_restarted_replica(monkeypatch: pytest.MonkeyPatch):
     hosts = Hosts().form()
     hosts.kill_all("bc")
-    monkeypatch.setattr(founding, "commit", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr(bootstrap, "commit", lambda *_: asyncio.sleep(0))
     hosts.recover("a")
 
     hosts.start_all("bc")
@@ -293,14 +293,14 @@ def test_a_pending_recovery_delays_a_restarted_replica(monkeypatch: pytest.Monke
 def test_recover_is_rejected_if_a_replica_returns_before_the_promises(monkeypatch: pytest.MonkeyPatch):
     hosts = Hosts().form()
     hosts.kill_all("bc")
-    collect = founding.collect
+    collect = bootstrap.collect
 
     async def returns_first(*arguments: Any) -> None:
         hosts.start("b")
         await asyncio.sleep(0.05)
         await collect(*arguments)
 
-    monkeypatch.setattr(founding, "collect", returns_first)
+    monkeypatch.setattr(bootstrap, "collect", returns_first)
     error = hosts.recover("a")
 
     assert isinstance(error, ClusterRefused)
@@ -383,10 +383,10 @@ def test_a_directory_from_another_host_starts_afresh():
 
 def test_a_copy_waits_while_its_twin_runs():
     hosts = Hosts().form()
-    standings = {name: hosts.nodes[name]._replica.discovery._standing(with_nodes=False) for name in "abc"}
-    copy = replace(standings["c"], address="127.0.2.4:7000", is_waiting=True)
+    statuses = {name: hosts.nodes[name]._replica.discovery._replica_status(with_nodes=False) for name in "abc"}
+    copy = replace(statuses["c"], address="127.0.2.4:7000", is_waiting=True)
 
-    found = survey.Survey(tuple(standings), standings | {"d": copy}, {})
+    found = probe_results.ProbeResults(tuple(statuses), statuses | {"d": copy}, {})
 
     assert "127.0.2.3:7000 runs on a copy" in found.delays_return(copy)
 
@@ -422,10 +422,12 @@ def test_a_crash_during_init_is_completed_by_repeating_it(monkeypatch: pytest.Mo
     hosts = Hosts()
     hosts.start_all("abc")
     hosts.run(1.5)
-    commit = founding.commit
+    commit = bootstrap.commit
 
     with monkeypatch.context() as patch:
-        patch.setattr(founding, "commit", lambda via, charter, founders, _: commit(via, charter, founders[:1], ()))
+        patch.setattr(
+            bootstrap, "commit", lambda via, spec, initial_voters, _: commit(via, spec, initial_voters[:1], ())
+        )
         hosts.command("a", "init", replicas=3)
     hosts.kill_all("abc")
 

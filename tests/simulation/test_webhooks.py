@@ -106,7 +106,7 @@ def test_crash_at_any_point_neither_loses_nor_duplicates(point: str, once: bool)
     arrived = cluster.receiver.arrived["hook", "e1"]
     state = cluster.nodes[via].state
     assert state is not None
-    left = [delivery.state for delivery in state.ledger.deliveries()]
+    left = [delivery.state for delivery in state.event_store.deliveries()]
     if once:
         assert arrived == 1 or left == [DeliveryState.DEAD]
         assert arrived <= 1

@@ -80,7 +80,7 @@ def _next(original: Any) -> Any:
 
 def note_of(state: Any, command: Any) -> str:
     """Return the note that an `AddResources` gives to new resources."""
-    return command.note if protocol.in_force(state.settings, PROTOCOL) else ""
+    return command.note if protocol.protocol_active(state.settings, PROTOCOL) else ""
 
 
 def _extend_record(module: Any) -> None:

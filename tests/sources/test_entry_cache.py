@@ -15,8 +15,8 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from pydrm import Resource, ResourceManager
+from pydrm.core.state.records.capabilities import REQUEST_HOOK, Capabilities
 from pydrm.core.state.records.definitions import Definition
-from pydrm.core.state.records.traits import REQUEST_HOOK, Traits
 from pydrm.engine import definition_of
 from pydrm.handlers.fields.reader import FieldReader
 from pydrm.sources.entries import SourceEntries
@@ -78,7 +78,7 @@ class Reader:
         self.digests: dict[bytes, bool] = {}
 
     def read(self, rows: list[Any]) -> SourceEntries:
-        nodes, is_built_in = [Traits("a", 1, (), hooks=self.hooks)], self.built_in.__contains__
+        nodes, is_built_in = [Capabilities("a", 1, (), hooks=self.hooks)], self.built_in.__contains__
         cache = EntryCache(self.digests, self.held.get, nodes, is_built_in)
         results = []
         for used in (None, cache):

@@ -60,7 +60,7 @@ def test_invalid_duration_is_rejected(value: object):
 
 @pytest.mark.parametrize(("protocol", "keep_s"), [(3, 0), (4, 3600)])
 def test_duration_is_only_proposed_from_protocol_4(protocol: int, keep_s: int, monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(sync, "in_force", lambda settings, needed: needed <= protocol)
+    monkeypatch.setattr(sync, "protocol_active", lambda settings, needed: needed <= protocol)
 
     async def scenario() -> None:
         _, reach, script, held = fed(entries("r1", "r2", "r3"), keep_checkpoints=3600)

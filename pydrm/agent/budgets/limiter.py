@@ -10,7 +10,7 @@ Keeps the connections and requests of this node's handlers within the budgets of
              handle was force-closed between the grant and connecting.
     Rule 4.  When a connection limit is introduced, connections that are already open count towards it.
     Rule 5.  A third party's cooldowns use its own name, which may be shared by resources in several groups or in none
-             (see `Gate.held_back_as`). The limits of a group with the same name don't apply to them.
+             (see `Gate.cooldown_key`). The limits of a group with the same name don't apply to them.
     Rule 6.  A handle that takes over from another holder waits for the rate first. It then reports that it is ready,
              and takes its permit once the other holder has closed the resource. With overlap, it takes the permit
              immediately if one is free. If the other holder has no connection to keep open, a cooldown is waited for
@@ -33,7 +33,7 @@ from zlib import crc32
 
 import msgspec
 
-from pydrm.agent.budgets.holdbacks import Holdbacks, default_backoff_s
+from pydrm.agent.budgets.cooldowns import Cooldowns, default_backoff_s
 from pydrm.agent.budgets.outages import HostHealth, Outages
 from pydrm.agent.budgets.permits import Permits
 from pydrm.agent.budgets.queues import (
@@ -81,7 +81,7 @@ class Gate(msgspec.Struct, eq=False):
     Attributes:
         group: The group's name, or "" for none.
         priority: Among the handles waiting on this node, the highest priority goes first.
-        held_back_as: The name used for the third party's cooldowns. Defaults to the group.
+        cooldown_key: The name used for the third party's cooldowns. Defaults to the group.
         scope: The name of its cooldowns if they are narrower than the third party's (rule 7), or "".
         connects_alone: Whether *scope* is the resource's own, and also delays its connections.
         works: Whether the resource is open.
@@ -103,7 +103,7 @@ class Gate(msgspec.Struct, eq=False):
     token: int
     group: str
     priority: int
-    held_back_as: str
+    cooldown_key: str
     scope: str = ""
     connects_alone: bool = False
     works: bool = False
@@ -150,7 +150,7 @@ class Gate(msgspec.Struct, eq=False):
     def succeeded(self) -> None:
         """Record that the third party accepted a connection or a request."""
         self.untried, self.refused, self.refusals = False, False, 0
-        self._limiter.widening.succeeded(self.held_back_as, self.scope or self.key[0])
+        self._limiter.widening.succeeded(self.cooldown_key, self.scope or self.key[0])
 
     def lost(self) -> None:
         """Record that an open connection was lost, rather than closed by this node."""
@@ -164,8 +164,8 @@ class Gate(msgspec.Struct, eq=False):
         """
         if delay is not None:
             delay, self.pause_s = max(delay, self.pause_s), 0.0
-            if self.held_back_as:
-                self._limiter.reconnects.note(self.held_back_as)
+            if self.cooldown_key:
+                self._limiter.reconnects.note(self.cooldown_key)
         self.inside = False
         self.gives_back = delay is None or delay > PERMIT_KEPT_S
         self._limiter.left(self)
@@ -182,25 +182,25 @@ class Gate(msgspec.Struct, eq=False):
     @property
     def wide(self) -> str:
         """The name of its third party's wide cooldown, or "" if that doesn't apply to it; see `widening`."""
-        return _scope_at("*", self.held_back_as) if self.scope and (self.untried or self.refused) else ""
+        return _scope_at("*", self.cooldown_key) if self.scope and (self.untried or self.refused) else ""
 
     @property
     def cooldowns(self) -> tuple[str, ...]:
         """The names of the cooldowns that delay its connections, apart from those of its group. Some may be ""."""
-        return (self.scope if self.connects_alone else "", self.held_back_as, self.wide)
+        return (self.scope if self.connects_alone else "", self.cooldown_key, self.wide)
 
     @property
     def limits(self) -> bool:
-        return self._limiter.limits(self.group) or self.held_back
+        return self._limiter.limits(self.group) or self.in_cooldown
 
     async def may_request(self) -> None:
         await self._limiter.may_request(self)
 
     @property
-    def held_back(self) -> bool:
+    def in_cooldown(self) -> bool:
         return bool(self._limiter.cooldown_of(self))
 
-    def hold_back(self, seconds: float | None, reason: str, *, spares_others: bool = False) -> float:
+    def start_cooldown(self, seconds: float | None, reason: str, *, spares_others: bool = False) -> float:
         """
         Start a cooldown of *seconds* on all nodes, and return the delay before the next attempt.
 
@@ -208,7 +208,7 @@ class Gate(msgspec.Struct, eq=False):
             seconds: None if the third party didn't specify a delay. The cooldown then doubles each time.
             spares_others: If *seconds* is None, delay only this resource when another is open at the same third party.
         """
-        return self._limiter.hold_back(self, seconds, reason, spares_others=spares_others)
+        return self._limiter.start_cooldown(self, seconds, reason, spares_others=spares_others)
 
     def note(self, *, works: bool) -> None:
         """Record whether the resource is open."""
@@ -231,7 +231,7 @@ class Limiter:
         status_of: Returns the status of the handle with a key and a token, or None if it has exited.
 
     Attributes:
-        holdbacks: The cooldowns of third parties.
+        cooldowns: The cooldowns of third parties.
         permits: The connections and sessions that the cluster grants to this node.
         reconnects: The number of handler retries, by third party.
         refusals: The number of rate-limit responses, by third party.
@@ -262,8 +262,8 @@ class Limiter:
         self._numbers = count()
         self._tasks: asyncio.TaskGroup | None = None
         self._queues: dict[str, GroupQueue] = {}
-        self._held_back_queues: dict[str, GroupQueue] = {}
-        self._request_queues = RequestQueues(self.held_back, clock)
+        self._queues_in_cooldown: dict[str, GroupQueue] = {}
+        self._request_queues = RequestQueues(self.in_cooldown, clock)
         self._reconnect_spread = ReconnectSpread(random)
         self._outages = Outages(cluster, clock, third_party_of)
         self._host_health = HostHealth(cluster, clock, third_party_of)
@@ -276,9 +276,9 @@ class Limiter:
         self._working: Counter[str] = Counter()  # open resources, by third party
         self._counted: set[str] = set()  # groups whose connections are counted
         backoff = partial(Backoff, random, base_s=0.05, cap_s=1.0)
-        self.holdbacks = Holdbacks(node, incarnation, cluster, clock=clock, random=random, backoff=backoff())
+        self.cooldowns = Cooldowns(node, incarnation, cluster, clock=clock, random=random, backoff=backoff())
         self.permits = Permits(
-            node, incarnation, cluster, shares, self.holdbacks, self._gates, clock=clock, backoff=backoff
+            node, incarnation, cluster, shares, self.cooldowns, self._gates, clock=clock, backoff=backoff
         )
 
     async def run(self) -> None:
@@ -286,7 +286,7 @@ class Limiter:
         async with asyncio.TaskGroup() as tasks:
             self._tasks = tasks
             tasks.create_task(self.permits.run(), name="pydrm permits")
-            tasks.create_task(self.holdbacks.run(), name="pydrm holdbacks")
+            tasks.create_task(self.cooldowns.run(), name="pydrm holdbacks")
             tasks.create_task(self._outages.run(), name="pydrm outages")
 
     # --- called by the agent -----------------------------------------------------------------------------------------
@@ -297,7 +297,7 @@ class Limiter:
         token: int,
         group: str,
         priority: object,
-        held_back_as: str = "",
+        cooldown_key: str = "",
         *,
         names_group: bool = False,
         is_webhook: bool = False,
@@ -312,16 +312,16 @@ class Limiter:
 
         Return None if the resource has no group and no third party, and doesn't wait for a previous holder.
         """
-        if not group and not held_back_as and not waits:
+        if not group and not cooldown_key and not waits:
             return None
         priority = priority if isinstance(priority, int) else 0
-        scope = group if names_group and held_back_as and group not in (held_back_as, host_of(held_back_as)) else ""
-        alone = has_credentials and bool(held_back_as) and not is_webhook and not (names_group and group)
-        if alone or (is_webhook and held_back_as and not group):
-            scope = _scope_at(key[0], held_back_as)
-        gate = Gate(self, key, token, group, priority, held_back_as or group, scope, alone, untried=not is_webhook)
+        scope = group if names_group and cooldown_key and group not in (cooldown_key, host_of(cooldown_key)) else ""
+        alone = has_credentials and bool(cooldown_key) and not is_webhook and not (names_group and group)
+        if alone or (is_webhook and cooldown_key and not group):
+            scope = _scope_at(key[0], cooldown_key)
+        gate = Gate(self, key, token, group, priority, cooldown_key or group, scope, alone, untried=not is_webhook)
         self._gates[token] = self._of_group.setdefault(group, {})[token] = gate
-        self._third_parties[gate.held_back_as] += 1
+        self._third_parties[gate.cooldown_key] += 1
         return gate
 
     def note_holder(self, assignment: Assignment) -> None:
@@ -335,11 +335,11 @@ class Limiter:
         gate = self._gates.get(token)
         if gate is not None:
             gate.note(works=False)
-            self._outages.forget(gate.held_back_as, token)
+            self._outages.forget(gate.cooldown_key, token)
             del self._gates[token]
-            self._third_parties[gate.held_back_as] -= 1
-            if not self._third_parties[gate.held_back_as]:
-                del self._third_parties[gate.held_back_as]
+            self._third_parties[gate.cooldown_key] -= 1
+            if not self._third_parties[gate.cooldown_key]:
+                del self._third_parties[gate.cooldown_key]
             del self._of_group[gate.group][token]
             if not self._of_group[gate.group]:
                 del self._of_group[gate.group]
@@ -347,7 +347,7 @@ class Limiter:
     def changed(self, group: str) -> None:
         """Apply the changed budget of *group*."""
         budget = self._cluster.state.budgets.get(group)
-        for queues in (self._queues, self._held_back_queues):
+        for queues in (self._queues, self._queues_in_cooldown):
             if group in queues:
                 queues[group].wake()
                 if budget is None and queues[group].task is None:
@@ -355,10 +355,10 @@ class Limiter:
         if budget is None:
             self._requests.pop(group, None)
         else:
-            for holdback in budget.holdbacks:
-                self.holdbacks.heard(group, holdback.duration_ms / 1000, holdback.number)
-        if budget is None or not budget.holdbacks:
-            self.holdbacks.ended(group)
+            for cooldown in budget.cooldowns:
+                self.cooldowns.heard(group, cooldown.duration_ms / 1000, cooldown.number)
+        if budget is None or not budget.cooldowns:
+            self.cooldowns.ended(group)
         if budget is None or not budget.connections:
             self._counted.discard(group)
         elif group not in self._counted:
@@ -370,7 +370,7 @@ class Limiter:
 
     async def enter(self, gate: Gate, on_wait: Callable[[str], None], on_ready: Callable[[], None]) -> None:
         """See `Gate.enter`."""
-        if gate.former is not None and gate.only_requests and gate.held_back:
+        if gate.former is not None and gate.only_requests and gate.in_cooldown:
             await self._until_holder(gate, on_ready)
         elif gate.former is not None:
             await self._until_turn(gate, on_wait, takes_permit=False)
@@ -393,12 +393,12 @@ class Limiter:
 
     def _may_wait_for(self, group: str) -> bool:
         """Return whether *group* has a budget, a cooldown or a queue. Most groups have none."""
-        return group in self._queues or group in self._held_back_queues or self.permits.state_of(group) is not None
+        return group in self._queues or group in self._queues_in_cooldown or self.permits.state_of(group) is not None
 
     async def _take_permit(self, gate: Gate) -> bool:
         """Take a permit and a session if they are counted, without waiting; return whether the handle may connect."""
         state = self.permits.state_of(gate.group)
-        if self._host_is_held_back(gate) or (state is not None and state.held_back):
+        if self._host_is_in_cooldown(gate) or (state is not None and state.in_cooldown):
             return False
         if state is None or not (state.budget.connections or state.budget.sessions_per_day):
             return True
@@ -412,32 +412,32 @@ class Limiter:
     async def _until_turn(self, gate: Gate, on_wait: Callable[[str], None], *, takes_permit: bool) -> None:
         """Wait until *gate* has passed every queue that applies to it."""
         wait_in_queue = partial(self._wait_in_queue, gate, on_wait=on_wait, takes_permit=takes_permit)
-        if gate.held_back_as == gate.group and not gate.scope:
+        if gate.cooldown_key == gate.group and not gate.scope:
             await wait_in_queue(gate.group, self._queues, self.permits.state_of)
             return
         may_connect = False
         while not may_connect:
-            if self._host_is_held_back(gate):
+            if self._host_is_in_cooldown(gate):
                 # Let other handles in the group use the permit in the meantime.
                 gate.gives_back = True
                 self.left(gate)
             for name in gate.cooldowns:
                 if name and name != gate.group:
-                    await wait_in_queue(name, self._held_back_queues, self._holdback_state)
+                    await wait_in_queue(name, self._queues_in_cooldown, self._cooldown_state)
             gate.gives_back = False
             may_connect = not gate.group or await wait_in_queue(gate.group, self._queues, self.permits.state_of)
-            may_connect = may_connect and not self._host_is_held_back(gate)
+            may_connect = may_connect and not self._host_is_in_cooldown(gate)
 
-    def _host_is_held_back(self, gate: Gate, apart_from: str = "") -> bool:
-        return any(self.held_back(name) for name in gate.cooldowns if name != apart_from)
+    def _host_is_in_cooldown(self, gate: Gate, apart_from: str = "") -> bool:
+        return any(self.in_cooldown(name) for name in gate.cooldowns if name != apart_from)
 
-    def _holdback_state(self, name: str) -> GroupState | None:
+    def _cooldown_state(self, name: str) -> GroupState | None:
         """Return the state of third party *name* without the limits of a group that has the same name (rule 5)."""
-        if not self.held_back(name):
+        if not self.in_cooldown(name):
             return None
         budget = self._cluster.state.budgets.get(name)
-        holdbacks = budget.holdbacks if budget is not None else ()
-        return GroupState(Budget(name, holdbacks=holdbacks), 1.0, None, held_back=True)
+        cooldowns = budget.cooldowns if budget is not None else ()
+        return GroupState(Budget(name, cooldowns=cooldowns), 1.0, None, in_cooldown=True)
 
     async def _wait_in_queue(
         self,
@@ -462,11 +462,11 @@ class Limiter:
         done: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         number, since = next(self._numbers), self._clock.now()
 
-        def held_back() -> bool:
-            return queues is self._queues and self._host_is_held_back(gate, apart_from=group)
+        def in_cooldown() -> bool:
+            return queues is self._queues and self._host_is_in_cooldown(gate, apart_from=group)
 
         order = (-gate.priority, gate.refused, number)
-        waiter = QueuedHandle(gate.key, gate.token, *order, since, done, on_wait, held_back, takes_permit)
+        waiter = QueuedHandle(gate.key, gate.token, *order, since, done, on_wait, in_cooldown, takes_permit)
         queue.put(waiter, permitted=not takes_permit or self.permits.has_permit(gate.key, gate.token, group))
         if queue.task is None:
             assert self._tasks is not None
@@ -484,22 +484,22 @@ class Limiter:
     def count_working(self, gate: Gate) -> None:
         """Update the count of open resources at the third party after `gate.works` has changed."""
         if self._gates.get(gate.token) is gate:
-            before = self._working[gate.held_back_as]
-            self._working[gate.held_back_as] += 1 if gate.works else -1
-            if not self._working[gate.held_back_as]:
-                del self._working[gate.held_back_as]
-            if not before or gate.held_back_as not in self._working:
-                self._outages.note(gate.held_back_as, works=gate.works, answers=gate.answers)
+            before = self._working[gate.cooldown_key]
+            self._working[gate.cooldown_key] += 1 if gate.works else -1
+            if not self._working[gate.cooldown_key]:
+                del self._working[gate.cooldown_key]
+            if not before or gate.cooldown_key not in self._working:
+                self._outages.note(gate.cooldown_key, works=gate.works, answers=gate.answers)
 
     def works_again(self, gate: Gate) -> asyncio.Future[None] | None:
         """See `Gate.works_again`."""
-        if not gate.held_back_as or self._working[gate.held_back_as]:
+        if not gate.cooldown_key or self._working[gate.cooldown_key]:
             return None
-        return self._outages.wait(gate.held_back_as, gate.token)
+        return self._outages.wait(gate.cooldown_key, gate.token)
 
     def lost(self, gate: Gate) -> float:
         """Record a lost connection and return the minimum delay before reconnecting."""
-        return self._reconnect_spread.pause_s(gate.held_back_as, self._clock.now(), self._working[gate.held_back_as])
+        return self._reconnect_spread.pause_s(gate.cooldown_key, self._clock.now(), self._working[gate.cooldown_key])
 
     async def _serve(self, group: str, queues: dict[str, GroupQueue]) -> None:
         queue = queues[group]
@@ -513,7 +513,7 @@ class Limiter:
 
     def limits(self, group: str) -> bool:
         """Return whether *group* has a budget or is in a cooldown."""
-        return group in self._cluster.state.budgets or self.holdbacks.runs(group)
+        return group in self._cluster.state.budgets or self.cooldowns.runs(group)
 
     async def may_request(self, gate: Gate) -> None:
         """Wait until this node may send another request for the resource of *gate*. Callers are served in order."""
@@ -525,13 +525,13 @@ class Limiter:
         try:
             while True:
                 if gate.scope:
-                    await self._request_queues.until_not_held_back(gate.scope)
-                await self._request_queues.until_not_held_back(gate.held_back_as)
+                    await self._request_queues.wait_for_cooldown(gate.scope)
+                await self._request_queues.wait_for_cooldown(gate.cooldown_key)
                 if gate.wide:
-                    await self._request_queues.until_not_held_back(gate.wide)
+                    await self._request_queues.wait_for_cooldown(gate.wide)
                 if gate.group:
                     await self._within_rate(gate.group)
-                if not gate.held_back:
+                if not gate.in_cooldown:
                     return
         finally:
             if notice is not None:
@@ -542,8 +542,8 @@ class Limiter:
 
     def cooldown_of(self, gate: Gate) -> str:
         """Return the name of an active cooldown that applies to *gate*, or ""."""
-        for name in (gate.scope, gate.group, gate.held_back_as, gate.wide):
-            if name and self.held_back(name):
+        for name in (gate.scope, gate.group, gate.cooldown_key, gate.wide):
+            if name and self.in_cooldown(name):
                 return name
         return ""
 
@@ -559,7 +559,7 @@ class Limiter:
             since = self._clock.now()
             while (state := self.permits.state_of(group)) is not None:
                 now = self._clock.now()
-                wait_s = inf if state.held_back else 0.0
+                wait_s = inf if state.in_cooldown else 0.0
                 if not wait_s and state.budget.requests_per_s:
                     wait_s = bucket.wait_s(now, state.budget.requests_per_s * state.share)
                     if not wait_s:
@@ -575,31 +575,31 @@ class Limiter:
         if assignment is not None:
             self.permits.give_back_unused(assignment)
 
-    def held_back(self, group: str) -> bool:
+    def in_cooldown(self, group: str) -> bool:
         """Return whether *group* is in a cooldown."""
         budget = self._cluster.state.budgets.get(group)
-        return (budget is not None and bool(budget.holdbacks)) or self.holdbacks.runs(group)
+        return (budget is not None and bool(budget.cooldowns)) or self.cooldowns.runs(group)
 
-    def hold_back(self, gate: Gate, seconds: float | None, reason: str, *, spares_others: bool) -> float:
-        """See `Gate.hold_back`."""
-        host = gate.held_back_as
+    def start_cooldown(self, gate: Gate, seconds: float | None, reason: str, *, spares_others: bool) -> float:
+        """See `Gate.start_cooldown`."""
+        host = gate.cooldown_key
         name = gate.scope or host
         gate.refused = True
         self.refusals.note(host)
         if seconds is not None:
-            self.holdbacks.begin(name, seconds, reason)
-        elif not self.held_back(name):
+            self.cooldowns.begin(name, seconds, reason)
+        elif not self.in_cooldown(name):
             if spares_others and (self._working[host] > gate.works or self._host_health.work(host, gate.key[0])):
                 gate.refusals += 1
                 return default_backoff_s(gate.refusals - 1, self._random)
-            self.holdbacks.begin_default(name, reason)
+            self.cooldowns.begin_default(name, reason)
         # Responses during a wide cooldown don't extend it, or the resources that wait for it might never get a turn.
-        if gate.wide and not self.held_back(gate.wide) and self.widening.refused(host, gate.scope):
+        if gate.wide and not self.in_cooldown(gate.wide) and self.widening.refused(host, gate.scope):
             reason = f"{reason} (several groups or resources are rate limited, and none succeeds)"
-            self.holdbacks.begin(gate.wide, min(seconds or WIDE_S, WIDE_S), reason)
+            self.cooldowns.begin(gate.wide, min(seconds or WIDE_S, WIDE_S), reason)
         if seconds is not None:
             return seconds
-        return max(self.holdbacks.left_s(name) - _BEFORE_THE_END_S, _BEFORE_THE_END_S)
+        return max(self.cooldowns.left_s(name) - _BEFORE_THE_END_S, _BEFORE_THE_END_S)
 
 
 def has_own_credentials(resource: Resource) -> bool:

@@ -12,7 +12,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from pydrm.agent.budgets.holdbacks import Holdbacks
+from pydrm.agent.budgets.cooldowns import Cooldowns
 from pydrm.agent.budgets.queues import GroupState
 from pydrm.agent.budgets.shares import Shares
 from pydrm.agent.cluster import Cluster, ask
@@ -58,7 +58,7 @@ class Permits:
         incarnation: Callable[[], int],
         cluster: Cluster,
         shares: Shares,
-        holdbacks: Holdbacks,
+        cooldowns: Cooldowns,
         gates: Mapping[int, PermitUser],
         *,
         clock: Clock,
@@ -68,7 +68,7 @@ class Permits:
         self._incarnation = incarnation
         self._cluster = cluster
         self._shares = shares
-        self._holdbacks = holdbacks
+        self._cooldowns = cooldowns
         self._gates = gates
         self._clock = clock
         # When to check again whether another node can take a resource that this node has no room for.
@@ -122,15 +122,15 @@ class Permits:
         """Return the current budget, share and permits of *group*, or None if the group is unrestricted."""
         state = self._cluster.state
         budget = state.budgets.get(group)
-        held_back = self._holdbacks.runs(group)
-        if budget is None and not held_back:
+        in_cooldown = self._cooldowns.runs(group)
+        if budget is None and not in_cooldown:
             return None
         seen = GroupState.of(
             group,
             budget,
             share=self._shares.of(group, self._clock.now(), state.lease_ttls_s()[1]),
             permits=state.index.permits.get(group, 0),
-            held_back=held_back,
+            in_cooldown=in_cooldown,
         )
         room = self._room_here(group)
         if room is None or seen.connections_left is None:

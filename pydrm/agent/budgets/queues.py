@@ -60,7 +60,7 @@ def poll_s(waited_s: float) -> float:
 
 def cooldown_text(name: str, budget: Budget | None) -> str:
     """Return the detail of a resource that is waiting for the cooldown of *name*."""
-    reasons = [holdback.reason for holdback in budget.holdbacks if holdback.reason] if budget is not None else []
+    reasons = [cooldown.reason for cooldown in budget.cooldowns if cooldown.reason] if budget is not None else []
     return f"waiting for the cooldown of {name}{f': {reasons[-1]}' if reasons else ''}"
 
 
@@ -100,24 +100,24 @@ class GroupState(msgspec.Struct, frozen=True):
     Attributes:
         share: This node's fraction of the rates, from 0 to 1.
         connections_left: How many more connections may be opened, or None if there is no limit.
-        held_back: Whether the group is in a cooldown.
+        in_cooldown: Whether the group is in a cooldown.
     """
 
     budget: Budget
     share: float
     connections_left: int | None
-    held_back: bool
+    in_cooldown: bool
 
     @classmethod
-    def of(cls, group: str, budget: Budget | None, *, share: float, permits: int, held_back: bool) -> GroupState:
+    def of(cls, group: str, budget: Budget | None, *, share: float, permits: int, in_cooldown: bool) -> GroupState:
         budget = budget or Budget(group)
         left = max(budget.connections - permits, 0) if budget.connections else None
-        return cls(budget, share, left, held_back or bool(budget.holdbacks))
+        return cls(budget, share, left, in_cooldown or bool(budget.cooldowns))
 
     @property
     def waits_for_change(self) -> bool:
         """Whether connecting is blocked until a cooldown or an hour of the session quota ends."""
-        return bool(self.budget.holdbacks) or not self.budget.sessions_left
+        return bool(self.budget.cooldowns) or not self.budget.sessions_left
 
 
 StateOf = Callable[[str], GroupState | None]
@@ -132,7 +132,7 @@ class QueuedHandle:
         urgency, refused, number: The sort key. The lowest goes first.
         done: Resolved with True when the handle may connect, and with False when it has to wait elsewhere (rule 6).
         on_wait: Called once with the reason of a long wait.
-        held_back: Returns whether the handle's third party is in a cooldown under a name other than the group's.
+        in_cooldown: Returns whether the handle's third party is in a cooldown under a name other than the group's.
         takes_permit: Whether it needs a permit now. A handle that takes over from another holder gets it later.
     """
 
@@ -144,7 +144,7 @@ class QueuedHandle:
     since: float = attrs.field(order=False)
     done: asyncio.Future[bool] = attrs.field(order=False)
     on_wait: Callable[[str], None] = attrs.field(order=False)
-    held_back: Callable[[], bool] = attrs.field(order=False)
+    in_cooldown: Callable[[], bool] = attrs.field(order=False)
     takes_permit: bool = attrs.field(order=False, default=True)
 
 
@@ -234,7 +234,7 @@ class GroupQueue:
 
     def _wait_reason(self) -> str:
         state = self._state_of(self._group)
-        if state is not None and state.held_back:
+        if state is not None and state.in_cooldown:
             return cooldown_text(self._group, state.budget)
         if self._slow_start.runs:
             return f"waiting while {self._group} ramps up after a cooldown"
@@ -243,7 +243,7 @@ class GroupQueue:
     def _may_admit(self, state: GroupState | None) -> bool:
         if state is None:
             return True
-        if state.held_back:
+        if state.in_cooldown:
             self._slow_start.begin()
             return False
         return not self._wait_s(state)
@@ -329,7 +329,7 @@ class GroupQueue:
                 async with asyncio.timeout(_WAIT_SHOWN_S if self._unreported else None):
                     await self._woken.wait()
             state = self._state_of(self._group)
-        wait_s = self._wait_s(state) if state is not None and not state.held_back else 0.0
+        wait_s = self._wait_s(state) if state is not None and not state.in_cooldown else 0.0
         # Without a rate, the jitter keeps the nodes from polling at the same instant.
         await self._clock.sleep(min(wait_s, most) if wait_s else most * (0.5 + self._random.random() / 2))
 
@@ -345,7 +345,7 @@ def _pop(heap: list[QueuedHandle], count: int) -> list[QueuedHandle]:
 
 def _is_over(queued: QueuedHandle) -> bool:
     """Return whether *queued* has stopped waiting. If its third party is in a cooldown, evict it first."""
-    if not queued.done.done() and queued.held_back():
+    if not queued.done.done() and queued.in_cooldown():
         queued.done.set_result(False)
     return queued.done.done()
 
@@ -370,26 +370,26 @@ class RequestQueues:
     Delays requests until the cooldown of their third party ends, with one queue per third party.
 
     Args:
-        held_back: Returns whether the named third party is in a cooldown.
+        in_cooldown: Returns whether the named third party is in a cooldown.
     """
 
-    def __init__(self, held_back: Callable[[str], bool], clock: Clock) -> None:
-        self._held_back = held_back
+    def __init__(self, in_cooldown: Callable[[str], bool], clock: Clock) -> None:
+        self._in_cooldown = in_cooldown
         self._clock = clock
         self._queues: dict[str, _RequestQueue] = {}
 
-    async def until_not_held_back(self, name: str) -> None:
+    async def wait_for_cooldown(self, name: str) -> None:
         """Wait until the cooldown of *name* ends. Waiters are released with a slow start."""
         queue = self._queues.get(name)
         if queue is None:
-            if not self._held_back(name):
+            if not self._in_cooldown(name):
                 return
             queue = self._queues[name] = _RequestQueue()
         queue.waiting += 1
         try:
             async with queue.lock:
                 since = self._clock.now()
-                while self._held_back(name):
+                while self._in_cooldown(name):
                     queue.slow_start.begin()
                     await self._clock.sleep(poll_s(self._clock.now() - since))
                 # Pause before a request rather than after it, so that the last one isn't delayed needlessly.

@@ -16,7 +16,7 @@ class Detailed(Protocol):
 
     own_detail: str
 
-    def remark(self, detail: str) -> None: ...
+    def set_detail(self, detail: str) -> None: ...
 
 
 class WaitNotice:
@@ -43,7 +43,7 @@ class WaitNotice:
         """Restore the previous detail, unless the handler has set a new one."""
         self._timer.cancel()
         if self._shown and self._status.own_detail == self._shown:
-            self._status.remark(self._before)
+            self._status.set_detail(self._before)
 
     def _look_after(self, delay_s: float) -> None:
         self._waited_s += delay_s
@@ -56,6 +56,8 @@ class WaitNotice:
         if reason:
             if self._status.own_detail != self._shown:
                 self._before = self._status.own_detail
-            self._status.remark(f"{self._before}; {reason}" if self._before and self._before not in reason else reason)
+            self._status.set_detail(
+                f"{self._before}; {reason}" if self._before and self._before not in reason else reason
+            )
             self._shown = self._status.own_detail
         self._look_after(RATE_SHOWN_S)

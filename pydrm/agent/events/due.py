@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from pydrm.core.decide.timeline import Ages
 from pydrm.core.state.changes import Change
-from pydrm.core.state.ledger_changes import DeliveryChanged, DeliveryDropped, SubscriptionEnded
+from pydrm.core.state.event_store_changes import DeliveryChanged, DeliveryDropped, SubscriptionEnded
 from pydrm.core.state.records.events import Delivery, DeliveryState
 from pydrm.core.state.state import State
 
@@ -46,7 +46,7 @@ class DueDeliveries:
     def restored(self, state: State, now: float) -> None:
         """Load *state*, restored from a snapshot at *now*. Known delays keep their deadlines."""
         before, self._due_at = self._due_at, {}
-        for delivery in state.ledger.deliveries():
+        for delivery in state.event_store.deliveries():
             self._note_delivery(delivery, now)
             old = before.get(delivery.resource, {}).get(delivery.event)
             if old is not None and old[0] == delivery.attempt and delivery.delay_ms:
@@ -56,7 +56,7 @@ class DueDeliveries:
         """Subtract the elapsed time from each delay; see `TimerRecovery`."""
         for resource, delays in self._due_at.items():
             for event, (attempt, at) in delays.items():
-                delivery = state.ledger.delivery(resource, event)
+                delivery = state.event_store.delivery(resource, event)
                 assert delivery is not None
                 rest_s = max(delivery.delay_ms / 1000 - ages.age_s(delivery.number), 0.0)
                 if now + rest_s < at:

@@ -8,7 +8,7 @@ from hashlib import sha256
 
 from pydrm.agent.cluster import Proposer
 from pydrm.agent.reports.refusal import error_of
-from pydrm.core.commands.ledger import Publish, Publisher
+from pydrm.core.commands.event_store import Publish, Publisher
 from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.indexes.topics import topic_problem
 from pydrm.core.state.records.events import EVENT_ID_CHARACTERS_MAX, PAYLOAD_BYTES_MAX

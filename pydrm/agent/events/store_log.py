@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from pydrm.core.commands.ledger import Publish
+from pydrm.core.commands.event_store import Publish
 from pydrm.core.commands.request import Command
 from pydrm.core.commands.resources import AddResources
-from pydrm.core.decide.ledger import fanout_max
+from pydrm.core.decide.event_store import fanout_max
 from pydrm.core.machine import Outcome
 from pydrm.core.state.answers import Done
 from pydrm.core.state.changes import Change
-from pydrm.core.state.ledger_changes import OverflowCounted
+from pydrm.core.state.event_store_changes import OverflowCounted
 from pydrm.core.state.records import events
 from pydrm.core.state.state import State
 from pydrm.system.log import event, get_logger
@@ -36,7 +36,7 @@ class StoreLog:
                 self._warn_of_crowd(command.topic, state)
         elif isinstance(command, AddResources):
             for topic in dict.fromkeys(topic for definition in command.definitions for topic in definition.topics):
-                if topic not in self._crowded and state.ledger.topics.exceeds(topic, events.FANOUT_MAX):
+                if topic not in self._crowded and state.event_store.topics.exceeds(topic, events.FANOUT_MAX):
                     self._warn_of_crowd(topic, state)
 
     def _warn_of_drops(self, changes: Sequence[Change]) -> None:

@@ -64,7 +64,7 @@ class Named(Protocol):
 
 
 @runtime_checkable
-class Remarking(Protocol):
+class EmitsWarnings(Protocol):
     """A kind that can emit warnings about valid definitions."""
 
     def remark_on(self, resource: Resource) -> str:
@@ -83,7 +83,7 @@ class Interfaces(NamedTuple):
     """The optional interfaces of a kind, each the kind itself or None, and the field names that it declares."""
 
     grouped: Grouped | None
-    remarking: Remarking | None
+    warning_source: EmitsWarnings | None
     subscriber: Subscriber | None
     talking: TalksToThirdParty | None
     fields: frozenset[str]
@@ -256,8 +256,8 @@ class Kinds:
 
     def remark_on(self, resource: Resource) -> str:
         """Return the kind's warning about *resource*, or "" if there is none."""
-        remarking = self.interfaces(resource.kind).remarking
-        return remarking.remark_on(resource) if remarking is not None else ""
+        warning_source = self.interfaces(resource.kind).warning_source
+        return warning_source.remark_on(resource) if warning_source is not None else ""
 
     def interfaces(self, name: str) -> Interfaces:
         """Return the optional interfaces of the kind called *name*."""
@@ -266,7 +266,7 @@ class Kinds:
         kind = self.here(name, "")
         found = Interfaces(
             kind if isinstance(kind, Grouped) else None,
-            kind if isinstance(kind, Remarking) else None,
+            kind if isinstance(kind, EmitsWarnings) else None,
             kind if isinstance(kind, Subscriber) else None,
             kind if isinstance(kind, TalksToThirdParty) else None,
             kind.fields if isinstance(kind, Named) else frozenset(),

@@ -56,7 +56,7 @@ class HoldOwner(Protocol):
         """Save *value*, batching it with others for up to *patience_s* seconds. Resolve *waiter* once it is saved."""
 
 
-class LedgerAccess(msgspec.Struct, frozen=True):
+class EventStoreAccess(msgspec.Struct, frozen=True):
     """
     Lets a hold deliver and publish events.
 
@@ -80,11 +80,11 @@ class GroupBudget(Protocol):
         """Wait until the budget allows another request."""
 
     @property
-    def held_back(self) -> bool:
+    def in_cooldown(self) -> bool:
         """Whether the group is in a cooldown, during which no handler may connect or send requests."""
 
-    def hold_back(self, seconds: float | None, reason: str, *, spares_others: bool = False) -> float:
-        """Start a cooldown of *seconds* for the third party on all nodes; see `Gate.hold_back`."""
+    def start_cooldown(self, seconds: float | None, reason: str, *, spares_others: bool = False) -> float:
+        """Start a cooldown of *seconds* for the third party on all nodes; see `Gate.start_cooldown`."""
 
     def lost(self) -> None:
         """Record that the third party dropped an open connection."""

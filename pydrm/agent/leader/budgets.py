@@ -54,9 +54,9 @@ class BudgetWatch:
     def resume(self, state: State, ages: Ages, now: float) -> None:
         """Subtract the elapsed time from each cooldown and each hour."""
         for group, budget in state.budgets.items():
-            for holdback in budget.holdbacks:
-                rest_s = holdback.duration_ms / 1000 - ages.age_s(holdback.number)
-                self._ends.advance(EndHoldback(group, holdback.number), now + rest_s)
+            for cooldown in budget.cooldowns:
+                rest_s = cooldown.duration_ms / 1000 - ages.age_s(cooldown.number)
+                self._ends.advance(EndHoldback(group, cooldown.number), now + rest_s)
             self._ends.advance(EndHour(group, budget.hour), now + HOUR_S - ages.age_s(budget.hour))
 
     def due(self, now: float, leads_since: float | None) -> list[EndHoldback | EndHour]:
@@ -71,7 +71,7 @@ class BudgetWatch:
         for end in self._replacements.due(now, _ENDS_AT_ONCE_MAX, REPLACED_AFTER_S):
             left_s = self._ends.at(end) - now
             reasons = [
-                holdback.reason for holdback in state.budgets[end.group].holdbacks if holdback.number == end.number
+                cooldown.reason for cooldown in state.budgets[end.group].cooldowns if cooldown.number == end.number
             ]
             if left_s > LONG_S:
                 commands.append(HoldBack(node.name, node.incarnation, end.group, ceil(left_s * 1000), *reasons))
@@ -84,8 +84,8 @@ class BudgetWatch:
 
     def _note_budget(self, budget: Budget, now: float) -> None:
         lasts_s: dict[EndHoldback | EndHour, float] = {}
-        for holdback in budget.holdbacks:
-            lasts_s[EndHoldback(budget.group, holdback.number)] = holdback.duration_ms / 1000
+        for cooldown in budget.cooldowns:
+            lasts_s[EndHoldback(budget.group, cooldown.number)] = cooldown.duration_ms / 1000
         if budget.hour and any(budget.sessions):
             lasts_s[EndHour(budget.group, budget.hour)] = HOUR_S
         self._put(budget.group, lasts_s, now)

@@ -20,7 +20,7 @@ from pydrm.agent.leader.leases import LeaseWatch
 from pydrm.agent.leader.published import PublishedWatch
 from pydrm.agent.leader.quarantines import QuarantineWatch
 from pydrm.agent.leader.rebalancing import RebalanceWatch
-from pydrm.core.commands.ledger import ForgetPublished
+from pydrm.core.commands.event_store import ForgetPublished
 from pydrm.core.commands.nodes import Expire
 from pydrm.core.commands.request import Command, Request
 from pydrm.core.commands.resources import Place

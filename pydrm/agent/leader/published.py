@@ -10,10 +10,10 @@ from __future__ import annotations
 import math
 from collections import deque
 
-from pydrm.core.commands.ledger import ForgetPublished
+from pydrm.core.commands.event_store import ForgetPublished
 from pydrm.core.decide.timeline import Ages
 from pydrm.core.state.changes import Change
-from pydrm.core.state.ledger_changes import IdRemembered
+from pydrm.core.state.event_store_changes import IdRemembered
 from pydrm.core.state.state import State
 
 PUBLISHED_WINDOW_S = 24 * 3600.0
@@ -46,13 +46,13 @@ class PublishedWatch:
 
     def restored(self, state: State, now: float) -> None:
         """Load *state*, restored from a snapshot at *now*. Ids that are new to this node count from *now*."""
-        newest = next(reversed(state.ledger.published.values()), None)
+        newest = next(reversed(state.event_store.published.values()), None)
         if newest is not None and (not self._published or self._published[-1][0] < newest.number):
             self._published.append((newest.number, now))
 
     def resume(self, state: State, ages: Ages, now: float) -> None:
         """Backdate the ids that the timeline's marks cover."""
-        oldest = next(iter(state.ledger.published.values()), None)
+        oldest = next(iter(state.event_store.published.values()), None)
         numbers = [number - 1 for number, _ in ages.marks if oldest is not None and number > oldest.number]
         if numbers:
             newer = [entry for entry in self._published if entry[0] > numbers[-1]]

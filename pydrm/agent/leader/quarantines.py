@@ -11,7 +11,7 @@ from pydrm.agent.leader.timers import Timetable
 from pydrm.core.commands.resources import EndQuarantine
 from pydrm.core.decide.timeline import Ages
 from pydrm.core.state.changes import Change, Defined, Undefined
-from pydrm.core.state.records.definitions import ParkedCause, Record
+from pydrm.core.state.records.definitions import Record, SuspensionCause
 from pydrm.core.state.state import State
 
 _AGAIN_S = 0.5
@@ -41,9 +41,9 @@ class QuarantineWatch:
     def resume(self, state: State, ages: Ages, now: float) -> None:
         """Subtract the elapsed time from each quarantine."""
         for resource, number in state.quarantined.items():
-            parked = state.records[resource].parked
-            assert parked is not None
-            self._ends.advance((resource, number), now + parked.duration_ms / 1000 - ages.age_s(number))
+            suspension = state.records[resource].suspension
+            assert suspension is not None
+            self._ends.advance((resource, number), now + suspension.duration_ms / 1000 - ages.age_s(number))
 
     def due(self, now: float, leads_since: float | None) -> list[EndQuarantine]:
         """Return a limited batch of commands to end expired quarantines, if this node is the leader."""
@@ -57,13 +57,13 @@ class QuarantineWatch:
         return self._ends.next_at
 
     def _note_record(self, record: Record, now: float) -> None:
-        parked, resource = record.parked, record.definition.id
-        if parked is None or parked.cause is not ParkedCause.QUARANTINED:
+        suspension, resource = record.suspension, record.definition.id
+        if suspension is None or suspension.cause is not SuspensionCause.QUARANTINED:
             self._forget(resource)
-        elif self._numbers.get(resource) != parked.number:
+        elif self._numbers.get(resource) != suspension.number:
             self._forget(resource)
-            self._numbers[resource] = parked.number
-            self._ends.put((resource, parked.number), now + parked.duration_ms / 1000)
+            self._numbers[resource] = suspension.number
+            self._ends.put((resource, suspension.number), now + suspension.duration_ms / 1000)
 
     def _forget(self, resource: str) -> None:
         number = self._numbers.pop(resource, None)

@@ -15,11 +15,11 @@ from __future__ import annotations
 
 import math
 
-from pydrm.core.command_table import speaks
+from pydrm.core.command_table import supports
 from pydrm.core.commands.nodes import Even, Trust
 from pydrm.core.decide.placement.rebalance_delay import LOSSES_MIN
-from pydrm.core.state.changes import Change, EvennessChanged, NodeChanged, Uncordoned
-from pydrm.core.state.records.rebalancing import Evenness, Unstable
+from pydrm.core.state.changes import Change, NodeChanged, RebalanceStateChanged, Uncordoned
+from pydrm.core.state.records.rebalancing import RebalanceState, Unstable
 from pydrm.core.state.state import State
 
 _AGAIN_S = 0.5
@@ -48,8 +48,8 @@ class RebalanceWatch:
                     self._wait_from(now)
             case Uncordoned():
                 self._wait_from(now)
-            case EvennessChanged(evenness=evenness):
-                self._note_evenness(evenness, now)
+            case RebalanceStateChanged(rebalance_state=rebalance_state):
+                self._record_rebalance_state(rebalance_state, now)
 
     def restored(self, state: State, now: float) -> None:
         """Load *state*, restored from a snapshot at *now*."""
@@ -57,15 +57,15 @@ class RebalanceWatch:
         if newest > self._newest:
             self._newest = newest
             self._wait_from(now)
-        self._note_evenness(state.evenness, now)
+        self._record_rebalance_state(state.rebalance_state, now)
 
     def due(self, now: float, leads_since: float | None, state: State) -> list[Even | Trust]:
         """Return the commands that are due, if this node is the leader."""
-        if leads_since is None or not speaks(state.settings, Even) or now - self._proposed_at < _AGAIN_S:
+        if leads_since is None or not supports(state.settings, Even) or now - self._proposed_at < _AGAIN_S:
             return []
         due: list[Even | Trust] = [Trust(node, number) for node, (number, until) in self._until.items() if now >= until]
         through = state.next_incarnation - 1
-        if (state.evenness.counted < through or state.evenness.uncordoned) and self._is_quiet(now):
+        if (state.rebalance_state.counted < through or state.rebalance_state.uncordoned) and self._is_quiet(now):
             due.append(Even(through))
         if due:
             self._proposed_at = now
@@ -79,17 +79,17 @@ class RebalanceWatch:
         self._joined_at = now
         self._waits_since = min(self._waits_since, now)
 
-    def _note_evenness(self, evenness: Evenness, now: float) -> None:
-        if evenness.counted > self._counted or (self._uncordoned and not evenness.uncordoned):
+    def _record_rebalance_state(self, rebalance_state: RebalanceState, now: float) -> None:
+        if rebalance_state.counted > self._counted or (self._uncordoned and not rebalance_state.uncordoned):
             self._waits_since = math.inf
-        self._counted, self._uncordoned = evenness.counted, evenness.uncordoned
+        self._counted, self._uncordoned = rebalance_state.counted, rebalance_state.uncordoned
         before, self._until = self._until, {}
-        for unstable in evenness.unstable:
-            if unstable.passed_over:
+        for unstable in rebalance_state.unstable:
+            if unstable.avoided:
                 known = before.get(unstable.node)
                 is_known = known is not None and known[0] == unstable.number
-                self._until[unstable.node] = known if known and is_known else self._pass_over(unstable, now)
+                self._until[unstable.node] = known if known and is_known else self._keep_avoiding(unstable, now)
 
-    def _pass_over(self, unstable: Unstable, now: float) -> tuple[int, float]:
+    def _keep_avoiding(self, unstable: Unstable, now: float) -> tuple[int, float]:
         doublings = len(unstable.losses_ms) - LOSSES_MIN - 1
         return unstable.number, now + self._even_after_s * min(2.0**doublings, _LONGEST)

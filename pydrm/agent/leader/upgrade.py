@@ -74,7 +74,7 @@ class UpgradeWait:
         self._look_at = float("-inf")
         self._counts_since: float | None = None
         self._proposed_at = float("-inf")
-        self._in_force = 0
+        self._active_protocol = 0
         self._reason = ""
         self._reason_since = 0.0
         self._is_logged = True
@@ -91,10 +91,10 @@ class UpgradeWait:
         has_joined = state.next_incarnation != self.counted.next_incarnation
         if settings is None or (now < self._look_at and not has_joined):
             return None
-        if settings.protocol > self._in_force:
-            if self._in_force:
+        if settings.protocol > self._active_protocol:
+            if self._active_protocol:
                 _log.info("protocol %d is active", settings.protocol, extra=event("protocol.in_force", node=self._node))
-            self._in_force = settings.protocol
+            self._active_protocol = settings.protocol
         if settings.protocol >= protocol.PROTOCOL:
             self.waits_for = ""
             return None

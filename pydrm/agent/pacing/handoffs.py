@@ -132,7 +132,7 @@ def is_over(assignment: Assignment | None, token: int, *, takers: bool) -> bool:
     A failed attempt by the receiver counts as complete, since waiting wouldn't help. *takers* indicates whether any
     node could still become the next holder.
     """
-    if assignment is None or assignment.phase is Phase.PARKED:
+    if assignment is None or assignment.phase is Phase.SUSPENDED:
         return True
     if assignment.phase is Phase.WAITING:
         return not takers

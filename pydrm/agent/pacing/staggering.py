@@ -58,7 +58,7 @@ class Staggering:
         resource, holder = assignment.resource, assignment.holder
         if assignment.phase is not Phase.RELEASING or holder is None:
             return True
-        if record.parked is not None or record.revision != holder.revision:
+        if record.suspension is not None or record.revision != holder.revision:
             return True
         group = requirements_of(record.definition).apart
         return not group or (self._noted.get(resource) == holder.token and resource not in self._waiting.get(group, ()))
@@ -66,7 +66,7 @@ class Staggering:
     def note(self, assignment: Assignment, record: Record | None, cause: Cause, now: float) -> None:
         """Process an assignment change applied at *now*."""
         resource, holder = assignment.resource, assignment.holder
-        if record is None or assignment.phase in (Phase.PARKED, Phase.REMOVING):
+        if record is None or assignment.phase in (Phase.SUSPENDED, Phase.REMOVING):
             self.drop(resource, now)
         elif assignment.phase is Phase.RELEASING:
             assert holder is not None
@@ -87,7 +87,7 @@ class Staggering:
         group = self._group_of.get(resource)
         if group is None or resource not in self._waiting.get(group, ()):
             return
-        if record.parked is not None or record.revision != self._waiting[group][resource]:
+        if record.suspension is not None or record.revision != self._waiting[group][resource]:
             self._begin_transit(resource, group, now)
 
     def drop(self, resource: str, now: float) -> None:

@@ -196,5 +196,5 @@ def _unknown(state: State, id: str) -> ActivityRow:
         "last_message_age": None,
         "connection_age": None,
         "callback_errors": None,
-        "backlog": state.ledger.backlog(id) if record is not None and record.definition.topics else None,
+        "backlog": state.event_store.backlog(id) if record is not None and record.definition.topics else None,
     }

@@ -169,9 +169,9 @@ class Refreshes:
         if not (record.following or record.definition).is_source and not self._is_poll(source):
             owner = f"; refresh its source, {record.owner!r}" if record.owner else ""
             return ClusterRefused(f"resource {source!r} is not a source or a poll{owner}", reason="no-refresh")
-        if record.parked is not None:
+        if record.suspension is not None:
             return ClusterRefused(
-                f"{self._name(source)} is {record.parked.cause.value}; first: pydrm resume {quote(source)}",
+                f"{self._name(source)} is {record.suspension.cause.value}; first: pydrm resume {quote(source)}",
                 reason="not-held",
             )
         if holder is None or assignment.phase is not Phase.HELD:

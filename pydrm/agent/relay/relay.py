@@ -164,7 +164,7 @@ class Relay:
         assignment = self._messenger.state.assignments.get((resource, 0))
         if assignment is None:
             raise ClusterRefused(f"there is no resource {resource!r}", reason="not-found")
-        if assignment.holder is None and assignment.phase is Phase.PARKED:
+        if assignment.holder is None and assignment.phase is Phase.SUSPENDED:
             raise _not_held(resource)
         return assignment.holder
 

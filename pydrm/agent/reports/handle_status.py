@@ -164,7 +164,7 @@ class HandleStatus:
         if self.stage is HandleStage.LIVE and self.condition is Condition.OPEN:
             self._on_change(self)
 
-    def remark(self, detail: str) -> None:
+    def set_detail(self, detail: str) -> None:
         """Set `own_detail` without changing the condition."""
         if self.stage is HandleStage.LIVE:
             self._set(self.condition, detail, self.next_try_ms)
@@ -172,7 +172,9 @@ class HandleStatus:
     def waiting(self, key: object, text: str) -> None:
         """Show *text* in the detail, until this is called with the same *key* and an empty text."""
         if text or (self._waits is not None and key in self._waits):
-            self._waits = {one: said for one, said in {**(self._waits or {}), key: text}.items() if said} or None
+            self._waits = {
+                one: reported for one, reported in {**(self._waits or {}), key: text}.items() if reported
+            } or None
             if self.stage is HandleStage.LIVE:
                 self._show(self.condition, self.own_detail, self.next_try_ms)
 

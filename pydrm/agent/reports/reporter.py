@@ -146,8 +146,8 @@ class Reporter:
             failing = self._cluster.state.failing.get(report.resource)
             if failing_after(report.resource, failing, report.streak) != failing:
                 return True
-        said = (claim.condition, claim.detail, claim.next_try_ms)
-        return said != (report.condition, report.detail, report.next_try_ms)
+        reported = (claim.condition, claim.detail, claim.next_try_ms)
+        return reported != (report.condition, report.detail, report.next_try_ms)
 
     def _is_kept(self, failure: Failure) -> bool:
         """Return whether this node is still the holder according to the state."""

@@ -31,7 +31,7 @@ from pydrm.agent.cluster import Cluster, ask
 from pydrm.agent.handles.handle import Handle
 from pydrm.agent.handles.hold import Probe
 from pydrm.agent.reports.handle_status import STABLE_S
-from pydrm.core.command_table import speaks
+from pydrm.core.command_table import supports
 from pydrm.core.commands.nodes import Assess
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.state.answers import Done
@@ -138,7 +138,7 @@ class SelfCheck:
         """Record that this node is giving up the resource of *handle*."""
         state, resource = self._cluster.state, handle.key[0]
         record, assignment = state.records.get(resource), state.assignments.get(handle.key)
-        if record is None or assignment is None or handle.hold is None or not speaks(state.settings, Assess):
+        if record is None or assignment is None or handle.hold is None or not supports(state.settings, Assess):
             return
         # A resource that has already failed on every node is no new evidence, unless it has worked since.
         if resource == self.trial or (self._node, self._incarnation()) not in assignment.failed:
@@ -193,7 +193,7 @@ class SelfCheck:
             record = state.records.get(case.resource)
             fails = (
                 record is None
-                or record.parked is not None
+                or record.suspension is not None
                 or (holder is not None and self._fails(case.resource, holder))
             )
             case.works_since = None if not works else now if case.works_since is None else case.works_since
@@ -243,7 +243,7 @@ class SelfCheck:
     def _sample(self) -> list[Definition]:
         """Return some of the cluster's resources that aren't paused or quarantined."""
         records = list(islice(self._cluster.state.records.values(), _SCAN_MAX))
-        return [record.definition for record in records[:: len(records) // _SAMPLE + 1] if record.parked is None]
+        return [record.definition for record in records[:: len(records) // _SAMPLE + 1] if record.suspension is None]
 
     def _are_dominant(self, third_parties: set[str]) -> bool:
         """Return whether the resources at all other third parties are too few to fill this node's share."""

@@ -102,5 +102,5 @@ class SlowCalls:
         if now - self._warned.get(call[0], -QUIET_S) >= QUIET_S:
             self._warned = {id: at for id, at in self._warned.items() if now - at < QUIET_S} | {call[0]: now}
             fields = {"resource": call[0], "token": token, "node": handle.hold.node}
-            remark = LOST if is_lost else SLOW
-            logger.warning("%s; further messages are delayed", remark, extra=event("callback.slow", fields))
+            warning = LOST if is_lost else SLOW
+            logger.warning("%s; further messages are delayed", warning, extra=event("callback.slow", fields))

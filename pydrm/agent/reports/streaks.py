@@ -28,7 +28,7 @@ from pydrm.agent.handles.retry_schedule import SOON_S
 from pydrm.agent.reconcile import HandleStage
 from pydrm.agent.reports.handle_status import STABLE_S
 from pydrm.core.commands.handles import Streak
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.assignments import Condition
 from pydrm.system.clock import Clock
@@ -78,7 +78,11 @@ class Streaks:
     def of(self, handle: Handle) -> Streak | None:
         """Return what to report about *handle*."""
         streak = self._streaks.get(handle)
-        return streak if streak is not None and in_force(self._cluster.state.settings, Since.FAILURE_RECORDS) else None
+        return (
+            streak
+            if streak is not None and protocol_active(self._cluster.state.settings, Since.FAILURE_RECORDS)
+            else None
+        )
 
     def forget(self, handle: Handle) -> None:
         self._streaks.pop(handle, None)

@@ -80,7 +80,7 @@ def print_budgets(seen: Sequence[Mapping[str, Any]]) -> None:
 
 
 def _row(budget: Mapping[str, Any]) -> list[object]:
-    held_back = budget["held_back"]
+    cooldown = budget["held_back"]
     return [
         budget["group"],
         budget["resources"],
@@ -89,7 +89,7 @@ def _row(budget: Mapping[str, Any]) -> list[object]:
         _limit(budget.get("connections_per_node")),
         _limit(budget["requests_per_second"]),
         _used(budget["sessions"], budget["sessions_per_day"]),
-        f"for {ceil(held_back['seconds'])} s: {held_back['reason']}" if held_back else "",
+        f"for {ceil(cooldown['seconds'])} s: {cooldown['reason']}" if cooldown else "",
     ]
 
 

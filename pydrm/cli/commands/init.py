@@ -25,10 +25,12 @@ def configure_init(parser: argparse.ArgumentParser) -> None:
 
 
 def run_init(arguments: argparse.Namespace) -> Exit:
-    return print_founded(arguments, client_of(arguments).replicas.init(arguments.replicas, replaces=arguments.replaces))
+    return print_new_cluster(
+        arguments, client_of(arguments).replicas.init(arguments.replicas, replaces=arguments.replaces)
+    )
 
 
-def print_founded(arguments: argparse.Namespace, founded: Founded) -> Exit:
+def print_new_cluster(arguments: argparse.Namespace, founded: Founded) -> Exit:
     if arguments.json:
         print_json(attrs.asdict(founded))
         return Exit.OK

@@ -9,7 +9,7 @@ from pathlib import Path
 import attrs
 
 from pydrm.cli.client import client_of
-from pydrm.cli.commands.init import print_founded
+from pydrm.cli.commands.init import print_new_cluster
 from pydrm.cli.exits import Exit, Failed
 from pydrm.cli.options import add_client_options, seconds
 from pydrm.engine.disk.local_disk import LocalDisk
@@ -78,7 +78,7 @@ def _recover_running(arguments: argparse.Namespace) -> Exit:
     if arguments.longest_lease:
         raise Failed("--longest-lease needs DATA_DIR; wait that long before you recover instead", exit=Exit.USAGE)
     try:
-        return print_founded(arguments, client_of(arguments).replicas.recover(force=arguments.force_new_cluster))
+        return print_new_cluster(arguments, client_of(arguments).replicas.recover(force=arguments.force_new_cluster))
     except ClusterRefused as error:
         if error.reason not in ("unconfirmed", "unsupported"):
             raise

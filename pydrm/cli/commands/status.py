@@ -86,13 +86,13 @@ def _print_resources(seen: Mapping[str, Any]) -> None:
     # Nodes before 0.4.0 do not send `failing`.
     counts, failing = seen["resources"], seen.get("failing")
     states = f" ({counts['open']} open, {counts['failing']} failing)" if seen["has_majority"] else ""
-    parked = f"{counts['parked']} paused or quarantined"
+    suspended = f"{counts['parked']} paused or quarantined"
     if failing and counts["parked"]:
         quarantined = min(failing["quarantined"], counts["parked"])
-        parked = f"{quarantined} quarantined, {counts['parked'] - quarantined} paused"
+        suspended = f"{quarantined} quarantined, {counts['parked'] - quarantined} paused"
     print(
         f"resources  {counts['total']}: {counts['held']} held{states}, "
-        f"{counts['unheld']} unassigned, {counts['moving']} moving, {parked}"
+        f"{counts['unheld']} unassigned, {counts['moving']} moving, {suspended}"
     )
     if not failing or not seen["has_majority"]:
         return

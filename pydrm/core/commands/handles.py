@@ -1,4 +1,4 @@
-"""Commands with which a node reports on its handles; see `decide.handles` and `decide.parking`."""
+"""Commands with which a node reports on its handles; see `decide.handles` and `decide.suspension`."""
 
 from __future__ import annotations
 

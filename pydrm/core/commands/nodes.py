@@ -93,7 +93,7 @@ class ForgetNode(Command, frozen=True):
 
 class Describe(Command, frozen=True, omit_defaults=True):
     """
-    Report the kinds, callbacks, labels and capacity of a node; see `Traits` for the fields.
+    Report the kinds, callbacks, labels and capacity of a node; see `Capabilities` for the fields.
 
     Attributes:
         capacity: In thousandths.

@@ -9,7 +9,7 @@ Decisions about budgets: cluster-wide limits on a group of resources that use th
              limit. New connections get none until there is room.
     Rule 4.  A day is the last 24 full hours plus the current one. `EndHour` is never proposed before an hour has
              passed. So no 24-hour window has more sessions than the limit.
-    Rule 5.  If several cooldowns (holdbacks) overlap, the last to end applies. Which one that is depends on when each
+    Rule 5.  If several cooldowns overlap, the last to end applies. Which one that is depends on when each
              was applied, so a cooldown is dropped only if another is certain to outlast it.
     Rule 6.  If the next holder may have to wait before it connects, the resource stays open in the meantime
              (`may_wait_to_connect`). The next holder is chosen first, as with overlap, and reports when it is ready.
@@ -30,38 +30,38 @@ from pydrm.core.decide.decision import Decision, current, refused
 from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import BudgetChanged, BudgetDropped, Cause, Change
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
-from pydrm.core.state.records.budgets import CONNECTIONS_MAX, Budget, Holdback
+from pydrm.core.state.records.budgets import CONNECTIONS_MAX, Budget, Cooldown
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
 from pydrm.core.state.state import State
 
 GROUP_CHARACTERS_MAX = 256
-HOLDBACK_MS_MAX = 24 * 3600 * 1000
+COOLDOWN_MS_MAX = 24 * 3600 * 1000
 SESSION_HOURS = 25
 
 # Additional cooldowns come only from requests that were in flight when the first was applied.
-_HOLDBACKS_MAX = 8
+_COOLDOWNS_MAX = 8
 
 
 def may_wait_to_connect(state: State, group: str) -> bool:
     """Return whether *group* is in a cooldown, or has a limit on connects or sessions (rule 6)."""
-    if not in_force(state.settings, Since.NEXT_HOLDER_WAITS):
+    if not protocol_active(state.settings, Since.NEXT_HOLDER_WAITS):
         return False
     budget = state.budgets.get(group) if group else None
     if budget is not None and (budget.connects_per_s or budget.sessions_per_day):
         return True
     # The third party of a resource without a group is unknown here, so any cooldown counts.
-    return group in state.held_back if group else bool(state.held_back)
+    return group in state.in_cooldown if group else bool(state.in_cooldown)
 
 
 def decide_set_budget(state: State, command: SetBudget) -> Decision:
     if not 1 <= len(command.group) <= GROUP_CHARACTERS_MAX:
         return refused(Reason.INVALID, f"the name of a group has 1 to {GROUP_CHARACTERS_MAX} characters")
-    per_node = command.connections_per_node if in_force(state.settings, Since.CONNECTIONS_PER_NODE) else 0
+    per_node = command.connections_per_node if protocol_active(state.settings, Since.CONNECTIONS_PER_NODE) else 0
     connections = command.connections or (CONNECTIONS_MAX if per_node else 0)
     limits = (command.connects_per_s, connections, command.requests_per_s, command.sessions_per_day)
     if not all(isfinite(limit) and limit >= 0 for limit in (*limits, per_node)):
@@ -69,7 +69,7 @@ def decide_set_budget(state: State, command: SetBudget) -> Decision:
     old = state.budgets.get(command.group)
     if command.if_absent and old is not None and old.limits:
         return Decision(Done(unchanged=1))
-    new = Budget(command.group, *limits, holdbacks=old.holdbacks if old is not None else ())
+    new = Budget(command.group, *limits, cooldowns=old.cooldowns if old is not None else ())
     if new.sessions_per_day:
         draft = Draft(state)
         counted = old is not None and old.hour
@@ -106,10 +106,12 @@ def decide_take(state: State, command: TakePermits) -> Decision:
 
 def _move_off_full_node(draft: Draft, candidates: Candidates, assignment: Assignment, full: str) -> None:
     """Move *assignment* off a node that is at its connection limit, if another node has room (rule 7)."""
-    barred = (*candidates.barred_or_tried(assignment), full)
-    roomy = [name for name in candidates.nodes if name not in barred and candidates.room(assignment.group, name) > 0]
-    if roomy and assignment.phase is Phase.HELD:
-        candidates.take_room(assignment.group, roomy[0])
+    excluded = (*candidates.excluded_or_tried(assignment), full)
+    with_room = [
+        name for name in candidates.nodes if name not in excluded and candidates.room(assignment.group, name) > 0
+    ]
+    if with_room and assignment.phase is Phase.HELD:
+        candidates.take_room(assignment.group, with_room[0])
         draft.apply_trigger(assignment.key, Trigger.MOVED, Cause.FULL)
 
 
@@ -126,31 +128,31 @@ def decide_return(state: State, command: ReturnPermits) -> Decision:
     return Decision(Done(), tuple(draft.changes))
 
 
-def decide_hold_back(state: State, command: HoldBack) -> Decision:
+def decide_start_cooldown(state: State, command: HoldBack) -> Decision:
     node = current(state, command.node, command.incarnation)
     if isinstance(node, Refused):
         return Decision(node)
     if not 1 <= len(command.group) <= GROUP_CHARACTERS_MAX:
         return refused(Reason.INVALID, f"the name of a group has 1 to {GROUP_CHARACTERS_MAX} characters")
-    if not 0 < command.duration_ms <= HOLDBACK_MS_MAX:
-        return refused(Reason.INVALID, f"{command.group} can be held back for up to {HOLDBACK_MS_MAX} ms")
+    if not 0 < command.duration_ms <= COOLDOWN_MS_MAX:
+        return refused(Reason.INVALID, f"{command.group} can be held back for up to {COOLDOWN_MS_MAX} ms")
     budget = state.budgets.get(command.group) or Budget(command.group)
     duration_ms = command.duration_ms
-    if len(budget.holdbacks) == _HOLDBACKS_MAX:
-        duration_ms = max(duration_ms, budget.holdbacks[-1].duration_ms)
-    new = Holdback(Draft(state).number(), duration_ms, command.reason[:REASON_CHARACTERS_MAX])
-    # Every node applied the older holdbacks before this one. So those with a duration up to this one end sooner.
-    longer = tuple(holdback for holdback in budget.holdbacks if holdback.duration_ms > duration_ms)
-    return Decision(Done(number=new.number), (BudgetChanged(replace(budget, holdbacks=(*longer, new))),))
+    if len(budget.cooldowns) == _COOLDOWNS_MAX:
+        duration_ms = max(duration_ms, budget.cooldowns[-1].duration_ms)
+    new = Cooldown(Draft(state).number(), duration_ms, command.reason[:REASON_CHARACTERS_MAX])
+    # Every node applied the older cooldowns before this one. So those with a duration up to this one end sooner.
+    longer = tuple(cooldown for cooldown in budget.cooldowns if cooldown.duration_ms > duration_ms)
+    return Decision(Done(number=new.number), (BudgetChanged(replace(budget, cooldowns=(*longer, new))),))
 
 
-def decide_end_holdback(state: State, command: EndHoldback) -> Decision:
+def decide_end_cooldown(state: State, command: EndHoldback) -> Decision:
     budget = state.budgets.get(command.group)
-    holdbacks = budget.holdbacks if budget is not None else ()
-    left = tuple(holdback for holdback in holdbacks if holdback.number != command.number)
-    if budget is None or left == holdbacks:
+    cooldowns = budget.cooldowns if budget is not None else ()
+    left = tuple(cooldown for cooldown in cooldowns if cooldown.number != command.number)
+    if budget is None or left == cooldowns:
         return refused(Reason.STALE, f"{command.group} is not held back by {command.number}")
-    return Decision(Done(), (_kept(replace(budget, holdbacks=left)),))
+    return Decision(Done(), (_kept(replace(budget, cooldowns=left)),))
 
 
 def decide_end_hour(state: State, command: EndHour) -> Decision:
@@ -183,7 +185,7 @@ class _Grants:
         is_full = new and self.is_full(take.group, holder.node)
         permits = self._permits.get(take.group, self._state.index.permits.get(take.group, 0))
         if not take.opened:
-            if budget.holdbacks or not budget.sessions_left or is_full or (new and permits >= budget.connections):
+            if budget.cooldowns or not budget.sessions_left or is_full or (new and permits >= budget.connections):
                 return False
             if budget.sessions_per_day:
                 now, *before = budget.sessions
@@ -217,4 +219,4 @@ def _put(draft: Draft, assignment: Assignment, old: Holder, new: Holder) -> None
 
 
 def _kept(budget: Budget, per_node: int | None = None) -> Change:
-    return BudgetChanged(budget, per_node) if budget.limits or budget.holdbacks else BudgetDropped(budget.group)
+    return BudgetChanged(budget, per_node) if budget.limits or budget.cooldowns else BudgetDropped(budget.group)

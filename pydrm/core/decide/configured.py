@@ -1,7 +1,7 @@
 """
 Decisions for `apply_on_deploy`: applying the resources in the nodes' configuration. Since protocol 3.
 
-    Rule 1.  A node with that setting reports a digest of its configured resources with its traits.
+    Rule 1.  A node with that setting reports a digest of its configured resources with its capabilities.
     Rule 2.  A configuration applies only while no running node has reported another digest. The old and new replicas of
              a rolling deploy therefore never overwrite each other, and a rollback is a deploy like any other.
     Rule 3.  Only a resource that was last added from a configuration is removed, and only if all running nodes and all
@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from pydrm.core.commands.resources import AddConfigured, AddResources, RemoveConfigured, RemoveResources
 from pydrm.core.decide.decision import Decision, refused
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.decide.resources import decide_add, decide_remove
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Reason
@@ -43,13 +43,13 @@ def disagreeing(state: State, config: str) -> list[str]:
         for name, node in dict(state.nodes).items()
         if node.lives
         and (
-            (traits := state.traits.get(name)) is None
-            or traits.incarnation != node.incarnation
-            or traits.config not in ("", config)
+            (capabilities := state.capabilities.get(name)) is None
+            or capabilities.incarnation != node.incarnation
+            or capabilities.config not in ("", config)
         )
     )
     settings = state.settings
-    if running or settings is None or not in_force(settings, Since.DOWN_VOTERS_BLOCK_DEPLOY):
+    if running or settings is None or not protocol_active(settings, Since.DOWN_VOTERS_BLOCK_DEPLOY):
         return running
     voters = [voter.name for voter in settings.voters if _differs(state, voter.name, config)]
     return voters if 2 * len(voters) >= len(settings.voters) else []
@@ -63,15 +63,17 @@ def outnumbering(state: State, config: str) -> list[Incarnation]:
 
 
 def _differs(state: State, node: str, config: str) -> bool:
-    traits = state.traits.get(node)
-    return traits is not None and traits.config not in ("", config)
+    capabilities = state.capabilities.get(node)
+    return capabilities is not None and capabilities.config not in ("", config)
 
 
 def without_setting(state: State) -> list[str]:
     """Return the running nodes and the voters that have reported no digest."""
     names = [name for name, node in dict(state.nodes).items() if node.lives]
     names += [voter.name for voter in state.settings.voters] if state.settings is not None else []
-    return sorted({name for name in names if (traits := state.traits.get(name)) is None or not traits.config})
+    return sorted(
+        {name for name in names if (capabilities := state.capabilities.get(name)) is None or not capabilities.config}
+    )
 
 
 def is_configured(state: State, id: str) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from pydrm.core.decide.handoff import Context, Trigger, after
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.state.changes import (
     AssignmentChanged,
     AssignmentDropped,
@@ -19,8 +19,8 @@ from pydrm.core.state.changes import (
     KeptDropped,
     Undefined,
 )
-from pydrm.core.state.ledger import CLEANUP_EVENTS_MAX
-from pydrm.core.state.ledger_changes import SubscriptionEnded
+from pydrm.core.state.event_store import CLEANUP_EVENTS_MAX
+from pydrm.core.state.event_store_changes import SubscriptionEnded
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Holder, Phase
 from pydrm.core.state.records.checkpoints import Checkpoint, KeptCheckpoint
 from pydrm.core.state.records.definitions import Definition, Record
@@ -56,8 +56,8 @@ class Draft:
         self._next_number += 1
         return self._next_number - 1
 
-    def in_force(self, protocol: int) -> bool:
-        return in_force(self._state.settings, protocol)
+    def protocol_active(self, protocol: int) -> bool:
+        return protocol_active(self._state.settings, protocol)
 
     def assignment(self, key: AssignmentKey) -> Assignment | None:
         return self._assignments[key] if key in self._assignments else self._state.assignments.get(key)
@@ -127,8 +127,8 @@ class Draft:
             revision=record.revision,
             ticket=self._next_number,
             following=record.following is not None,
-            # A resource that was removed and then added again is not parked any more.
-            parked=record.parked is not None and old.phase is not Phase.REMOVING,
+            # A resource that was removed and then added again is not suspended any more.
+            suspended=record.suspension is not None and old.phase is not Phase.REMOVING,
             target=target,
             group=definition.group,
         )
@@ -202,7 +202,7 @@ class Draft:
         self.changes.append(CheckpointDropped(*key))
 
     def _end_subscription(self, resource: str) -> None:
-        deliveries = self._state.ledger.by_subscription.groups.get(resource)
+        deliveries = self._state.event_store.by_subscription.groups.get(resource)
         if deliveries is not None and resource not in self._ended:
             self._ended[resource] = None
             self.changes.append(SubscriptionEnded(resource, self._next_number))

@@ -26,7 +26,7 @@ from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Cause, WatermarkRaised
 from pydrm.core.state.records.assignments import Assignment, AssignmentKey, Condition, Phase
 from pydrm.core.state.records.checkpoints import CHECKPOINT_BYTES_MAX, Checkpoint, Watermark
-from pydrm.core.state.records.definitions import ParkedCause
+from pydrm.core.state.records.definitions import SuspensionCause
 from pydrm.core.state.records.failures import CAUSE_CHARACTERS_MAX, Failing, Fault
 from pydrm.core.state.records.nodes import Incarnation
 from pydrm.core.state.state import State
@@ -104,8 +104,8 @@ def note_streak(state: State, draft: Draft, assignment: Assignment, streak: Stre
     resource, holder = assignment.resource, assignment.holder
     record = draft.record(resource)
     assert record is not None and holder is not None
-    is_paused = record.parked is not None and record.parked.cause is ParkedCause.PAUSED
-    if not draft.in_force(Since.FAILURE_RECORDS):
+    is_paused = record.suspension is not None and record.suspension.cause is SuspensionCause.PAUSED
+    if not draft.protocol_active(Since.FAILURE_RECORDS):
         return
     if is_paused or assignment.phase is Phase.REMOVING or holder.revision != record.revision:
         return
@@ -167,7 +167,7 @@ def save_one(draft: Draft, by: Incarnation, key: AssignmentKey, token: int, valu
         if assignment.holder_under(old.token) is not None:
             return False
         # Protect a checkpoint that an operator has set; see `decide_set_checkpoint`.
-        if draft.in_force(Since.SET_CHECKPOINT) and old.token <= record.revision:
+        if draft.protocol_active(Since.SET_CHECKPOINT) and old.token <= record.revision:
             return False
     draft.save(Checkpoint(*key, token, value))
     return True
@@ -192,8 +192,8 @@ def decide_set_checkpoint(state: State, command: SetCheckpoint) -> Decision:
         return refused(Reason.INVALID, f"a checkpoint must have 1 to {CHECKPOINT_BYTES_MAX} bytes")
     draft = Draft(state)
     revision = draft.number()
-    paused = record.parked is not None and record.parked.cause is ParkedCause.PAUSED
-    draft.define(replace(record, revision=revision, parked=record.parked if paused else None))
+    paused = record.suspension is not None and record.suspension.cause is SuspensionCause.PAUSED
+    draft.define(replace(record, revision=revision, suspension=record.suspension if paused else None))
     draft.save(Checkpoint(*key, revision, command.value))
     draft.forget_failures(key, Cause.CHECKPOINT)
     draft.apply_trigger(key, Trigger.UPDATED, Cause.CHECKPOINT)

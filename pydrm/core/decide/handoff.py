@@ -13,7 +13,7 @@ The handoff table: how each trigger changes an assignment in each phase.
 Each cell is a pure function of the assignment and a `Context`. It returns the new assignment, or None if the assignment
 and its record are deleted. In `IGNORED` cells the trigger changes nothing.
 
-    trigger        HELD         OPENING        RELEASING          REMOVING           WAITING    PARKED
+    trigger        HELD         OPENING        RELEASING          REMOVING           WAITING    SUSPENDED
     RELEASED       WAITING      HELD by target WAITING or target  gone or target     -          -
     TARGET_RELEASED -           HELD           no target          no target          -          -
     OPENED         -            RELEASING      -                  -                  -          -
@@ -24,14 +24,14 @@ and its record are deleted. In `IGNORED` cells the trigger changes nothing.
     REMOVED        REMOVING     REMOVING       REMOVING           - (no following)   gone       gone
     FORCED         WAITING      HELD by target WAITING or target  gone or target     -          -
     GIVEN_UP       RELEASING    -              -                  -                  -          -
-    PARKED         RELEASING    RELEASING      -                  -                  PARKED     -
+    SUSPENDED      RELEASING    RELEASING      -                  -                  SUSPENDED  -
     RESUMED        -            -              -                  -                  -          WAITING
 
     * OPENING if a target must first open the resource (overlap) or become ready to (see `may_wait_to_connect`).
       OPENED means that the target has done so.
 
-    While the record is parked, WAITING in this table means PARKED, and a target that becomes the holder has to release
-    the resource too.
+    While the record is suspended, WAITING in this table means SUSPENDED, and a target that becomes the holder has to
+    release the resource too.
 
     "Gone" waits for force-released holders: the assignment stays REMOVING until the last of them has closed its
     handle, unless the removal itself is forced.
@@ -64,7 +64,7 @@ class Trigger(enum.Enum):
     REMOVED = "removed"
     FORCED = "forced"
     GIVEN_UP = "given-up"
-    PARKED = "parked"
+    SUSPENDED = "parked"
     RESUMED = "resumed"
 
 
@@ -76,7 +76,7 @@ class Context(msgspec.Struct, frozen=True, gc=False):
         weight, revision, group: From the resource's current definition.
         ticket: A new ticket, used if the assignment has to wait.
         following: Whether the resource was added again while it is still being removed.
-        parked: Whether the resource must stay unassigned.
+        suspended: Whether the resource must stay unassigned.
         target: The node that opens the resource, or prepares to, with a new token before the holder closes it. If None,
             the next holder is chosen after the close.
     """
@@ -85,7 +85,7 @@ class Context(msgspec.Struct, frozen=True, gc=False):
     revision: int
     ticket: int
     following: bool = False
-    parked: bool = False
+    suspended: bool = False
     target: Holder | None = None
     group: str = ""
 
@@ -105,13 +105,13 @@ def _ignored(assignment: Assignment, context: Context) -> Assignment:
 def _wait(assignment: Assignment, context: Context) -> Assignment:
     return replace(
         assignment,
-        phase=Phase.PARKED if context.parked else Phase.WAITING,
+        phase=Phase.SUSPENDED if context.suspended else Phase.WAITING,
         weight=context.weight,
         group=context.group,
         holder=None,
         target=None,
-        ticket=0 if context.parked else context.ticket,
-        previous=assignment.holder.node if assignment.holder and not context.parked else "",
+        ticket=0 if context.suspended else context.ticket,
+        previous=assignment.holder.node if assignment.holder and not context.suspended else "",
     )
 
 
@@ -171,7 +171,7 @@ def _next_holder(assignment: Assignment, context: Context) -> Assignment:
 
 
 def _held_or_releasing(holder: Holder, context: Context) -> Phase:
-    return Phase.HELD if holder.revision == context.revision and not context.parked else Phase.RELEASING
+    return Phase.HELD if holder.revision == context.revision and not context.suspended else Phase.RELEASING
 
 
 def _next_to_remove(assignment: Assignment, context: Context) -> Assignment | None:
@@ -214,7 +214,7 @@ TABLE: dict[tuple[Phase, Trigger], Cell] = {
     (Phase.HELD, Trigger.REMOVED): _remove,
     (Phase.HELD, Trigger.FORCED): _forced(_wait),
     (Phase.HELD, Trigger.GIVEN_UP): _give_up,
-    (Phase.HELD, Trigger.PARKED): _release,
+    (Phase.HELD, Trigger.SUSPENDED): _release,
     (Phase.HELD, Trigger.RESUMED): IGNORED,
     (Phase.OPENING, Trigger.RELEASED): _next_holder,
     (Phase.OPENING, Trigger.TARGET_RELEASED): _keep_holder,
@@ -226,7 +226,7 @@ TABLE: dict[tuple[Phase, Trigger], Cell] = {
     (Phase.OPENING, Trigger.REMOVED): _remove,
     (Phase.OPENING, Trigger.FORCED): _forced(_next_holder),
     (Phase.OPENING, Trigger.GIVEN_UP): IGNORED,
-    (Phase.OPENING, Trigger.PARKED): _release,
+    (Phase.OPENING, Trigger.SUSPENDED): _release,
     (Phase.OPENING, Trigger.RESUMED): IGNORED,
     (Phase.RELEASING, Trigger.RELEASED): _next_holder,
     (Phase.RELEASING, Trigger.TARGET_RELEASED): _without_target,
@@ -238,7 +238,7 @@ TABLE: dict[tuple[Phase, Trigger], Cell] = {
     (Phase.RELEASING, Trigger.REMOVED): _remove,
     (Phase.RELEASING, Trigger.FORCED): _forced(_next_holder),
     (Phase.RELEASING, Trigger.GIVEN_UP): IGNORED,
-    (Phase.RELEASING, Trigger.PARKED): IGNORED,
+    (Phase.RELEASING, Trigger.SUSPENDED): IGNORED,
     (Phase.RELEASING, Trigger.RESUMED): IGNORED,
     (Phase.REMOVING, Trigger.RELEASED): _next_to_remove,
     (Phase.REMOVING, Trigger.TARGET_RELEASED): _without_target,
@@ -250,7 +250,7 @@ TABLE: dict[tuple[Phase, Trigger], Cell] = {
     (Phase.REMOVING, Trigger.REMOVED): IGNORED,
     (Phase.REMOVING, Trigger.FORCED): _forced(_gone_by_force),
     (Phase.REMOVING, Trigger.GIVEN_UP): IGNORED,
-    (Phase.REMOVING, Trigger.PARKED): IGNORED,
+    (Phase.REMOVING, Trigger.SUSPENDED): IGNORED,
     (Phase.REMOVING, Trigger.RESUMED): IGNORED,
     (Phase.WAITING, Trigger.RELEASED): IGNORED,
     (Phase.WAITING, Trigger.TARGET_RELEASED): IGNORED,
@@ -262,18 +262,18 @@ TABLE: dict[tuple[Phase, Trigger], Cell] = {
     (Phase.WAITING, Trigger.REMOVED): _gone,
     (Phase.WAITING, Trigger.FORCED): IGNORED,
     (Phase.WAITING, Trigger.GIVEN_UP): IGNORED,
-    (Phase.WAITING, Trigger.PARKED): _wait,
+    (Phase.WAITING, Trigger.SUSPENDED): _wait,
     (Phase.WAITING, Trigger.RESUMED): IGNORED,
-    (Phase.PARKED, Trigger.RELEASED): IGNORED,
-    (Phase.PARKED, Trigger.TARGET_RELEASED): IGNORED,
-    (Phase.PARKED, Trigger.OPENED): IGNORED,
-    (Phase.PARKED, Trigger.HOLDER_DIES): IGNORED,
-    (Phase.PARKED, Trigger.TARGET_DIES): IGNORED,
-    (Phase.PARKED, Trigger.MOVED): IGNORED,
-    (Phase.PARKED, Trigger.UPDATED): _wait,
-    (Phase.PARKED, Trigger.REMOVED): _gone,
-    (Phase.PARKED, Trigger.FORCED): IGNORED,
-    (Phase.PARKED, Trigger.GIVEN_UP): IGNORED,
-    (Phase.PARKED, Trigger.PARKED): IGNORED,
-    (Phase.PARKED, Trigger.RESUMED): _wait,
+    (Phase.SUSPENDED, Trigger.RELEASED): IGNORED,
+    (Phase.SUSPENDED, Trigger.TARGET_RELEASED): IGNORED,
+    (Phase.SUSPENDED, Trigger.OPENED): IGNORED,
+    (Phase.SUSPENDED, Trigger.HOLDER_DIES): IGNORED,
+    (Phase.SUSPENDED, Trigger.TARGET_DIES): IGNORED,
+    (Phase.SUSPENDED, Trigger.MOVED): IGNORED,
+    (Phase.SUSPENDED, Trigger.UPDATED): _wait,
+    (Phase.SUSPENDED, Trigger.REMOVED): _gone,
+    (Phase.SUSPENDED, Trigger.FORCED): IGNORED,
+    (Phase.SUSPENDED, Trigger.GIVEN_UP): IGNORED,
+    (Phase.SUSPENDED, Trigger.SUSPENDED): IGNORED,
+    (Phase.SUSPENDED, Trigger.RESUMED): _wait,
 }

@@ -1,4 +1,4 @@
-"""Decisions about nodes: joins, leases, shutdown, traits, cordons, and forgetting nodes that are down."""
+"""Decisions about nodes: joins, leases, shutdown, capabilities, cordons, and forgetting nodes that are down."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from pydrm.core.commands.nodes import Cordon, Describe, Drain, Expire, ForgetNode, Join, Renew, Resign, Uncordon
 from pydrm.core.decide.decision import Decision, current, refused
 from pydrm.core.decide.placement.rebalance_delay import after_join, after_loss, after_uncordon, changes_to
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.decide.settings import is_name
 from pydrm.core.decide.timeline import after_renewal
 from pydrm.core.protocol_history import Since
@@ -25,10 +25,10 @@ from pydrm.core.state.changes import (
     WatermarkDropped,
 )
 from pydrm.core.state.records import nodes as records
+from pydrm.core.state.records.capabilities import Capabilities
 from pydrm.core.state.records.nodes import Node, NodeState, Role
 from pydrm.core.state.records.requirements import labels_of
 from pydrm.core.state.records.settings import Settings
-from pydrm.core.state.records.traits import Traits
 from pydrm.core.state.state import State
 
 LEFT_KEPT = 100
@@ -39,9 +39,9 @@ def decide_join(state: State, command: Join) -> Decision:
     settings = state.settings
     if settings is None:
         return refused(Reason.NOT_FORMED)
-    unfit = _join_rejection(settings, command)
-    if unfit is not None:
-        return Decision(unfit)
+    rejection = _join_rejection(settings, command)
+    if rejection is not None:
+        return Decision(rejection)
     old = state.nodes.get(command.node)
     if old is not None and old.nonce == command.nonce:
         if old.lives:
@@ -50,13 +50,13 @@ def decide_join(state: State, command: Join) -> Decision:
     if command.replaces != (old.incarnation if old else 0):
         return refused(Reason.STALE, f"{command.node} is at incarnation {old.incarnation if old else 0}")
     changes: list[Change] = []
-    evenness = state.evenness
+    rebalance_state = state.rebalance_state
     if old is not None and old.lives:
         if not command.directory or command.directory != old.directory:
             return refused(Reason.LEASE_RUNNING, f"the lease of {command.node}'s former process has not ended")
         changes += end_lease(old)
-        evenness = after_loss(state, old)
-    changes += changes_to(state, after_join(state, command.node, evenness))
+        rebalance_state = after_loss(state, old)
+    changes += changes_to(state, after_join(state, command.node, rebalance_state))
     joined = Node(
         name=command.node,
         incarnation=state.next_incarnation,
@@ -143,13 +143,14 @@ def end_lease(node: Node) -> tuple[Change, ...]:
 
 def decide_describe(state: State, command: Describe) -> Decision:
     """
-    Record the traits of a node: its kinds, callbacks, labels and capacity. Since protocol 2.
+    Record the capabilities of a node: its kinds, callbacks, labels and capacity. Since protocol 2.
 
-        Rule 1.  A node reports its traits in a separate command after each join, and whenever they change.
+        Rule 1.  A node reports its capabilities in a separate command after each join, and whenever they change.
         Rule 2.  A node that has not reported may hold any resource, except one that requires labels: once other nodes
                  have reported theirs, it is not assumed to have them.
-        Rule 3.  Traits are stored by node name, until the next process reports different ones. Since protocol 3, that
-                 process gets no resource that requires labels before it has reported, because it may run elsewhere.
+        Rule 3.  Capabilities are stored by node name, until the next process reports different ones. Since protocol 3,
+                 that process gets no resource that requires labels before it has reported, because it may run
+                 elsewhere.
 
     `placement.candidates` applies these rules.
     """
@@ -160,17 +161,21 @@ def decide_describe(state: State, command: Describe) -> Decision:
         return refused(Reason.INVALID, f"the labels of {command.node} are no table of short texts")
     if not 1 <= command.capacity <= CAPACITY_MAX:
         return refused(Reason.INVALID, f"the capacity of {command.node} is not from 1 to {CAPACITY_MAX} thousandths")
-    traits = traits_of(command if in_force(state.settings, Since.APPLY_ON_DEPLOY) else replace(command, config=""))
-    if state.traits.get(command.node) == traits:
+    capabilities = capabilities_of(
+        command if protocol_active(state.settings, Since.APPLY_ON_DEPLOY) else replace(command, config="")
+    )
+    if state.capabilities.get(command.node) == capabilities:
         return Decision(Done(unchanged=1))
-    return Decision(Done(updated=1), (Described(traits),))
+    return Decision(Done(updated=1), (Described(capabilities),))
 
 
-def traits_of(command: Describe) -> Traits:
-    """Convert *command* to the traits that the state stores."""
+def capabilities_of(command: Describe) -> Capabilities:
+    """Convert *command* to the capabilities that the state stores."""
     kinds, callbacks, hooks = [tuple(sorted({*names})) for names in (command.kinds, command.callbacks, command.hooks)]
     labels = tuple(sorted(command.labels.items()))
-    return Traits(command.node, command.incarnation, kinds, callbacks, hooks, labels, command.capacity, command.config)
+    return Capabilities(
+        command.node, command.incarnation, kinds, callbacks, hooks, labels, command.capacity, command.config
+    )
 
 
 def decide_cordon(state: State, command: Cordon) -> Decision:
@@ -228,7 +233,7 @@ def surplus(state: State, joining: str) -> tuple[Change, ...]:
     A non-voting node may have a new name at each start, so their records would otherwise accumulate.
     """
     settings = state.settings
-    if settings is None or not in_force(settings, Since.FORGET_NODES) or len(state.nodes) <= LEFT_KEPT:
+    if settings is None or not protocol_active(settings, Since.FORGET_NODES) or len(state.nodes) <= LEFT_KEPT:
         return ()
     kept = {joining, *(voter.name for voter in settings.voters)}
     left = [node for node in state.nodes.values() if not node.lives and node.name not in kept]

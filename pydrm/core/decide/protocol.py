@@ -4,8 +4,8 @@ Protocol versions, which restrict the commands in the log while nodes run differ
     Rule 1.  A version of pydrm supports every protocol up to its `PROTOCOL`. A node reports that number when it joins.
     Rule 2.  The active protocol is stored in the settings. A command raises it once every node supports the new one. It
              is never lowered, and nodes that do not support it can no longer join.
-    Rule 3.  No node proposes a command that is newer than the active protocol (`command_table.speaks`). Nodes that know
-             such a command reject it. A node that does not know it cannot decode the entry, and stops.
+    Rule 3.  No node proposes a command that is newer than the active protocol (`command_table.supports`). Nodes that
+             know such a command reject it. A node that does not know it cannot decode the entry, and stops.
     Rule 4.  A field that is added to a command or record keeps its default until its protocol is active, because older
              nodes do not see it. New behaviour for an old command must check the active protocol too. That includes a
              new rejection message, because responses are part of the digest.
@@ -29,7 +29,7 @@ from pydrm.core.state.state import State
 PROTOCOL = 5
 
 
-def in_force(settings: Settings | None, protocol: int) -> bool:
+def protocol_active(settings: Settings | None, protocol: int) -> bool:
     """Return whether *protocol*, a member of `Since`, or a later one is active. It gates new fields and behaviour."""
     return settings is not None and settings.protocol >= protocol
 

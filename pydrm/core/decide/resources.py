@@ -26,13 +26,13 @@ from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates, accepts
 from pydrm.core.decide.placement.placement import admit
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Audited, Cause
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
 from pydrm.core.state.records.audit import AuditEntry
-from pydrm.core.state.records.definitions import APPLIED, REASON_CHARACTERS_MAX, Definition, ParkedCause, Record
+from pydrm.core.state.records.definitions import APPLIED, REASON_CHARACTERS_MAX, Definition, Record, SuspensionCause
 from pydrm.core.state.records.resource import WEIGHT_MAX
 from pydrm.core.state.state import State
 
@@ -52,7 +52,7 @@ def decide_add(state: State, command: AddResources, *, from_config: bool = False
     newcomers: list[Assignment] = []
     foreign = []
     done = {"created": 0, "updated": 0, "unchanged": 0}
-    is_seeded = command.if_absent and not owner and in_force(state.settings, Since.CONFIGURED_RESOURCES)
+    is_seeded = command.if_absent and not owner and protocol_active(state.settings, Since.CONFIGURED_RESOURCES)
     configured = from_config or is_seeded
     for given in command.definitions:
         if owner and _is_foreign(state, given.id, owner):
@@ -116,8 +116,8 @@ def _add_one(state: State, draft: Draft, newcomers: list[Assignment], definition
             draft.change(replace(assignment, weight=definition.weight), Cause.UPDATED)
         return "updated"
     revision = draft.number()
-    paused = record.parked is not None and record.parked.cause is ParkedCause.PAUSED
-    draft.define(Record(definition, revision, parked=record.parked if paused else None))
+    paused = record.suspension is not None and record.suspension.cause is SuspensionCause.PAUSED
+    draft.define(Record(definition, revision, suspension=record.suspension if paused else None))
     target = None
     holder = assignment.holder
     prepares = definition.overlap or may_wait_to_connect(state, definition.group)
@@ -144,7 +144,7 @@ def decide_remove(state: State, command: RemoveResources) -> Decision:
     missing = []
     foreign = []
     removed = 0
-    keeps = bool(owner) and command.keep_s > 0 and in_force(state.settings, Since.KEPT_CHECKPOINTS)
+    keeps = bool(owner) and command.keep_s > 0 and protocol_active(state.settings, Since.KEPT_CHECKPOINTS)
     for name in dict.fromkeys(command.ids):
         record = state.records.get(name)
         if not owner:
@@ -198,9 +198,9 @@ def decide_move(state: State, command: Move) -> Decision:
     if command.node not in state.nodes:
         names = ", ".join(sorted(state.nodes))
         return refused(Reason.NOT_FOUND, f"no node is called {command.node}; there are {names}")
-    if record.parked is not None:
-        parked = record.parked.cause.value
-        return refused(Reason.INVALID, f"{command.resource} is {parked}; first: pydrm resume {quote(command.resource)}")
+    if record.suspension is not None:
+        cause = record.suspension.cause.value
+        return refused(Reason.INVALID, f"{command.resource} is {cause}; first: pydrm resume {quote(command.resource)}")
     holder = assignment.holder
     if holder is None:
         return refused(

@@ -25,7 +25,7 @@ from pydrm.core.decide.decision import Decision, refused
 from pydrm.core.decide.protocol import seen_since
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Done, Reason, Refused
-from pydrm.core.state.changes import Formed, FoundingNoted, SettingsChanged, TokensStarted, VotersChanged
+from pydrm.core.state.changes import BootstrapRecorded, Formed, SettingsChanged, TokensStarted, VotersChanged
 from pydrm.core.state.records.nodes import NodeState
 from pydrm.core.state.records.settings import Settings, Voter
 from pydrm.core.state.state import State
@@ -151,12 +151,12 @@ def decide_start_tokens(state: State, command: StartTokens) -> Decision:
     return Decision(Done(updated=1), (TokensStarted(command.number),))
 
 
-def decide_note_founding(state: State, command: NoteFounding) -> Decision:
+def decide_record_bootstrap(state: State, command: NoteFounding) -> Decision:
     if state.settings is None or state.settings.cluster_id != command.cluster_id:
         return refused(Reason.STALE, f"the cluster is not {command.cluster_id}")
-    if state.history.has_founding(command.cluster_id):
+    if state.history.has_bootstrap(command.cluster_id):
         return Decision(Done(unchanged=1))
-    return Decision(Done(updated=1), (FoundingNoted(command.cluster_id, command.recovered),))
+    return Decision(Done(updated=1), (BootstrapRecorded(command.cluster_id, command.recovered),))
 
 
 def _at_revision(state: State, revision: int) -> Settings | Refused:

@@ -22,7 +22,7 @@ from bisect import bisect_right
 from collections.abc import Mapping
 
 from pydrm.core.commands.nodes import Renew
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.changes import Change, Marks, TimeMarked
 from pydrm.core.state.state import State
@@ -48,7 +48,7 @@ class Ages:
 def after_renewal(state: State, renewal: Renew) -> tuple[Change, ...]:
     """Return the change to the marks, if any, when *renewal* is applied to *state*."""
     clocks = _of_majority(state, {**state.clocks, renewal.node: renewal.wall_ms})
-    if not clocks or not in_force(state.settings, Since.DURABLE_TIMERS):
+    if not clocks or not protocol_active(state.settings, Since.DURABLE_TIMERS):
         return ()
     marks, median_ms = state.marks, clocks[len(clocks) // 2]
     step_ms = median_ms - state.wall_ms

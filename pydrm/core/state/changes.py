@@ -12,17 +12,17 @@ import enum
 import msgspec
 
 from pydrm.core.state.answers import Answer
-from pydrm.core.state.ledger_changes import LedgerChange
+from pydrm.core.state.event_store_changes import EventStoreChange
 from pydrm.core.state.records.assignments import Assignment
 from pydrm.core.state.records.audit import AuditEntry
 from pydrm.core.state.records.budgets import Budget
+from pydrm.core.state.records.capabilities import Capabilities
 from pydrm.core.state.records.checkpoints import Checkpoint, KeptCheckpoint, Watermark
 from pydrm.core.state.records.definitions import Record
 from pydrm.core.state.records.failures import Failing
 from pydrm.core.state.records.nodes import Cordon, Node
-from pydrm.core.state.records.rebalancing import Evenness, Impairment
+from pydrm.core.state.records.rebalancing import Impairment, RebalanceState
 from pydrm.core.state.records.settings import Settings
-from pydrm.core.state.records.traits import Traits
 
 
 class Cause(enum.Enum):
@@ -36,7 +36,7 @@ class Cause(enum.Enum):
     STOPPED = "stopped"  # the holder is shutting down
     MOVED = "moved"  # an operator has named the next holder
     DRAINED = "drained"  # an operator drains the holder
-    UNFIT = "unfit"  # the holder doesn't meet the requirements
+    INELIGIBLE = "unfit"  # the holder doesn't meet the requirements
     TRIAL = "trial"  # tests whether an impaired node has recovered; since protocol 3
     FULL = "full"  # the holder has reached its connection limit for the third party
     RELEASED = "released"
@@ -44,7 +44,7 @@ class Cause(enum.Enum):
     FORCED = "forced"
     OPENED = "opened"
     REPORTED = "reported"  # only the reported condition changed; no node has to act
-    PARKED = "parked"
+    SUSPENDED = "parked"
     RESUMED = "resumed"
     GIVEN_UP = "given-up"
     PERMITTED = "permitted"
@@ -123,8 +123,8 @@ class LeaseEnded(msgspec.Struct, frozen=True, gc=False):
     node: Node
 
 
-class EvennessChanged(msgspec.Struct, frozen=True, gc=False):
-    evenness: Evenness
+class RebalanceStateChanged(msgspec.Struct, frozen=True, gc=False):
+    rebalance_state: RebalanceState
 
 
 class ImpairmentChanged(msgspec.Struct, frozen=True, gc=False):
@@ -145,7 +145,7 @@ class Uncordoned(msgspec.Struct, frozen=True, gc=False):
 class Described(msgspec.Struct, frozen=True, gc=False):
     """A node reported its kinds, callbacks, labels and capacity."""
 
-    traits: Traits
+    capabilities: Capabilities
 
 
 class NodeForgotten(msgspec.Struct, frozen=True, gc=False):
@@ -227,7 +227,7 @@ class BudgetDropped(msgspec.Struct, frozen=True, gc=False):
     group: str
 
 
-class FoundingNoted(msgspec.Struct, frozen=True, gc=False):
+class BootstrapRecorded(msgspec.Struct, frozen=True, gc=False):
     cluster_id: str
     recovered: bool
 
@@ -265,7 +265,7 @@ Change = (
     | RecoveryEnded
     | NodeChanged
     | NodeForgotten
-    | EvennessChanged
+    | RebalanceStateChanged
     | ImpairmentChanged
     | Cordoned
     | Uncordoned
@@ -286,10 +286,10 @@ Change = (
     | BudgetDropped
     | WatermarkRaised
     | WatermarkDropped
-    | FoundingNoted
+    | BootstrapRecorded
     | Audited
     | Answered
     | FloorRaised
     | SessionEnded
-    | LedgerChange
+    | EventStoreChange
 )

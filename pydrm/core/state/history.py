@@ -35,7 +35,7 @@ class Happened(enum.Enum):
     WAITS = "waits"  # no node may hold it
     OPEN = "open"
     FAILS = "fails"
-    PARKED = "parked"
+    SUSPENDED = "parked"
     REMOVED = "removed"
     DROPPED = "dropped"  # the event store was full and dropped its deliveries; since protocol 3
     FORMED = "formed"  # the whole cluster, whose rows have no resource; since protocol 4
@@ -123,25 +123,25 @@ class History:
         """Return the time of the first failure since *resource* was last open, redefined or paused, or 0."""
         since_ms = 0
         for row in reversed(self.of(resource)):
-            is_pause = row.happened is Happened.PARKED and bool(row.by)
+            is_pause = row.happened is Happened.SUSPENDED and bool(row.by)
             if is_pause or row.cause is Cause.UPDATED or row.happened in _FRESH_STARTS:
                 break
-            if row.happened in (Happened.FAILS, Happened.PARKED):
+            if row.happened in (Happened.FAILS, Happened.SUSPENDED):
                 since_ms = row.at_ms or since_ms
         return since_ms
 
     def note(self, old: Assignment | None, new: Assignment | None, key: AssignmentKey, cause: Cause) -> None:
-        """Record an assignment change. Within a request, the first cause wins, except that PARKED overrides it."""
+        """Record an assignment change. Within a request, the first cause wins, except that SUSPENDED overrides it."""
         noted = self._noted.get(key)
         if noted is not None:
-            old, cause = noted[0], cause if cause is Cause.PARKED else noted[2]
+            old, cause = noted[0], cause if cause is Cause.SUSPENDED else noted[2]
         self._noted[key] = (old, new, cause)
 
     def write(
         self,
         at_ms: int,
         by: str,
-        parked_for: Callable[[str], str],
+        suspension_reason: Callable[[str], str],
         *,
         lease: str,
         errors: Mapping[str, str],
@@ -151,7 +151,7 @@ class History:
         Turn the recorded changes into rows.
 
         Args:
-            parked_for: Returns the reason for which a resource is parked.
+            suspension_reason: Returns the reason for which a resource is suspended.
             lease: The duration of the lease that *by* failed to renew; "" if it ended for another reason.
             errors: The errors that made a node give up, by resource.
             explains_reopening: Whether to record why a connection was replaced without a failure. Since protocol 4.
@@ -163,8 +163,8 @@ class History:
                 continue
             holder = new.holder if new is not None else None
             detail = lease if cause is Cause.EXPIRED else ""
-            if happened is Happened.PARKED:
-                detail = errors.get(resource) or parked_for(resource)
+            if happened is Happened.SUSPENDED:
+                detail = errors.get(resource) or suspension_reason(resource)
             if cause is Cause.GIVEN_UP:
                 detail = errors.get(resource, "")
             if happened is Happened.FAILS and holder is not None:
@@ -179,11 +179,11 @@ class History:
         """Append a row that says how many deliveries of *resource* have been dropped so far."""
         self.add(HistoryRow(self.next_number, at_ms, resource, Happened.DROPPED, Cause.FULL, detail=str(count)))
 
-    def add_founding(self, at_ms: int, cluster_id: str, *, recovered: bool) -> None:
+    def add_bootstrap(self, at_ms: int, cluster_id: str, *, recovered: bool) -> None:
         happened = Happened.RECOVERED if recovered else Happened.FORMED
         self.add(HistoryRow(self.next_number, at_ms, "", happened, Cause.NO_QUORUM, detail=cluster_id))
 
-    def has_founding(self, cluster_id: str) -> bool:
+    def has_bootstrap(self, cluster_id: str) -> bool:
         return any(row.detail == cluster_id for row in self.of(""))
 
     def add(self, row: HistoryRow) -> None:
@@ -226,9 +226,9 @@ def _event_of(old: Assignment | None, new: Assignment | None, cause: Cause) -> H
         return Happened.REMOVED
     if old is None:
         return Happened.ADDED
-    if cause is Cause.PARKED:
-        return Happened.PARKED
-    if new.phase is Phase.PARKED:
+    if cause is Cause.SUSPENDED:
+        return Happened.SUSPENDED
+    if new.phase is Phase.SUSPENDED:
         return None
     if new.holder is None:
         return Happened.WAITS if old.holder is not None else None

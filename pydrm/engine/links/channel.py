@@ -100,7 +100,7 @@ class Channel:
         Raises:
             TlsFailed: The channel is unusable from then on.
         """
-        if not self._heard and len(data) >= _PREFIX_BYTES and not speaks_tls(data):
+        if not self._heard and len(data) >= _PREFIX_BYTES and not looks_like_tls(data):
             self._outgoing.write(_PLAINTEXT_ALERT)
             raise TlsFailed(_NO_TLS)
         self._heard = True
@@ -165,7 +165,7 @@ def proven(dialling: Channel, answering: Channel) -> Certificate:
     return answering.certificate
 
 
-def speaks_tls(data: bytes) -> bool:
+def looks_like_tls(data: bytes) -> bool:
     """Return whether *data* starts with a TLS record type and version (RFC 8446, section 5.1)."""
     return len(data) >= _PREFIX_BYTES and 20 <= data[0] <= 23 and data[1] == 3 and data[2] <= 4
 

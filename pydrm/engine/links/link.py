@@ -14,7 +14,7 @@ import struct
 from typing import Protocol, cast
 
 from pydrm.core.codec import CodecError
-from pydrm.engine.links.channel import Channel, TlsFailed, speaks_tls
+from pydrm.engine.links.channel import Channel, TlsFailed, looks_like_tls
 from pydrm.engine.links.frames import (
     Frame,
     Hello,
@@ -222,6 +222,6 @@ class Link(asyncio.BufferedProtocol):
 
 def _too_long(length: int, beginning: bytes) -> str:
     # Interpreted as a length, the first bytes of a TLS record exceed the size of any Hello.
-    if speaks_tls(beginning):
+    if looks_like_tls(beginning):
         return "it speaks TLS and this node does not; set tls_cert, tls_key and tls_ca here"
     return f"a frame of {length} bytes is too large"

@@ -150,7 +150,7 @@ class RaftMember:
         voters, hellos = self._members.voters, self._transport.hellos()
         raft.set_impostors({name for name in hellos.keys() & voters if hellos[name].replica_id != voters[name]})
 
-    def hand_over_if_unfit(self, raft: Raft, now: float, *, quicker: Collection[str]) -> None:
+    def hand_over_if_unsuited(self, raft: Raft, now: float, *, quicker: Collection[str]) -> None:
         """
         Transfer leadership if another voter is better suited (rules 4 and 5). Call it after each tick.
 

@@ -30,13 +30,13 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 
 from pydrm.core.codec import CodecError, decode_entry
-from pydrm.core.command_table import speaks
+from pydrm.core.command_table import supports
 from pydrm.core.commands.settings import ConfirmLog
 from pydrm.core.state.records.settings import Settings, Voter
 from pydrm.core.state.state import State
 from pydrm.engine.disk.entries import REGULAR
 from pydrm.engine.disk.journal import Journal
-from pydrm.engine.links.frames import Append, Frame, Hello, RequestVote, SnapshotOffer, Standing
+from pydrm.engine.links.frames import Append, Frame, Hello, ReplicaStatus, RequestVote, SnapshotOffer
 from pydrm.engine.raft.guards import LogDiverged
 from pydrm.engine.raft.raft import Raft
 from pydrm.errors import DiskFailed
@@ -82,7 +82,7 @@ class StaleDisks:
         """
         settings, me = self._state.settings, self._me
         voter = settings.voter(me.node) if settings is not None else None
-        if voter is None or voter.replica_id != me.replica_id or not speaks(settings, ConfirmLog):
+        if voter is None or voter.replica_id != me.replica_id or not supports(settings, ConfirmLog):
             return None
         if now - self._confirmed_at < _CONFIRM_AGAIN_S:
             return None
@@ -167,7 +167,7 @@ def cannot_lead(voters: Collection[str], revision: int, newest: int) -> bool:
     return newest - max(revision, 1) > (0 if len(voters) == 1 else 1)
 
 
-def lacks_committed(raft: Raft, revision: int, other: Standing) -> bool:
+def lacks_committed(raft: Raft, revision: int, other: ReplicaStatus) -> bool:
     """
     Return whether this node, with the voter list *revision*, lacks an entry that *other* has applied (rule 5).
 

@@ -19,7 +19,7 @@ import msgspec
 
 from pydrm.core.codec import request_of
 from pydrm.core.command_table import COMMANDS
-from pydrm.core.commands.ledger import Publish
+from pydrm.core.commands.event_store import Publish
 from pydrm.core.commands.request import RequestId
 from pydrm.core.commands.resources import AddConfigured, AddResources, RemoveConfigured, RemoveResources
 from pydrm.core.state.answers import Answer

@@ -103,7 +103,7 @@ class Submitter:
 
     def _deliveries_of(self, request: bytes) -> int:
         topic = published_topic(request)
-        return 0 if topic is None else self._state.ledger.topics.estimate(topic)
+        return 0 if topic is None else self._state.event_store.topics.estimate(topic)
 
 
 class Batches:

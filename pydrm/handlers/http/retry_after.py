@@ -20,11 +20,11 @@ from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from functools import partial
 
-from pydrm.core.decide.budgets import HOLDBACK_MS_MAX
+from pydrm.core.decide.budgets import COOLDOWN_MS_MAX
 
 # A cooldown lasts at most a day. Some servers ban clients that retry too early for days, but a header set by mistake
 # must not cause a longer outage.
-RETRY_AFTER_S_MAX = HOLDBACK_MS_MAX / 1000
+RETRY_AFTER_S_MAX = COOLDOWN_MS_MAX / 1000
 
 # Some APIs send fractional seconds, such as "2.0", although RFC 9110 does not allow them.
 _NUMBER = r"[0-9]{1,9}(?:\.[0-9]{1,9})?"

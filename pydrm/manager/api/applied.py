@@ -123,9 +123,9 @@ class Applied:
                 f"{record.definition.kind!r}: remove it",
                 reason="conflict",
             )
-        elif record.parked is not None:
+        elif record.suspension is not None:
             raise ClusterRefused(
-                f"the source {APPLIED!r}, which owns applied resources, is {record.parked.cause.value}: "
+                f"the source {APPLIED!r}, which owns applied resources, is {record.suspension.cause.value}: "
                 f"run `pydrm resume {APPLIED}`",
                 reason="not-held",
             )

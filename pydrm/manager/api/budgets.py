@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from pydrm.config.budget_limits import budget_of, checked_group, host_in
 from pydrm.core.commands.budgets import EndHoldback, SetBudget
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Reason
 from pydrm.core.state.records.budgets import CONNECTIONS_MAX, Budget
@@ -86,7 +86,7 @@ class Budgets:
         }
         budget = budget_of(group, limits)
         state = self._running().engine.state
-        if budget.connections_per_node and not in_force(state.settings, Since.CONNECTIONS_PER_NODE):
+        if budget.connections_per_node and not protocol_active(state.settings, Since.CONNECTIONS_PER_NODE):
             message = "connections_per_node needs protocol 2; to activate it now, run: pydrm upgrade finish"
             raise ClusterRefused(message, reason="unsupported")
         groups = groups_named(group, state)
@@ -123,14 +123,14 @@ class Budgets:
             Unavailable: No quorum before the timeout. The cooldown may still be ended; retry the call.
         """
         budget = self._running().engine.state.budgets.get(checked_group(group, "group"))
-        for holdback in budget.holdbacks if budget is not None else ():
+        for cooldown in budget.cooldowns if budget is not None else ():
             try:
-                await self._proposer.propose(EndHoldback(group, holdback.number), seconds_of(timeout))
+                await self._proposer.propose(EndHoldback(group, cooldown.number), seconds_of(timeout))
             except ClusterRefused as refused:
                 # The cooldown has already ended.
                 if refused.reason != Reason.STALE.value:
                     raise
-        return budget is not None and bool(budget.holdbacks)
+        return budget is not None and bool(budget.cooldowns)
 
     @forward_to_node
     def list(self) -> list[BudgetRow]:
@@ -157,7 +157,7 @@ def log_groups(name: str, groups: Sequence[str], state: State) -> None:
 
 
 def _row(group: str, budget: Budget, state: State) -> BudgetRow:
-    holdback = max(budget.holdbacks, key=lambda holdback: holdback.duration_ms, default=None)
+    cooldown = max(budget.cooldowns, key=lambda cooldown: cooldown.duration_ms, default=None)
     return {
         "group": group,
         "connects_per_second": budget.connects_per_s or None,
@@ -168,7 +168,7 @@ def _row(group: str, budget: Budget, state: State) -> BudgetRow:
         "resources": sum(list(state.index.groups.get(group, {}).values())),
         "connected": state.index.permits.get(group, 0),
         "sessions": sum(budget.sessions),
-        "held_back": {"seconds": holdback.duration_ms / 1000, "reason": holdback.reason} if holdback else None,
+        "held_back": {"seconds": cooldown.duration_ms / 1000, "reason": cooldown.reason} if cooldown else None,
     }
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from pydrm.core.commands.ledger import DiscardDeliveries, ReplayDeliveries
+from pydrm.core.commands.event_store import DiscardDeliveries, ReplayDeliveries
 from pydrm.core.state.records.events import DeliveryKey
 from pydrm.core.state.records.resource import Resource
 from pydrm.core.state.state import State
@@ -93,9 +93,9 @@ class Webhooks:
 
 def _failed(state: State, resource: str | None) -> list[FailedDelivery]:
     rows = []
-    for name, number in state.ledger.dead.values():
+    for name, number in state.event_store.dead.values():
         if resource is None or name == resource:
-            delivery, event = state.ledger.delivery(name, number), state.ledger.events[number]
+            delivery, event = state.event_store.delivery(name, number), state.event_store.events[number]
             assert delivery is not None
             rows.append(FailedDelivery(name, number, event.id, event.topic, delivery.attempt, delivery.reason))
     return rows

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from pydrm.config.config import Config
 from pydrm.core.commands.resources import AddConfigured, RemoveConfigured
 from pydrm.core.decide.configured import disagreeing, is_configured, outnumbering, without_setting
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.definitions import Definition
 from pydrm.core.state.records.nodes import Incarnation
@@ -81,7 +81,7 @@ class Deploy:
         """Apply the configuration if the nodes agree on it, and this node hasn't done so since they began to."""
         state = self._node.engine.state
         if (
-            not in_force(state.settings, Since.APPLY_ON_DEPLOY)
+            not protocol_active(state.settings, Since.APPLY_ON_DEPLOY)
             or self._node.is_leaving
             or disagreeing(state, self._digest)
         ):
@@ -101,7 +101,7 @@ class Deploy:
     def waits_for(self) -> str:
         """Return what has to happen before the configuration is applied."""
         state = self._node.engine.state
-        if not in_force(state.settings, Since.APPLY_ON_DEPLOY):
+        if not protocol_active(state.settings, Since.APPLY_ON_DEPLOY):
             return "protocol 3 is active; see `pydrm upgrade`"
         others = ", ".join(disagreeing(state, self._digest))
         if not others and (down := self._awaited()):

@@ -11,7 +11,7 @@ import logging
 
 from pydrm.agent.leader.upgrade import UpgradeWait
 from pydrm.config.config import Config
-from pydrm.core.command_table import COMMANDS, speaks
+from pydrm.core.command_table import COMMANDS, supports
 from pydrm.core.commands.settings import StartTokens
 from pydrm.core.decide.settings import FIRST_TOKEN_MAX
 from pydrm.core.state.answers import Done
@@ -53,7 +53,7 @@ class FirstToken:
         deadline = self._clock.now() + timeout
         while (state := self._engine.state).next_number == 1 and not self._has_older_nodes(state):
             left_s = deadline - self._clock.now()
-            if speaks(state.settings, StartTokens):
+            if supports(state.settings, StartTokens):
                 answer = await self._engine.propose(StartTokens(self._number()), timeout=max(left_s, 0.0))
                 # It is rejected if this node has just lost its lease.
                 if isinstance(answer, Done):
@@ -72,7 +72,7 @@ class FirstToken:
 
     def _has_older_nodes(self, state: State) -> bool:
         """Return whether an older version of pydrm runs, or ran recently, and so delays the protocol upgrade."""
-        if speaks(state.settings, StartTokens):
+        if supports(state.settings, StartTokens):
             return False
         needed = COMMANDS[StartTokens].protocol
         return not self._upgrade_wait.is_over or any(node.protocol < needed for node in dict(state.nodes).values())

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from msgspec.structs import replace
 
 from pydrm.config.config import Config
-from pydrm.core.decide.protocol import in_force, raisable
+from pydrm.core.decide.protocol import protocol_active, raisable
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.definitions import SOURCE_PREFIX
 from pydrm.core.state.records.nodes import NodeState
@@ -152,7 +152,7 @@ async def _wait_for_protocol(node: RunningNode, clock: Clock) -> None:
     node.
     """
     deadline = clock.now() + PEERS_TIMEOUT_S
-    while not _all_traits_known(node.engine.state):
+    while not _all_capabilities_known(node.engine.state):
         if clock.now() >= deadline:
             logger.warning(
                 "connections_per_node and requires have no effect until protocol 2 is active: see `pydrm upgrade`",
@@ -169,9 +169,11 @@ async def _wait_for_newest_protocol(node: RunningNode, clock: Clock) -> None:
         await clock.sleep(POLL_S)
 
 
-def _all_traits_known(state: State) -> bool:
+def _all_capabilities_known(state: State) -> bool:
     living = [name for name, known in dict(state.nodes).items() if known.lives]
-    return in_force(state.settings, Since.PLACEMENT_CONSTRAINTS) and all(name in state.traits for name in living)
+    return protocol_active(state.settings, Since.PLACEMENT_CONSTRAINTS) and all(
+        name in state.capabilities for name in living
+    )
 
 
 async def _wait_for_peers(config: Config, node: RunningNode, clock: Clock) -> None:

@@ -52,7 +52,7 @@ def reading_of(config: Config, node: RunningNode | None, counts: Counts, *, now:
         callback_failures=counts.callback_failures,
         lost_messages=lost,
         elections_won=status.elections_won if status is not None else 0,
-        founded_at=status.founded_at if status is not None else {},
+        bootstrapped_at=status.bootstrapped_at if status is not None else {},
         callbacks=counts.callback_seconds,
         lease_left=node.supervisor.lease_left if node is not None else Histogram(),
         loop_lag=node.supervisor.loop_lag if node is not None else Histogram(),
@@ -65,7 +65,7 @@ def _whole(config: Config, node: RunningNode, now: float) -> ClusterReading:
     state, engine = node.engine.state, node.engine.status()
     counts = resource_counts(state)
     nodes = node_rows(state, engine.voters or config.peers or [config.node])
-    store = event_store_of(state.ledger)
+    store = event_store_of(state.event_store)
     return ClusterReading(
         resources={
             "open": counts["open"],
@@ -76,8 +76,8 @@ def _whole(config: Config, node: RunningNode, now: float) -> ClusterReading:
         failing_s=longest_failures_s(state, state.wall_ms / 1000),
         nodes={"alive": 0, "absent": 0} | Counter(row["state"] for row in nodes),
         unheld_s=node.supervisor.moves.unheld_s(now),
-        held_back_s=_held_back(state, node),
-        failed_deliveries=len(state.ledger.dead),
+        cooldown_s=_cooldowns_left(state, node),
+        failed_deliveries=len(state.event_store.dead),
         store_fill=store["fill"],
         dropped_deliveries=store["dropped"],
         backlog_deliveries={row["id"]: row["deliveries"] for row in store["backlogs"]},
@@ -85,6 +85,6 @@ def _whole(config: Config, node: RunningNode, now: float) -> ClusterReading:
     )
 
 
-def _held_back(state: State, node: RunningNode) -> dict[str, float]:
-    held_back = [name for name, budget in dict(state.budgets).items() if budget.holdbacks]
-    return {name: node.agent.limiter.holdbacks.left_s(name) for name in held_back[:100]}
+def _cooldowns_left(state: State, node: RunningNode) -> dict[str, float]:
+    in_cooldown = [name for name, budget in dict(state.budgets).items() if budget.cooldowns]
+    return {name: node.agent.limiter.cooldowns.left_s(name) for name in in_cooldown[:100]}

@@ -79,11 +79,11 @@ def _seconds(state: State, moves: int, budgets: dict[str, Budget], groups: Count
     """Return a lower bound for the duration of *moves* moves. The rate limits of different groups run in parallel."""
     waits = [moves / _PACE]
     for group, budget in budgets.items():
-        held_back_s = max([holdback.duration_ms / 1000 for holdback in budget.holdbacks], default=0.0)
+        cooldown_s = max([cooldown.duration_ms / 1000 for cooldown in budget.cooldowns], default=0.0)
         # The connect rate is split among nodes by their share of the group. The stopping node's share is unused.
         part = groups[group] / max(sum(list(state.index.groups.get(group, {}).values())), 1)
         connects_s = groups[group] / budget.connects_per_s * (1 + part / 2) if budget.connects_per_s else 0.0
-        waits.append(held_back_s + connects_s)
+        waits.append(cooldown_s + connects_s)
     return math.ceil(max(waits) * 10) / 10
 
 

@@ -42,7 +42,7 @@ class Unassigned:
             suspect.resource: f"{listed(suspect.nodes)} went down "
             f"{f'{suspect.times} times ' if suspect.times > 1 else ''}right after receiving it. "
             "It waits for more voters or for a few minutes, because another crash would lose the quorum"
-            for suspect in self._state.evenness.suspects
+            for suspect in self._state.rebalance_state.suspects
             if suspect.resource in waiting
         }
 

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from shlex import quote
 
 from pydrm.core.decide.placement.candidates import Candidates
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.assignments import Assignment, Condition, Holder, Phase
-from pydrm.core.state.records.definitions import APPLIED, ParkedCause, Record
+from pydrm.core.state.records.definitions import APPLIED, Record, SuspensionCause
 from pydrm.core.state.state import State
 from pydrm.errors import ClusterRefused
 from pydrm.manager.views.failing import failing_of
@@ -68,8 +68,8 @@ def _assigned(history: Sequence[HistoryEntry]) -> tuple[float | None, str]:
 def _state_of(state: State, record: Record, assignment: Assignment) -> tuple[str, str]:
     """Return why the resource isn't open, and the remedy. Either may be empty."""
     holder = assignment.holder
-    if record.parked is not None:
-        return _parked(record)
+    if record.suspension is not None:
+        return _why_suspended(record)
     if assignment.phase is Phase.REMOVING:
         return "it is being removed, and is waiting for its holder to close it", ""
     if holder is None:
@@ -81,30 +81,30 @@ def _state_of(state: State, record: Record, assignment: Assignment) -> tuple[str
     return _held(state, assignment, holder)
 
 
-def _parked(record: Record) -> tuple[str, str]:
-    parked = record.parked
-    assert parked is not None
+def _why_suspended(record: Record) -> tuple[str, str]:
+    suspension = record.suspension
+    assert suspension is not None
     remedy = f"pydrm resume {quote(record.definition.id)}"
-    if parked.cause is ParkedCause.PAUSED:
-        return f"it is paused{f': {parked.reason}' if parked.reason else ''}", remedy
-    ends = f"; it will be retried after {parked.duration_ms / 1000:g} s"
-    return f"it failed on every node, most recently with: {parked.reason or 'no reason'}{ends}", remedy
+    if suspension.cause is SuspensionCause.PAUSED:
+        return f"it is paused{f': {suspension.reason}' if suspension.reason else ''}", remedy
+    ends = f"; it will be retried after {suspension.duration_ms / 1000:g} s"
+    return f"it failed on every node, most recently with: {suspension.reason or 'no reason'}{ends}", remedy
 
 
 def _without_holder(state: State, assignment: Assignment) -> tuple[str, str]:
     candidates = Candidates(state)
-    barred = candidates.barred(assignment)
+    excluded = candidates.excluded(assignment)
     if state.settings is not None and state.settings.recovering:
         return "the cluster was recovered, and no resources are assigned for one lease_ttl", ""
     if not candidates.nodes:
         return "no node is available: none has joined, or all are shutting down", "start a node"
-    if unfit := Unassigned(state).why(assignment.resource):
+    if rejection := Unassigned(state).why(assignment.resource):
         labels = ", ".join(f'{label} = "{value}"' for label, value in state.needs(assignment.resource).labels)
         if labels:
-            return unfit, f"start a node with labels = {{{labels}}}"
-        return unfit, "register the missing kind, callback or hook before starting a node"
-    if set(barred) == set(candidates.nodes):
-        names = ", ".join(barred)
+            return rejection, f"start a node with labels = {{{labels}}}"
+        return rejection, "register the missing kind, callback or hook before starting a node"
+    if set(excluded) == set(candidates.nodes):
+        names = ", ".join(excluded)
         return f"it was force-released from {names}, which may still have it open", f"stop {names}, or start a node"
     return "it is waiting to be assigned", ""
 
@@ -121,7 +121,7 @@ def _held(state: State, assignment: Assignment, holder: Holder) -> tuple[str, st
             return because, _budget(state, assignment.group, holder) or now
         case Condition.FAILED:
             remedy = _redefine(state, assignment.resource)
-            if in_force(state.settings, Since.RESUME_FAILED):
+            if protocol_active(state.settings, Since.RESUME_FAILED):
                 remedy += f"; or, to retry it unchanged: pydrm resume {quote(assignment.resource)}"
             return f"it failed permanently on {holder.node}: {holder.detail}", remedy
         case Condition.STUCK:
@@ -143,8 +143,8 @@ def _budget(state: State, group: str, holder: Holder) -> str:
     budget = state.budgets.get(group) if group else None
     if budget is None:
         return ""
-    if budget.holdbacks:
-        longest_s = max(holdback.duration_ms for holdback in budget.holdbacks) / 1000
+    if budget.cooldowns:
+        longest_s = max(cooldown.duration_ms for cooldown in budget.cooldowns) / 1000
         return f"{group} is rate limited for up to {longest_s:g} s; to retry now: pydrm budgets resume {quote(group)}"
     if holder.permit:
         return ""

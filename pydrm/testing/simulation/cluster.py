@@ -6,7 +6,7 @@ from collections.abc import Callable
 from hashlib import blake2b
 from typing import Self
 
-from pydrm.core.state.records.definitions import ParkedCause
+from pydrm.core.state.records.definitions import SuspensionCause
 from pydrm.manager.manager import ResourceManager
 from pydrm.testing.simulation.host import SimHost
 from pydrm.testing.simulation.machines import Machines
@@ -188,7 +188,7 @@ class SimulatedCluster(Machines, Surroundings, Sourcing, Publishing):
             paused = [
                 id
                 for id, record in (node.state.records.items() if node.state is not None else ())
-                if record.parked is not None and record.parked.cause.value == ParkedCause.PAUSED.value
+                if record.suspension is not None and record.suspension.cause.value == SuspensionCause.PAUSED.value
             ]
             for id in paused:
                 self.resume_resource(id, via=node.name)

@@ -16,7 +16,7 @@ import math
 from collections.abc import Collection, Mapping
 
 from pydrm.core.decide.placement.rebalance import shunned
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.assignments import Assignment, Phase
 from pydrm.core.state.records.resource import Resource
@@ -135,7 +135,7 @@ class Judge:
             if state is None:
                 return "some nodes are not running"
             # The holder of a suspect is rebalanced once the suspect is cleared. Other versions have no suspects.
-            for suspect in getattr(getattr(state, "evenness", None), "suspects", ()):
+            for suspect in getattr(getattr(state, "rebalance_state", None), "suspects", ()):
                 if suspect.times > 1:
                     return f"{suspect.resource} is suspected of crashing its holders"
             for id, wanted in self.acknowledged.items():
@@ -171,14 +171,14 @@ def _can_rebalance(state: State, loads: Mapping[str, int], *, are_alike: bool) -
     Return whether a resource should move to a less loaded node.
 
     A resource stays in place while it has a failure record from a live node (see `pydrm.agent.reports.stability`), or
-    if an operator moved it there, or to prevent oscillation. If nodes differ in traits or capacity, `invariants.check`
-    verifies the balance.
+    if an operator moved it there, or to prevent oscillation. If nodes differ in capabilities or capacity,
+    `invariants.check` verifies the balance.
     """
-    traits = getattr(state, "traits", None)  # nodes of other versions have none
-    if traits and not are_alike and (traits.capacities_differ or not traits.are_alike):
+    capabilities = getattr(state, "capabilities", None)  # nodes of other versions have none
+    if capabilities and not are_alike and (capabilities.capacities_differ or not capabilities.are_alike):
         return any(a.failed and not _is_pinned(state, a) for a in state.assignments.values())
     there = (a for a in state.assignments.values() if not a.previous and not shunned(state, a.resource))
-    if in_force(state.settings, Since.SOURCES_STAY):
+    if protocol_active(state.settings, Since.SOURCES_STAY):
         there = (a for a in there if not state.records[a.resource].definition.is_source)
     free = (a for a in there if not _is_pinned(state, a))
     movable = [loads[a.holder.node] for a in free if a.holder is not None and a.holder.node in loads]

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from pydrm.core.state.records.settings import Voter
 from pydrm.engine.discovery.pods import Pod, PodListFailed
-from pydrm.engine.links.frames import Frame, Probe, ProbeAnswer, Standing
+from pydrm.engine.links.frames import Frame, Probe, ProbeAnswer, ReplicaStatus
 from pydrm.engine.links.link import Link
 from pydrm.manager.lifecycle.kubernetes import read_pods
 from pydrm.testing.simulation.host import SimHost
@@ -208,10 +208,10 @@ class _ForeignLeader:
 
     def link_received(self, link: Link, frame: Frame) -> None:
         if isinstance(frame, Probe):
-            me, cluster = Voter("foreign-1", "foreign", self.address), frame.standing.cluster
+            me, cluster = Voter("foreign-1", "foreign", self.address), frame.status.cluster
             leader = {"has_quorum": True, "leads": True, "voters": (me,), "revision": 1, "namespace": self.namespace}
-            standing = Standing(cluster, me.name, me.replica_id, "voter", me.address, cluster_id="foreign")
-            link.send(ProbeAnswer(replace(standing, **leader)))
+            status = ReplicaStatus(cluster, me.name, me.replica_id, "voter", me.address, cluster_id="foreign")
+            link.send(ProbeAnswer(replace(status, **leader)))
         link.hang_up()
 
     def link_opened(self, link: Link) -> None: ...

@@ -54,9 +54,9 @@ class Order:
         """Return the ids of all events for *subscription*, and the ids of its dead letters."""
         due, dead = set(), set()
         for state in self._states():
-            ids = {event.number: event.id for event in state.ledger.events.values()}
+            ids = {event.number: event.id for event in state.event_store.events.values()}
             self._numbers.update((id, number) for number, id in ids.items())
-            for delivery in state.ledger.of(subscription):
+            for delivery in state.event_store.of(subscription):
                 due.add(ids[delivery.event])
                 # Compare by value: a node may run another version of pydrm with its own classes.
                 if delivery.state.value == DeliveryState.DEAD.value:

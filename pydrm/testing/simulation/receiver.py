@@ -117,8 +117,8 @@ class SimReceiver:
         """Return the violations, including lost events according to the event stores. Call this after settling."""
         found = list(self.violations)
         for state in states:
-            ids = {event.number: event.id for event in state.ledger.events.values()}
-            there = {(d.resource, ids[d.event]): d for d in state.ledger.deliveries()}
+            ids = {event.number: event.id for event in state.event_store.events.values()}
+            there = {(d.resource, ids[d.event]): d for d in state.event_store.deliveries()}
             for key, once in self._promised.items():
                 delivery = there.get(key)
                 if not self.arrived[key] and delivery is None:
@@ -129,8 +129,8 @@ class SimReceiver:
 
     def unsettled(self, state: State) -> str:
         """Describe a delivery that is still in progress, or return "" if there is none."""
-        waiting = {d.resource for d in state.ledger.deliveries() if d.delay_ms > 0}
-        for delivery in state.ledger.deliveries():
+        waiting = {d.resource for d in state.event_store.deliveries() if d.delay_ms > 0}
+        for delivery in state.event_store.deliveries():
             ordered = resource_of(state.records[delivery.resource].definition).get("ordered")
             if ordered and delivery.resource in waiting and delivery.state.value == DeliveryState.DUE.value:
                 continue  # It is waiting for an earlier event that will be retried later.

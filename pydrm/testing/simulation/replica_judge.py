@@ -30,7 +30,7 @@ from pydrm.core.state.records.settings import Settings
 __all__ = ["End", "Member", "QuorumJudge"]
 
 CHANCE_S = 6.0
-_JOIN_S = 12.0  # several surveys, each of which waits for silent addresses
+_JOIN_S = 12.0  # several probe rounds, each of which waits for silent addresses
 
 
 class End(enum.Enum):

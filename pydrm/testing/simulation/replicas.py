@@ -47,7 +47,7 @@ _OUTAGE_S = 6.0  # until the quorum counts as lost
 _MACHINES_PER_ZONE = 2
 _SUSPECTED_AFTER = 2  # crashes
 _BOTH_VIABLE_S = 1.0  # the survivors of a recovery need a moment to exit
-_SURVEY_S = 2.5  # a replica that started later than this before a recovery may have missed its survey
+_PROBE_ROUND_S = 2.5  # a replica that started later than this before a recovery may have missed its probe round
 
 
 @attrs.define
@@ -419,7 +419,7 @@ class SimulatedReplicas(SimulatedCluster):
 
     def settle(self, within: float = 180.0) -> None:
         self.crashing.clear()
-        if self.replicas and any(one.times > 1 for state in self._states() for one in state.evenness.suspects):
+        if self.replicas and any(one.times > 1 for state in self._states() for one in state.rebalance_state.suspects):
             self.replicas = max(self.replicas, 3)  # a suspect would wait for minutes
         super().settle(within)
 
@@ -559,7 +559,7 @@ class SimulatedReplicas(SimulatedCluster):
         former = directory.identity.replaces[0] if directory.identity.replaces and first > FIRST_INDEX else ""
         for name, pod in self._pods.items():
             is_cut = self.network.is_cut(name, chosen) or self.network.is_cut(chosen, name)
-            is_new = pod.started_at > self.scheduler.now - _SURVEY_S
+            is_new = pod.started_at > self.scheduler.now - _PROBE_ROUND_S
             if former and pod.applied is not None and pod.applied[0] == former and not is_cut and not is_new:
                 kept = max(kept, pod.applied[1])
                 if pod.applied[1] >= first:

@@ -521,7 +521,7 @@ def test_sessions_are_counted_for_a_day() -> None:
     run_scenario(scenario)
 
 
-# --- holdbacks --------------------------------------------------------------------------------------------------------
+# --- cooldowns --------------------------------------------------------------------------------------------------------
 
 
 def test_429_on_one_node_starts_a_cooldown_on_all_nodes() -> None:
@@ -763,7 +763,7 @@ def test_leader_rolls_the_hour_over_by_its_own_clock() -> None:
 def test_restored_watch_keeps_its_timers() -> None:
     """A known cooldown keeps its end time."""
     machine = cluster("a")
-    assert isinstance(machine.hold_back(API, 10_000), Done)
+    assert isinstance(machine.start_cooldown(API, 10_000), Done)
     watch = BudgetWatch()
     watch.restored(machine.state, 100.0)
     watch.restored(machine.state, 105.0)
@@ -775,7 +775,7 @@ def test_restored_watch_keeps_its_timers() -> None:
 def test_long_cooldown_ends_on_time_despite_leader_changes(restarted_every_s: int) -> None:
     """A newly started leader counts from the cooldown's stored length, which is kept up to date."""
     machine = cluster("a")
-    machine.hold_back(API, DAY_S * 1000)
+    machine.start_cooldown(API, DAY_S * 1000)
     watch, now = BudgetWatch(), 0
     while machine.state.budgets:
         watch = BudgetWatch() if now % restarted_every_s == 0 else watch
@@ -783,7 +783,7 @@ def test_long_cooldown_ends_on_time_despite_leader_changes(restarted_every_s: in
         for command in [*watch.due(now, 0.0), *watch.replacements(now, machine.state.nodes["a"], machine.state)]:
             machine.do(command)
             watch.restored(machine.state, now)
-        assert 1 <= len(machine.budget(API).holdbacks) <= 2 or now >= DAY_S
+        assert 1 <= len(machine.budget(API).cooldowns) <= 2 or now >= DAY_S
         now += 30
 
     assert DAY_S <= now <= (DAY_S + 60 if restarted_every_s > DAY_S else 1.25 * DAY_S)

@@ -61,8 +61,8 @@ def test_503_cost_is_independent_of_the_number_of_resources() -> None:
         begun = time.thread_time()
         for gate in gates[:-1]:
             assert gate is not None
-            gate.hold_back(None, "503", spares_others=True)
-        assert not subject.held_back(API)
+            gate.start_cooldown(None, "503", spares_others=True)
+        assert not subject.in_cooldown(API)
         return (time.thread_time() - begun) / resources
 
     assert min(each_s(10_000) for _ in range(3)) < 10 * each_s(100)
@@ -75,15 +75,15 @@ def test_backoff_grows_for_each_of_thousands_of_hosts() -> None:
     gates = [subject.gate((f"r{number}", 0), number, f"api-{number}.example.com", None) for number in range(3_000)]
 
     for least_s in (2, 4, 8):
-        waits_s = [gate.hold_back(None, "429") for gate in gates if gate is not None]
+        waits_s = [gate.start_cooldown(None, "429") for gate in gates if gate is not None]
         assert min(waits_s) > least_s - 0.5
         clock.time += max(waits_s) + 0.5
 
     clock.time += 1000
     for number in range(10_000):
-        subject.holdbacks.heard(f"{number}.example.com", 1.0)
+        subject.cooldowns.heard(f"{number}.example.com", 1.0)
         clock.time += 0.1
-    assert len(subject.holdbacks._last) <= 3_000
+    assert len(subject.cooldowns._last) <= 3_000
 
 
 @pytest.mark.parametrize("group", [API, "feeds"])
@@ -102,7 +102,7 @@ def test_waiting_request_checks_about_once_a_second(group: str) -> None:
 
     clock.sleep = sleep  # type: ignore[method-assign]
     began = clock.time
-    gate.hold_back(3600.0, "429")
+    gate.start_cooldown(3600.0, "429")
 
     asyncio.run(subject.may_request(gate))
 
@@ -119,9 +119,9 @@ def test_removed_resource_does_not_count_as_working() -> None:
     subject.forget(2)
     gone.note(works=True)
 
-    refused.hold_back(None, "503", spares_others=True)
+    refused.start_cooldown(None, "503", spares_others=True)
 
-    assert subject.held_back(API)
+    assert subject.in_cooldown(API)
 
 
 def test_forty_losses_among_a_thousand_open_connections_delay_none() -> None:
@@ -149,7 +149,7 @@ def test_rate_limits_without_a_delay_use_exponential_backoff_with_jitter() -> No
         assert gate is not None
         waits.append([])
         for _ in range(7):
-            waits[-1].append(gate.hold_back(None, "429"))
+            waits[-1].append(gate.start_cooldown(None, "429"))
             clock.time += waits[-1][-1] + 0.5
 
     for number, several in enumerate(zip(*waits, strict=True)):
@@ -161,19 +161,19 @@ def test_rate_limits_without_a_delay_use_exponential_backoff_with_jitter() -> No
 def test_ended_cooldown_is_not_restarted_in_full_after_a_restart() -> None:
     """The next rejection without a delay starts a new cooldown, as the latest of a consecutive series."""
     clock, machine = Clock(), cluster("a")
-    answer = machine.hold_back(API, 3_600_000)
+    answer = machine.start_cooldown(API, 3_600_000)
     assert isinstance(answer, Done)
     restarted = limiter(clock, machine)
     restarted.changed(API)
     gate = restarted.gate(("r1", 0), 1, API, None)
     assert gate is not None
     clock.time += 60
-    machine.end_holdback(API, answer.number)
+    machine.end_cooldown(API, answer.number)
     restarted.changed(API)
 
-    wait_s = gate.hold_back(None, "429")
+    wait_s = gate.start_cooldown(None, "429")
 
-    assert restarted.held_back(API)
+    assert restarted.in_cooldown(API)
     assert 59 < wait_s < 76
 
 
@@ -182,14 +182,14 @@ def test_later_cooldown_does_not_restart_an_earlier_one() -> None:
     subject = limiter(clock, machine)
     gate = subject.gate(("r1", 0), 1, API, None)
     assert gate is not None
-    machine.hold_back(API, 60_000)
+    machine.start_cooldown(API, 60_000)
     subject.changed(API)
     clock.time += 50
-    gate.hold_back(30.0, "429")
-    machine.hold_back(API, 30_000)
+    gate.start_cooldown(30.0, "429")
+    machine.start_cooldown(API, 30_000)
     subject.changed(API)
 
-    assert subject.holdbacks.left_s(API) == 30.0
+    assert subject.cooldowns.left_s(API) == 30.0
 
 
 @pytest.mark.parametrize("reachable", [True, False])
@@ -213,13 +213,13 @@ def test_ended_cooldowns_leave_no_state(reachable: bool) -> None:
         node.reachable = reachable
         agents.add(*numbered(20))
         await asyncio.sleep(1)
-        assert len(agent_limiter._held_back_queues) == 20
+        assert len(agent_limiter._queues_in_cooldown) == 20
         await asyncio.sleep(60)
         node.reachable = True
         await until(lambda: agents.is_open(*numbered(20)))
 
-        assert agent_limiter._held_back_queues == agent_limiter._queues == {}
-        assert agent_limiter.holdbacks._own == {}
+        assert agent_limiter._queues_in_cooldown == agent_limiter._queues == {}
+        assert agent_limiter.cooldowns._own == {}
         leading.cancel()
 
     run_scenario(scenario)

@@ -27,10 +27,10 @@ def test_a_rate_limit_stops_only_the_group_that_the_resource_names() -> None:
     subject = limiter(Clock())
     ann, bob, eve = accounts(subject, 3)
 
-    bob.hold_back(HOUR_S, "429")
-    eve.hold_back(None, "429")
+    bob.start_cooldown(HOUR_S, "429")
+    eve.start_cooldown(None, "429")
 
-    assert (ann.held_back, bob.held_back, eve.held_back) == (False, True, True)
+    assert (ann.in_cooldown, bob.in_cooldown, eve.in_cooldown) == (False, True, True)
 
 
 def test_accounts_behind_one_limit_run_into_it_slowly() -> None:
@@ -38,8 +38,8 @@ def test_accounts_behind_one_limit_run_into_it_slowly() -> None:
     waiting = accounts(limiter(clock), 100)
 
     for _ in range(4):
-        while not waiting[-1].held_back:
-            waiting.pop().hold_back(HOUR_S, "429")
+        while not waiting[-1].in_cooldown:
+            waiting.pop().start_cooldown(HOUR_S, "429")
         clock.time += WIDE_S
 
     assert 100 - len(waiting) == 4 * SCOPES
@@ -51,12 +51,12 @@ def test_an_account_that_succeeded_waits_only_after_its_own_rate_limit() -> None
     healthy.succeeded()
 
     for gate in limited:
-        gate.hold_back(HOUR_S, "429")
-    assert not healthy.held_back
+        gate.start_cooldown(HOUR_S, "429")
+    assert not healthy.in_cooldown
 
-    healthy.hold_back(1.0, "429")
+    healthy.start_cooldown(1.0, "429")
     clock.time += 1
-    assert healthy.held_back
+    assert healthy.in_cooldown
 
 
 def test_responses_during_the_wide_cooldown_do_not_extend_it() -> None:
@@ -64,18 +64,18 @@ def test_responses_during_the_wide_cooldown_do_not_extend_it() -> None:
     new, *limited = accounts(limiter(clock), 8)
 
     for gate in limited:
-        gate.hold_back(HOUR_S, "429")
+        gate.start_cooldown(HOUR_S, "429")
         clock.time += 1
 
-    assert not new.held_back
+    assert not new.in_cooldown
 
 
 def test_a_success_in_between_shows_that_the_limits_are_per_account() -> None:
     healthy, *limited = accounts(limiter(Clock()), 50)
 
     for gate in limited:
-        gate.hold_back(HOUR_S, "429")
-        assert not healthy.held_back
+        gate.start_cooldown(HOUR_S, "429")
+        assert not healthy.in_cooldown
         healthy.succeeded()
 
 
@@ -84,10 +84,10 @@ def test_three_limited_accounts_delay_the_others_briefly() -> None:
     healthy, *limited = accounts(limiter(clock), 4)
 
     for gate in limited:
-        gate.hold_back(60.0, "429")
-    assert healthy.held_back
+        gate.start_cooldown(60.0, "429")
+    assert healthy.in_cooldown
     clock.time += WIDE_S
-    assert not healthy.held_back
+    assert not healthy.in_cooldown
 
 
 def test_a_connection_that_is_accepted_and_then_rate_limited_is_no_success() -> None:
@@ -95,10 +95,10 @@ def test_a_connection_that_is_accepted_and_then_rate_limited_is_no_success() -> 
 
     for gate in limited:
         gate.note(works=True)
-        gate.hold_back(None, "1013")
+        gate.start_cooldown(None, "1013")
         gate.note(works=False)
 
-    assert other.held_back
+    assert other.in_cooldown
 
 
 def test_other_webhooks_on_the_host_continue_and_a_waiting_poll_shows_the_reason() -> None:
@@ -152,9 +152,9 @@ def test_resource_with_a_hook_shares_the_cooldown_of_a_budget_that_it_names() ->
     subject = limiter(Clock())
     ann, bob = (subject.gate((id, 0), ord(id), API, None, API, names_group=True, has_credentials=True) for id in "ab")
 
-    ann.hold_back(HOUR_S, "429")
+    ann.start_cooldown(HOUR_S, "429")
 
-    assert bob.held_back
+    assert bob.in_cooldown
 
 
 def limited_host(limited: set[str]) -> Actor:

@@ -12,12 +12,12 @@ from msgspec.structs import replace
 from pydrm.agent.events.deliveries import Deliveries
 from pydrm.agent.events.due import DueDeliveries
 from pydrm.agent.reports.backoff import Backoff
-from pydrm.core.commands.ledger import ClaimDeliveries, Publish, SettleDeliveries, Verdict
+from pydrm.core.commands.event_store import ClaimDeliveries, Publish, SettleDeliveries, Verdict
 from pydrm.core.commands.request import Command, Request
 from pydrm.core.commands.resources import AddResources
 from pydrm.core.machine import apply
 from pydrm.core.state.answers import Answer
-from pydrm.core.state.ledger_changes import DeliveryChanged
+from pydrm.core.state.event_store_changes import DeliveryChanged
 from pydrm.core.state.records.events import Delivery
 from pydrm.core.state.state import State
 from pydrm.errors import DiskFailed, Fenced, Unavailable
@@ -88,7 +88,7 @@ def test_a_desk_gets_the_existing_deliveries_and_then_the_new_ones():
     async def scenario() -> None:
         access = harness.deliveries.access("hook", harness.core.token("hook"))
         first = access.take()
-        assert first == sorted(harness.state.ledger.events)
+        assert first == sorted(harness.state.event_store.events)
         harness.watch.note(DeliveryChanged(Delivery("hook", 99)), now=0.0)
         harness.deliveries.notify(harness.watch.news())
         assert access.news.is_set()
@@ -126,7 +126,7 @@ def test_unacknowledged_claim_is_retried(applied: bool):
         assert await access.claim(event, 1, once=True)
         harness.fails = [(applied, Unavailable("who knows"))]
         await access.settle(event, 1, Verdict.DELIVERED)
-        assert harness.state.ledger.deliveries() == []
+        assert harness.state.event_store.deliveries() == []
 
     run_scenario(harness, scenario)
     assert [type(command) for command in harness.said] == [ClaimDeliveries] * 3 + [SettleDeliveries] * 2

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from pydrm.agent.events.due import DueDeliveries
-from pydrm.core.state.ledger_changes import DeliveryChanged, DeliveryDropped, SubscriptionEnded
+from pydrm.core.state.event_store_changes import DeliveryChanged, DeliveryDropped, SubscriptionEnded
 from pydrm.core.state.records.events import Delivery, Event
 from pydrm.core.state.state import State
 
@@ -38,8 +38,8 @@ def test_known_delays_survive_a_snapshot_restore() -> None:
     """Delays that are new count from then."""
     state = State()
     for change in (DeliveryChanged(waiting(event=1)), DeliveryChanged(waiting(event=2, attempt=3))):
-        state.ledger.keep(Event(change.delivery.event, "id", "topic", b"{}", "application/json"))
-        state.ledger.put(change.delivery)
+        state.event_store.keep(Event(change.delivery.event, "id", "topic", b"{}", "application/json"))
+        state.event_store.put(change.delivery)
     watch = DueDeliveries()
     watch.note(DeliveryChanged(waiting(event=1)), now=100.0)
     watch.note(DeliveryChanged(waiting(event=2, attempt=2)), now=100.0)

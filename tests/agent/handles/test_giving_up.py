@@ -15,7 +15,7 @@ from pydrm.core.commands.handles import GiveUp
 from pydrm.core.commands.resources import EndQuarantine
 from pydrm.core.state.changes import Defined, Undefined
 from pydrm.core.state.records.assignments import Condition, Phase
-from pydrm.core.state.records.definitions import Definition, Parked, ParkedCause, Record
+from pydrm.core.state.records.definitions import Definition, Record, Suspension, SuspensionCause
 from pydrm.errors import ConfigurationError, Elsewhere, Temporary
 from tests.agent.agent_cluster import Actor, AgentCluster, run_scenario, until
 
@@ -77,12 +77,12 @@ def test_a_resource_that_no_node_can_open_is_quarantined_with_the_last_reason() 
         for name, actor in zip("abc", actors, strict=True):
             cluster.add_node(name, actor, give_up_after=2, quarantine_s=7)
         cluster.add("r")
-        await until(lambda: cluster.assignment("r").phase is Phase.PARKED)
+        await until(lambda: cluster.assignment("r").phase is Phase.SUSPENDED)
 
-        parked = cluster.state.records["r"].parked
-        assert parked is not None
-        assert (parked.cause, parked.duration_ms) == (ParkedCause.QUARANTINED, 7000)
-        assert "no route" in parked.reason
+        suspended = cluster.state.records["r"].suspension
+        assert suspended is not None
+        assert (suspended.cause, suspended.duration_ms) == (SuspensionCause.QUARANTINED, 7000)
+        assert "no route" in suspended.reason
         assert all(actor.runs["r"] >= 2 for actor in actors)
 
     run_scenario(scenario)
@@ -95,11 +95,11 @@ def test_after_a_quarantine_a_single_failure_is_enough() -> None:
         cluster = AgentCluster()
         a = cluster.add_node("a", refusing(Actor()), give_up_after=5)
         cluster.add("r")
-        await until(lambda: cluster.assignment("r").phase is Phase.PARKED)
+        await until(lambda: cluster.assignment("r").phase is Phase.SUSPENDED)
         runs = a.actor.runs["r"]
         cluster.do(EndQuarantine("r", cluster.state.quarantined["r"]))
         await until(lambda: a.actor.runs["r"] > runs)
-        await until(lambda: cluster.assignment("r").phase is Phase.PARKED)
+        await until(lambda: cluster.assignment("r").phase is Phase.SUSPENDED)
 
         assert a.actor.runs["r"] == runs + 1
 
@@ -153,7 +153,7 @@ def test_failures_are_cleared_soon_after_the_failing_node_succeeds() -> None:
         cluster = AgentCluster()
         a = cluster.add_node("a", refusing(Actor()), give_up_after=3)
         cluster.add("r")
-        await until(lambda: cluster.assignment("r").phase is Phase.PARKED)
+        await until(lambda: cluster.assignment("r").phase is Phase.SUSPENDED)
         a.actor.script = None
         cluster.do(EndQuarantine("r", cluster.state.quarantined["r"]))
         await until(lambda: cluster.is_open("r", by="a"))
@@ -230,10 +230,10 @@ def test_unloadable_kind_shows_its_error_and_affects_nothing_else() -> None:
         cluster.add_node("a", find=broken)
         cluster.add("r", kind="broken")
         cluster.add("s")
-        await until(lambda: cluster.is_open("s") and cluster.assignment("r").phase is Phase.PARKED)
+        await until(lambda: cluster.is_open("s") and cluster.assignment("r").phase is Phase.SUSPENDED)
 
-        parked = cluster.state.records["r"].parked
-        assert parked is not None and parked.reason == "kind: it cannot be loaded"
+        suspended = cluster.state.records["r"].suspension
+        assert suspended is not None and suspended.reason == "kind: it cannot be loaded"
 
     def broken(name: str) -> None:
         raise ConfigurationError("it cannot be loaded", field="kind")
@@ -245,8 +245,8 @@ def test_unloadable_kind_shows_its_error_and_affects_nothing_else() -> None:
 
 
 def quarantined(number: int, duration_ms: int = 60_000, resource: str = "r") -> Defined:
-    parked = Parked(ParkedCause.QUARANTINED, "refused", number, duration_ms)
-    return Defined(Record(Definition(resource, "actor", b""), revision=1, parked=parked))
+    suspended = Suspension(SuspensionCause.QUARANTINED, "refused", number, duration_ms)
+    return Defined(Record(Definition(resource, "actor", b""), revision=1, suspension=suspended))
 
 
 def test_leader_ends_a_quarantine_by_its_own_clock() -> None:

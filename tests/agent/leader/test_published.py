@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from pydrm.agent.leader.published import PUBLISHED_WINDOW_S, PublishedWatch
-from pydrm.core.commands.ledger import ForgetPublished
-from pydrm.core.state.ledger_changes import IdRemembered
+from pydrm.core.commands.event_store import ForgetPublished
+from pydrm.core.state.event_store_changes import IdRemembered
 from pydrm.core.state.records.events import Published
 from pydrm.core.state.state import State, evolve
 

@@ -54,7 +54,7 @@ def test_repeated_reconnect_requests_back_off_like_failures() -> None:
 
         node.actor.script = script
         cluster.add("refused", "asks")
-        await until(lambda: cluster.assignment("refused").phase is Phase.PARKED)
+        await until(lambda: cluster.assignment("refused").phase is Phase.SUSPENDED)
         # Each further try of the refused one comes after the quarantine, a minute later.
         await asyncio.sleep(600)
 

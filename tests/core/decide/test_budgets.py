@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from pydrm.core.commands.budgets import EndHour, HoldBack, Return, ReturnPermits, SetBudget, Take, TakePermits
 from pydrm.core.commands.nodes import Cordon
-from pydrm.core.decide.budgets import HOLDBACK_MS_MAX, may_wait_to_connect
+from pydrm.core.decide.budgets import COOLDOWN_MS_MAX, may_wait_to_connect
 from pydrm.core.decide.placement import placement
 from pydrm.core.invariants import check
 from pydrm.core.state.answers import Done, Reason, Refused
@@ -256,17 +256,17 @@ def test_existing_connection_does_not_count_as_a_new_session() -> None:
     assert c.budget().sessions == (0,)
 
 
-# --- holdbacks --------------------------------------------------------------------------------------------------------
+# --- cooldowns --------------------------------------------------------------------------------------------------------
 
 
 def test_group_in_cooldown_gets_no_permits() -> None:
     """Until that specific cooldown is ended."""
     c = of_group("a", resources=1, connections=1)
-    held = c.hold_back("g", 1000)
+    held = c.start_cooldown("g", 1000)
     assert isinstance(held, Done)
     assert c.take("r0000") == []
 
-    c.end_holdback("g", held.number)
+    c.end_cooldown("g", held.number)
     assert c.take("r0000") == ["r0000"]
 
 
@@ -274,47 +274,47 @@ def test_latest_ending_cooldown_wins() -> None:
     """A later, shorter cooldown may end before or after a long one; only a clock could tell."""
     c = of_group("a", connections=1)
     for duration_ms in (5_000, 60_000, 1_000, 2_000):
-        c.hold_back("g", duration_ms)
+        c.start_cooldown("g", duration_ms)
 
-    assert [holdback.duration_ms for holdback in c.budget().holdbacks] == [60_000, 2_000]
+    assert [cooldown.duration_ms for cooldown in c.budget().cooldowns] == [60_000, 2_000]
 
 
 def test_number_of_stored_cooldowns_is_bounded() -> None:
     """If there are too many, the last one is extended, never shortened."""
     c = of_group("a", connections=1)
     for duration_ms in range(60_000, 40_000, -1_000):
-        c.hold_back("g", duration_ms)
+        c.start_cooldown("g", duration_ms)
 
-    assert [h.duration_ms for h in c.budget().holdbacks] == [*range(60_000, 53_000, -1_000), 53_000]
+    assert [h.duration_ms for h in c.budget().cooldowns] == [*range(60_000, 53_000, -1_000), 53_000]
 
 
 def test_cooldown_applies_to_a_group_without_a_limit() -> None:
     """Its budget record exists for the duration of the cooldown."""
     c = cluster("a", resources=["r"], group="g")
-    held = c.hold_back("g", 1000)
+    held = c.start_cooldown("g", 1000)
     assert isinstance(held, Done)
-    assert c.budget().holdbacks
+    assert c.budget().cooldowns
 
-    c.end_holdback("g", held.number)
+    c.end_cooldown("g", held.number)
     assert dict(c.state.budgets) == {}
 
 
 def test_drain_cost_is_independent_of_the_number_of_cooldowns() -> None:
     """A large provider's outage puts thousands of hosts in cooldown. Nodes must not miss renewals meanwhile."""
 
-    def cost(held_back: int) -> int:
+    def cost(in_cooldown: int) -> int:
         built = timed_cluster()
         built.checked = False
         built.apply(add(*numbered(300), group="feeds.example.com"))
-        for number in range(held_back):
-            built.hold_back(f"api-{number}.example.com:8443", 60_000)
+        for number in range(in_cooldown):
+            built.start_cooldown(f"api-{number}.example.com:8443", 60_000)
         return calls(built, Cordon("a", drains=True))
 
     assert cost(2_000) < 1.1 * cost(20)
 
 
 @pytest.mark.parametrize(
-    ("held_back", "group", "waits"),
+    ("in_cooldown", "group", "waits"),
     [
         ("api.example.com:8443", "api.example.com", True),
         ("api.example.com:8443", "api.example.com:8443", True),
@@ -324,17 +324,17 @@ def test_drain_cost_is_independent_of_the_number_of_cooldowns() -> None:
         ("api.example.com:8443", "feeds.example.com", False),
     ],
 )
-def test_resource_stays_open_during_a_cooldown(held_back: str, group: str, waits: bool) -> None:
+def test_resource_stays_open_during_a_cooldown(in_cooldown: str, group: str, waits: bool) -> None:
     """A third party is named by host and port, and a group may be named by the host alone."""
     built = timed_cluster()
-    ends = [built.hold_back(held_back, duration_ms) for duration_ms in (60_000, 1_000)]
+    ends = [built.start_cooldown(in_cooldown, duration_ms) for duration_ms in (60_000, 1_000)]
 
     assert may_wait_to_connect(built.state, group) is waits
 
     for end in ends:
         assert isinstance(end, Done)
         assert may_wait_to_connect(through_bytes(built.state), group) is waits
-        built.end_holdback(held_back, end.number)
+        built.end_cooldown(in_cooldown, end.number)
     assert not may_wait_to_connect(built.state, group)
 
 
@@ -342,8 +342,8 @@ def test_cooldown_is_bounded() -> None:
     """A requested delay of a year is retried after a day. Nodes cap the delay first; the core rejects longer ones."""
     c = cluster("a")
 
-    for duration_ms in (0, -1, HOLDBACK_MS_MAX + 1):
-        answer = c.hold_back("g", duration_ms)
+    for duration_ms in (0, -1, COOLDOWN_MS_MAX + 1):
+        answer = c.start_cooldown("g", duration_ms)
         assert isinstance(answer, Refused)
         assert answer.reason is Reason.INVALID
 
@@ -354,11 +354,11 @@ def test_cooldown_is_bounded() -> None:
 def test_budget_without_limits_is_deleted() -> None:
     """Unless it is in a cooldown."""
     c = of_group("a", connections=1)
-    c.hold_back("g", 1000)
+    c.start_cooldown("g", 1000)
     c.limit("g")
-    assert c.budget() == Budget("g", holdbacks=c.budget().holdbacks)
+    assert c.budget() == Budget("g", cooldowns=c.budget().cooldowns)
 
-    c.end_holdback("g", c.budget().holdbacks[0].number)
+    c.end_cooldown("g", c.budget().cooldowns[0].number)
     assert dict(c.state.budgets) == {}
 
 
@@ -376,7 +376,7 @@ def test_if_absent_keeps_an_existing_limit() -> None:
     """Configurations use this. A cooldown alone is not a limit, and it continues."""
     timed_cluster = cluster("a")
     timed_cluster.limit("g", connections=9)
-    timed_cluster.hold_back("h", 1000)
+    timed_cluster.start_cooldown("h", 1000)
 
     assert timed_cluster.do(SetBudget("g", connections=2, if_absent=True)) == Done(unchanged=1)
     assert timed_cluster.do(SetBudget("h", connections=2, if_absent=True)) == Done(updated=1)
@@ -384,7 +384,7 @@ def test_if_absent_keeps_an_existing_limit() -> None:
 
     assert timed_cluster.state.budgets["g"].connections == 9
     assert timed_cluster.state.budgets["h"].connections == 2
-    assert len(timed_cluster.state.budgets["h"].holdbacks) == 1
+    assert len(timed_cluster.state.budgets["h"].cooldowns) == 1
 
 
 @pytest.mark.parametrize(
@@ -409,7 +409,7 @@ def test_budgets_survive_a_snapshot() -> None:
     """Permits are stored in the claims, and their count is rebuilt."""
     c = of_group("a", "b", connections=3, sessions_per_day=9)
     c.take("r0000", "r0001")
-    c.hold_back("g", 1000)
+    c.start_cooldown("g", 1000)
 
     restored = through_bytes(c.state)
     assert dict(restored.budgets) == dict(c.state.budgets)

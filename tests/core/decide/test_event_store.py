@@ -8,7 +8,7 @@ import time
 import pytest
 from msgspec.structs import replace
 
-from pydrm.core.commands.ledger import (
+from pydrm.core.commands.event_store import (
     Claim,
     ClaimDeliveries,
     ForgetPublished,
@@ -20,7 +20,7 @@ from pydrm.core.commands.ledger import (
     Verdict,
 )
 from pydrm.core.commands.resources import AddResources, PauseResources, Place, RemoveResources
-from pydrm.core.decide.ledger import BEHIND, UNKNOWN
+from pydrm.core.decide.event_store import BEHIND, UNKNOWN
 from pydrm.core.decide.placement.placement import unfinished
 from pydrm.core.state.answers import Answer, Done, Reason, Refused
 from pydrm.core.state.records import events
@@ -46,11 +46,11 @@ def publish(machine: Cluster, id: str = "e1", topic: str = "a.b", payload: bytes
 
 def newest(machine: Cluster) -> int:
     """The number of the event that was published last."""
-    return max(machine.state.ledger.events)
+    return max(machine.state.event_store.events)
 
 
 def delivery(machine: Cluster, name: str = "r", event: int | None = None) -> Delivery:
-    found = machine.state.ledger.delivery(name, event or newest(machine))
+    found = machine.state.event_store.delivery(name, event or newest(machine))
     assert found is not None
     return found
 
@@ -90,7 +90,7 @@ def test_event_goes_to_subscriptions_matching_at_publish_time() -> None:
     assert publish(machine) == Done(created=2)
     subscribe(machine, "u")
 
-    assert sorted(d.resource for d in machine.state.ledger.deliveries()) == ["r", "s"]
+    assert sorted(d.resource for d in machine.state.event_store.deliveries()) == ["r", "s"]
     assert delivery(machine, "r") == Delivery("r", newest(machine))
 
 
@@ -101,7 +101,7 @@ def test_an_event_that_matches_no_subscription_is_not_kept() -> None:
     subscribe(machine, "r")
 
     assert publish(machine) == Done(unchanged=1)
-    assert len(machine.state.ledger.events) == 0
+    assert len(machine.state.event_store.events) == 0
 
 
 def test_an_id_is_published_once() -> None:
@@ -121,7 +121,7 @@ def test_oldest_ids_are_evicted_at_the_limit(monkeypatch: pytest.MonkeyPatch) ->
     for number in range(5):
         publish(machine, f"e{number}")
 
-    assert list(machine.state.ledger.published) == ["e2", "e3", "e4"]
+    assert list(machine.state.event_store.published) == ["e2", "e3", "e4"]
     assert publish(machine, "e0") == Done(created=1)
 
 
@@ -130,10 +130,10 @@ def test_expired_ids_are_forgotten_up_to_a_number() -> None:
     machine = cluster_with("r")
     for id in ("e1", "e2", "e3"):
         publish(machine, id)
-    through = machine.state.ledger.published["e2"].number
+    through = machine.state.event_store.published["e2"].number
 
     assert machine.do(ForgetPublished(through)) == Done(removed=2)
-    assert list(machine.state.ledger.published) == ["e3"]
+    assert list(machine.state.event_store.published) == ["e3"]
     again = machine.do(ForgetPublished(through))
     assert isinstance(again, Refused) and again.reason is Reason.STALE
 
@@ -189,11 +189,11 @@ def test_event_is_kept_until_its_last_delivery_finishes() -> None:
     publish(machine)
     assert claim(machine, "r") and claim(machine, "s")
     settle(machine, Verdict.DELIVERED, "r")
-    assert len(machine.state.ledger.events) == 1
+    assert len(machine.state.event_store.events) == 1
 
     settle(machine, Verdict.DELIVERED, "s")
-    assert len(machine.state.ledger.events) == machine.state.ledger.payload_bytes == 0
-    assert machine.state.ledger.by_subscription.groups == {}
+    assert len(machine.state.event_store.events) == machine.state.event_store.payload_bytes == 0
+    assert machine.state.event_store.by_subscription.groups == {}
 
 
 def test_only_the_holder_may_claim() -> None:
@@ -235,7 +235,7 @@ def test_releasing_holder_cannot_claim() -> None:
 
     assert not claim(machine, holder=holder)
     settle(machine, Verdict.DELIVERED, holder=holder, event=first)
-    assert machine.state.ledger.delivery("r", first) is None
+    assert machine.state.event_store.delivery("r", first) is None
 
 
 def test_unsettled_claim_is_retried_by_the_next_holder() -> None:
@@ -305,7 +305,7 @@ def test_a_result_counts_after_its_node_has_released_the_subscription() -> None:
     settle(machine, Verdict.DELIVERED, holder=holder, event=first)
     settle(machine, Verdict.DELIVERED, holder=holder)
 
-    assert machine.state.ledger.delivery("r", first) is None
+    assert machine.state.event_store.delivery("r", first) is None
     assert delivery(machine).state is DeliveryState.CLAIMED
 
 
@@ -343,7 +343,7 @@ def test_dead_letters_are_kept_and_can_be_replayed() -> None:
     claim(machine)
     settle(machine, Verdict.DEAD)
     key = ("r", newest(machine))
-    assert list(machine.state.ledger.dead.values()) == [key]
+    assert list(machine.state.event_store.dead.values()) == [key]
 
     assert machine.do(ReplayDeliveries((key, ("r", 9999)))) == Done(updated=1)
     due = delivery(machine)
@@ -360,9 +360,9 @@ def test_newest_dead_letters_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
         claim(machine)
         settle(machine, Verdict.DEAD)
 
-    kept = [machine.state.ledger.events[event].id for _, event in machine.state.ledger.dead.values()]
+    kept = [machine.state.event_store.events[event].id for _, event in machine.state.event_store.dead.values()]
     assert kept == ["e2", "e3"]
-    assert len(machine.state.ledger.events) == 2
+    assert len(machine.state.event_store.events) == 2
 
 
 @pytest.mark.parametrize(
@@ -382,7 +382,7 @@ def test_full_event_store_rejects_and_names_the_limit(monkeypatch: pytest.Monkey
     claim(machine, event=first)
     settle(machine, Verdict.DEAD, event=first)
     assert publish(machine, "e3") == Done(created=1)
-    assert machine.state.ledger.delivery("r", first) is None
+    assert machine.state.event_store.delivery("r", first) is None
 
 
 def test_one_receiver_that_is_down_does_not_stop_events_for_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -408,15 +408,15 @@ def test_removing_a_subscription_drops_deliveries_now_and_events_later() -> None
         publish(machine, f"e{number}")
     machine.do(RemoveResources(("r",)))
 
-    assert machine.state.ledger.of("r") == []
-    assert len(machine.state.ledger.of("s")) == len(machine.state.ledger.events) == 1200
+    assert machine.state.event_store.of("r") == []
+    assert len(machine.state.event_store.of("s")) == len(machine.state.event_store.events) == 1200
     machine.do(RemoveResources(("s",)))
     steps = 0
     while unfinished(machine.state):
         machine.do(Place())
         steps += 1
     assert steps > 3
-    assert len(machine.state.ledger.events) == len(machine.state.ledger.cleanups) == 0
+    assert len(machine.state.event_store.events) == len(machine.state.event_store.cleanups) == 0
 
 
 def test_a_subscription_that_is_being_removed_gets_events_only_if_it_was_added_again() -> None:
@@ -432,7 +432,7 @@ def test_a_subscription_that_is_being_removed_gets_events_only_if_it_was_added_a
     assert not claim(machine)
     machine.settle()
 
-    assert [machine.state.ledger.events[d.event].id for d in machine.state.ledger.of("r")] == ["e3"]
+    assert [machine.state.event_store.events[d.event].id for d in machine.state.event_store.of("r")] == ["e3"]
     assert claim(machine)
 
 
@@ -442,7 +442,7 @@ def test_a_resource_that_no_longer_subscribes_has_no_deliveries() -> None:
     publish(machine)
     machine.apply(AddResources((define("r"),)))
 
-    assert machine.state.ledger.of("r") == []
+    assert machine.state.event_store.of("r") == []
     assert publish(machine, "e2") == Done()
 
 
@@ -454,7 +454,7 @@ def test_new_topics_count_for_events_that_are_published_from_then_on() -> None:
 
     assert publish(machine, "e2", topic="a.b") == Done()
     assert publish(machine, "e3", topic="c") == Done(created=1)
-    assert len(machine.state.ledger.of("r")) == 2
+    assert len(machine.state.event_store.of("r")) == 2
 
 
 def test_a_paused_subscription_keeps_its_deliveries() -> None:
@@ -472,7 +472,7 @@ def test_event_store_survives_a_snapshot() -> None:
     machine = cluster_with("r", "s", "t")
     for number in range(6):
         publish(machine, f"e{number}", payload=bytes(100_000))
-    numbers = sorted(machine.state.ledger.events)
+    numbers = sorted(machine.state.event_store.events)
     for event, verdict in zip(numbers, (Verdict.DEAD, Verdict.AGAIN, Verdict.DELIVERED), strict=False):
         claim(machine, "s", event=event)
         settle(machine, verdict, "s", event=event)
@@ -526,8 +526,8 @@ def test_step_cost_at_the_limits_is_proportional_to_step_size() -> None:
     subscribe(full, *names[500:])
     to_1000 = calls(full, Publish("e", "a.b", b"{}", "", known=True))
     subscribe(full, *names[500:], topics=("other",))
-    while len(full.state.ledger.by_subscription) + 500 <= events.DELIVERIES_MAX:
-        publish(full, f"f{len(full.state.ledger.by_subscription)}")
+    while len(full.state.event_store.by_subscription) + 500 <= events.DELIVERIES_MAX:
+        publish(full, f"f{len(full.state.event_store.by_subscription)}")
 
     assert to_1000 < 2.1 * to_500
     end = RemoveResources(tuple(names[:500]))

@@ -6,9 +6,9 @@ import msgspec
 import pytest
 
 from pydrm.core.codec import encode_checkpoint
-from pydrm.core.commands.ledger import DiscardDeliveries, Publish, Verdict
+from pydrm.core.commands.event_store import DiscardDeliveries, Publish, Verdict
 from pydrm.core.commands.resources import PauseResources, RemoveResources, ResumeResources
-from pydrm.core.decide import ledger as deciding
+from pydrm.core.decide import event_store as deciding
 from pydrm.core.machine import decide
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.history import Happened
@@ -24,8 +24,8 @@ def started() -> Cluster:
 
 
 def backlog(built: Cluster, name: str) -> list[str]:
-    ledger = built.state.ledger
-    return [ledger.events[delivery.event].id for delivery in ledger.of(name)]
+    event_store = built.state.event_store
+    return [event_store.events[delivery.event].id for delivery in event_store.of(name)]
 
 
 @pytest.mark.parametrize(("limit", "value"), [("EVENTS_MAX", 10), ("DELIVERIES_MAX", 10), ("PAYLOADS_BYTES_MAX", 20)])
@@ -37,14 +37,14 @@ def test_the_largest_backlog_loses_its_oldest_deliveries(monkeypatch: pytest.Mon
     publish(built, "oldest", "other")
     for number in range(9):
         publish(built, f"d{number}", "dead")
-    assert built.state.ledger.dropped("dead") == 0
+    assert built.state.event_store.dropped("dead") == 0
 
     answers = [publish(built, "newest", "other"), publish(built, "d9", "dead")]
 
     assert answers == [Done(created=1)] * 2
     assert backlog(built, "other") == ["oldest", "newest"]
     assert backlog(built, "dead") == [f"d{number}" for number in range(2, 10)]
-    assert [built.state.ledger.dropped(name) for name in ("dead", "other", events.ALL_SUBSCRIPTIONS)] == [2, 0, 2]
+    assert [built.state.event_store.dropped(name) for name in ("dead", "other", events.ALL_SUBSCRIPTIONS)] == [2, 0, 2]
     assert [row.detail for row in built.state.history.of("dead") if row.happened is Happened.DROPPED] == ["1"]
 
 
@@ -97,9 +97,9 @@ def test_large_event_is_accepted_even_if_one_step_cannot_free_enough_space(monke
         publish(built, f"e{number}")
 
     assert publish(built, "large", "other", b"x" * 16) == Done(created=1)
-    assert built.state.ledger.dropped("dead") == 5
+    assert built.state.event_store.dropped("dead") == 5
     publish(built, "small", "other")
-    assert built.state.ledger.payload_bytes == 100
+    assert built.state.event_store.payload_bytes == 100
 
 
 def test_the_space_of_removed_webhooks_is_used_first(monkeypatch: pytest.MonkeyPatch):
@@ -109,7 +109,7 @@ def test_the_space_of_removed_webhooks_is_used_first(monkeypatch: pytest.MonkeyP
         subscribe(built, name, topics=(name,))
         publish(built, name, name)
     built.do(RemoveResources(tuple(gone)))
-    assert len(built.state.ledger.cleanups) == 3
+    assert len(built.state.event_store.cleanups) == 3
 
     for number in range(4):
         publish(built, f"e{number}", "kept")
@@ -164,7 +164,7 @@ def test_defunct_webhooks_lose_deliveries_first(
     for number in range(3):
         publish(built, f"burst{number}", "healthy")
 
-    assert [built.state.ledger.backlog(name) for name in ("healthy", "gone", "failing")] == left
+    assert [built.state.event_store.backlog(name) for name in ("healthy", "gone", "failing")] == left
 
 
 @pytest.mark.parametrize(("limit", "value"), LIMITS)
@@ -181,7 +181,7 @@ def test_small_backlogs_survive_maintenance_and_brief_failures(monkeypatch: pyte
     answers = [publish(built, f"burst{number}", "large") for number in range(10)]
 
     assert answers == [Done(created=1)] * 10
-    assert built.state.ledger.dropped("large") == built.state.ledger.dropped(events.ALL_SUBSCRIPTIONS) == 10
+    assert built.state.event_store.dropped("large") == built.state.event_store.dropped(events.ALL_SUBSCRIPTIONS) == 10
 
 
 def test_disabling_a_webhook_is_an_ordinary_pause_before_protocol_4():
@@ -214,7 +214,7 @@ def test_backlogs_at_their_share_still_accept_events(monkeypatch: pytest.MonkeyP
     answers = [publish(built, f"more-{name}", name) for name in ("one", "two", "three")]
 
     assert answers == [Done(created=1)] * 3
-    assert [built.state.ledger.dropped(name) for name in ("one", "two", "three")] == [1, 1, 1]
+    assert [built.state.event_store.dropped(name) for name in ("one", "two", "three")] == [1, 1, 1]
 
 
 def test_nothing_is_dropped_while_a_long_cleanup_is_pending(monkeypatch: pytest.MonkeyPatch):
@@ -278,7 +278,7 @@ def test_failing_webhooks_always_make_room_for_a_healthy_one(monkeypatch, shown_
     for protocol in (4, 5):
         built = with_equal_backlogs(protocol, 44)
         for name in ("one", "two"):
-            event = built.state.ledger.of(name)[0].event
+            event = built.state.event_store.of(name)[0].event
             if shown_by == "checkpoint":
                 fail_for(built, name, 5)
             else:
@@ -288,7 +288,7 @@ def test_failing_webhooks_always_make_room_for_a_healthy_one(monkeypatch, shown_
 
     assert answers[4].reason is Reason.FULL
     assert (answers[5], backlog(built, "new")) == (Done(created=1), ["e"])
-    assert built.state.ledger.dropped(events.ALL_SUBSCRIPTIONS) == (2 if size == 80 else 1)
+    assert built.state.event_store.dropped(events.ALL_SUBSCRIPTIONS) == (2 if size == 80 else 1)
 
 
 def test_backlog_just_above_its_share_makes_room(monkeypatch):
@@ -297,7 +297,7 @@ def test_backlog_just_above_its_share_makes_room(monkeypatch):
 
     assert publish(before, "e", "new", b"x" * 10).reason is Reason.FULL
     assert publish(built, "e", "new", b"x" * 10) == Done(created=1)
-    assert built.state.ledger.dropped(events.ALL_SUBSCRIPTIONS) == 1
+    assert built.state.event_store.dropped(events.ALL_SUBSCRIPTIONS) == 1
 
 
 def test_only_event_of_a_healthy_webhook_is_never_dropped(monkeypatch):
@@ -309,13 +309,13 @@ def test_only_event_of_a_healthy_webhook_is_never_dropped(monkeypatch):
 
 def test_only_dead_letters_are_discarded_and_only_since_protocol_5():
     before, built = with_two_dead_letters(4), with_two_dead_letters(5)
-    due, older, _ = (one.key for one in built.state.ledger.of("r"))
+    due, older, _ = (one.key for one in built.state.event_store.of("r"))
     command = DiscardDeliveries((due, older, older, ("nosuch", 1)))
 
     assert before.do(command).reason is Reason.UNSUPPORTED
     assert [built.do(command), built.do(command)] == [Done(removed=1), Done()]
     assert backlog(built, "r") == ["due", "newer"]
-    assert len(built.state.ledger.events) == 2
+    assert len(built.state.event_store.events) == 2
 
 
 @pytest.mark.parametrize(("limit", "value"), LIMITS)
@@ -327,6 +327,6 @@ def test_dead_letters_do_not_count_in_the_fill_level(monkeypatch, limit, value):
     claim(built)
     settle(built, Verdict.DEAD)
 
-    store = event_store_of(built.state.ledger)
+    store = event_store_of(built.state.event_store)
 
     assert (store["fill"], store["events"], store["deliveries"]) == (round(2 / 12, 4), 4, 5)

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from pydrm.core.command_table import COMMANDS, Moves, Row, speaks
+from pydrm.core.command_table import COMMANDS, Moves, Row, supports
 from pydrm.core.commands.nodes import Join
 from pydrm.core.commands.request import Command, Request
 from pydrm.core.commands.resources import AddResources, RemoveResources
@@ -46,8 +46,8 @@ class AddPaused(AddResources, frozen=True, gc=False):
 
 
 def decide_add_paused(state: State, command: AddPaused) -> Decision:
-    in_force = state.settings is not None and state.settings.protocol >= 2
-    return Decision(Done()) if command.paused and in_force else decide_add(state, command)
+    protocol_active = state.settings is not None and state.settings.protocol >= 2
+    return Decision(Done()) if command.paused and protocol_active else decide_add(state, command)
 
 
 @attrs.frozen
@@ -103,9 +103,9 @@ class Replica:
                 raise Stopped("the protocol in force is above this version's")
         return outcome
 
-    def speaks(self, command: type) -> bool:
+    def supports(self, command: type) -> bool:
         with self.version.installed():
-            return speaks(self.state.settings, command)
+            return supports(self.state.settings, command)
 
 
 def upgraded(name: str, replaces: int) -> Join:
@@ -141,12 +141,12 @@ def test_both_versions_apply_the_same_log_until_the_protocol_is_raised():
     early = both(old, new, new.write(RaiseProtocol(2))).answer
     both(old, new, new.write(AddPaused(add("r4").definitions)))
     assert isinstance(both(old, new, old.write(upgraded("a", replaces=1))).answer, Done)
-    assert not new.speaks(Pause)
+    assert not new.supports(Pause)
     raised = new.write(RaiseProtocol(2))
 
     assert early == Refused(Reason.UNSUPPORTED, "a speaks protocol 1: install a newer pydrm there and start it first")
     assert new.read(raised).answer == Done()
-    assert new.speaks(Pause)
+    assert new.supports(Pause)
     assert new.read(new.write(Pause(("r1",)))).answer == Done(removed=1)
     with pytest.raises(Stopped, match="above this version's"):
         old.read(raised)
@@ -167,11 +167,11 @@ def test_command_of_an_inactive_protocol_is_rejected():
 
 
 def test_node_stops_on_an_unknown_command():
-    """It cannot know the command's effect on other nodes, so proposers check `speaks` first."""
+    """It cannot know the command's effect on other nodes, so proposers check `supports` first."""
     old, new = pair()
     before = old.state.digest
 
-    assert not new.speaks(Pause)
+    assert not new.supports(Pause)
     with pytest.raises(Stopped, match="command 99"):
         old.read(new.write(Pause(("r1",))))
     assert old.state.digest == before
@@ -213,7 +213,7 @@ def test_both_versions_agree_on_any_command_from_old_nodes(seed: int):
 
 def test_unformed_cluster_uses_protocol_1():
     """A cluster is formed at protocol 1, and raised from there."""
-    assert speaks(None, Form)
+    assert supports(None, Form)
     assert not exceeds(None)
     with NEW.installed():
-        assert not speaks(None, Pause)
+        assert not supports(None, Pause)

@@ -240,5 +240,5 @@ def test_no_command_assigns_resources_during_recovery(seed: int):
     able = Describe("z", machine.incarnation("z"), ("poll", "websocket", "source.http"), ("books", "trades"))
     machine.apply(replace(able, labels={"region": "eu"}))
     machine.settle()
-    held = {record.definition.id for record in state.records.values() if record.parked is None}
+    held = {record.definition.id for record in state.records.values() if record.suspension is None}
     assert {name for (name, _), assignment in state.assignments.items() if assignment.phase is Phase.HELD} == held

@@ -26,7 +26,7 @@ def started(protocol: int = 3) -> TimedCluster:
 
 def number(built: TimedCluster) -> int:
     """Allocate a number."""
-    return built.hold_back("g", 1000).number
+    return built.start_cooldown("g", 1000).number
 
 
 def pass_time(built: TimedCluster, steps: int, off_ms: Mapping[str, int] = {}) -> None:

@@ -24,7 +24,7 @@ from pydrm.core.commands.resources import AddResources, RemoveResources
 from pydrm.core.commands.settings import StartTokens
 from pydrm.core.decide import kept_checkpoints
 from pydrm.core.decide.placement import placement
-from pydrm.core.decide.protocol import PROTOCOL, in_force
+from pydrm.core.decide.protocol import PROTOCOL, protocol_active
 from pydrm.core.invariants import check
 from pydrm.core.machine import apply
 from pydrm.core.state.answers import Done
@@ -71,7 +71,7 @@ def test_replicas_with_different_hash_seeds_have_equal_digests_after_each_reques
     other = output_of_a_replica(tmp_path / "log", hash_seed=4242)
 
     assert one == other
-    assert in_force(log.state.settings, PROTOCOL) or not newest
+    assert protocol_active(log.state.settings, PROTOCOL) or not newest
     assert one[len(requests) - 1] == f"{log.state.digest:032x}"
     assert one[len(requests) :] == list(log.state.records)
 
@@ -109,7 +109,7 @@ def test_restored_replica_matches_when_the_event_store_is_full(monkeypatch: pyte
         assert restored.digest == log.state.digest
         assert check(log.state) == []
 
-    assert log.state.ledger.dropped(events.ALL_SUBSCRIPTIONS)
+    assert log.state.event_store.dropped(events.ALL_SUBSCRIPTIONS)
 
 
 class SourceLog(RandomLog):
@@ -179,8 +179,8 @@ def test_random_log_covers_all_cases():
         for state in (log.state for _ in log.go_on(1000)):
             seen |= {(a.phase, a.target is not None, bool(a.excluded)) for a in state.assignments.values()}
             seen |= {"dead"} if state.index.dead else set()
-            seen |= {d.state for d in state.ledger.deliveries()[:50]}
-            seen |= {"remains"} if state.ledger.cleanups else set()
+            seen |= {d.state for d in state.event_store.deliveries()[:50]}
+            seen |= {"remains"} if state.event_store.cleanups else set()
             seen |= {"watermark"} if any(saved.watermark_us for saved in state.checkpoints.values()) else set()
             seen |= {"following"} if any(record.following for record in state.records.values()) else set()
 

@@ -51,7 +51,7 @@ def test_each_lifecycle_step_adds_a_row():
         (Happened.ADDED, Cause.ADDED, "a", "a"),
         (Happened.OPEN, Cause.REPORTED, "", "a"),
         (Happened.FAILS, Cause.REPORTED, "", "a"),
-        (Happened.PARKED, Cause.PARKED, "", "a"),
+        (Happened.SUSPENDED, Cause.SUSPENDED, "", "a"),
         (Happened.REMOVED, Cause.REMOVED, "", ""),
     ]
     assert [row.detail for row in machine.state.history.of("r")] == ["", "", "refused", "maintenance", ""]
@@ -93,9 +93,9 @@ def test_give_up_row_includes_the_errors():
     assert [(row.happened, row.detail) for row in rows] == [
         (Happened.MOVES, "3 failures: refused, HTTP 503"),
         (Happened.ASSIGNED, ""),
-        (Happened.PARKED, "1 failure: no route"),
+        (Happened.SUSPENDED, "1 failure: no route"),
     ]
-    assert machine.state.parked_for("r") == "no route"
+    assert machine.state.suspension_reason("r") == "no route"
 
 
 def test_quarantine_is_recorded_even_if_a_failing_node_is_gone():
@@ -107,7 +107,7 @@ def test_quarantine_is_recorded_even_if_a_failing_node_is_gone():
 
     machine.give_up("r")
 
-    assert machine.state.history.of("r")[-1].happened is Happened.PARKED
+    assert machine.state.history.of("r")[-1].happened is Happened.SUSPENDED
 
 
 def test_rows_have_the_time_of_most_nodes():
@@ -138,7 +138,7 @@ def test_history_is_disabled_until_all_nodes_support_it(monkeypatch: pytest.Monk
     machine.give_up("r", "refused\nagain")
 
     assert machine.state.history.since(0) == []
-    assert machine.state.parked_for("r") == "refused\nagain"
+    assert machine.state.suspension_reason("r") == "refused\nagain"
     assert machine.state.digest == through_bytes(machine.state).digest
 
 

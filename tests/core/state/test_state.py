@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.client_sessions import Floor, Remembered
 from pydrm.core.state.records.assignments import Condition
-from pydrm.core.state.records.budgets import Budget, Holdback
+from pydrm.core.state.records.budgets import Budget, Cooldown
 from pydrm.core.state.records.definitions import Definition, Record
 from pydrm.core.state.records.settings import Settings, Voter
 from pydrm.core.state.state import State
@@ -70,8 +70,8 @@ def test_every_field_of_a_record_is_in_its_fingerprint():
         machine.claim("r1"),
         machine.state.nodes["a"],
         machine.state.audit[1],
-        Budget("g", 1.0, 2, 3.0, 4, (5,), 6, (Holdback(7, 8, "429"),)),
-        Holdback(7, 8, "429"),
+        Budget("g", 1.0, 2, 3.0, 4, (5,), 6, (Cooldown(7, 8, "429"),)),
+        Cooldown(7, 8, "429"),
         Floor(("a", 1), 7),
         Remembered(("a", 1), 8, Done(missing=("r1",))),
         Remembered(("a", 1), 8, Refused(Reason.STALE)),

@@ -10,10 +10,10 @@ import pytest
 from pydrm.core.machine import apply
 from pydrm.core.state.changes import AssignmentChanged, Cause
 from pydrm.core.state.records.assignments import Phase
-from pydrm.core.state.records.traits import TraitsTable
+from pydrm.core.state.records.capabilities import CapabilitiesTable
 from pydrm.core.tables.cached_filter import CachedFilter
 from tests.core.build import Cluster, numbered
-from tests.core.decide.test_traits import add, describe
+from tests.core.decide.test_capabilities import add, describe
 from tests.core.random_log import RandomLog
 from tests.core.timed_cluster import timed_cluster
 
@@ -53,7 +53,7 @@ def test_changed_record_can_stop_matching():
 def questions(monkeypatch: pytest.MonkeyPatch, built: Cluster) -> int:
     """Count the requirement checks caused by adding one more resource."""
     count = 0
-    lacking = TraitsTable.lacking
+    lacking = CapabilitiesTable.lacking
 
     def counted(*args: Any) -> tuple[str, ...]:
         nonlocal count
@@ -62,7 +62,7 @@ def questions(monkeypatch: pytest.MonkeyPatch, built: Cluster) -> int:
 
     built.checked = False  # the invariants ask, too
     with monkeypatch.context() as patch:
-        patch.setattr(TraitsTable, "lacking", counted)
+        patch.setattr(CapabilitiesTable, "lacking", counted)
         add(built, "one-more")
     return count
 
@@ -108,5 +108,5 @@ def test_cached_and_uncached_replicas_agree():
             causes |= {change.cause for change in outcome.changes if isinstance(change, AssignmentChanged)}
             waited += any(one.phase is Phase.WAITING for one in twin.assignments.values())
 
-    assert causes >= {Cause.UNFIT, Cause.BALANCED, Cause.PLACED}
+    assert causes >= {Cause.INELIGIBLE, Cause.BALANCED, Cause.PLACED}
     assert waited > 100

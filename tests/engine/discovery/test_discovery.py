@@ -14,19 +14,19 @@ from msgspec.structs import replace
 from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.state import State
 from pydrm.engine.config import EngineConfig, EngineStatus
-from pydrm.engine.discovery import founding
+from pydrm.engine.discovery import bootstrap
 from pydrm.engine.discovery.discovery import Discovery
 from pydrm.engine.discovery.pods import Pod, PodListFailed
 from pydrm.engine.disk.data_directory import DataDirectory
-from pydrm.engine.links.frames import Charter, Probe, ProbeAnswer, Standing
+from pydrm.engine.links.frames import ClusterSpec, Probe, ProbeAnswer, ReplicaStatus
 from pydrm.engine.membership.members import Members
 from pydrm.errors import Unavailable
 from tests.engine.loops import on_a_loop
 from tests.engine.memory_disk import MemoryDisk
 
 MINE, THEIRS = "127.0.0.1:7001", "127.0.0.2:7001"
-PEER = Standing("orders", "b", "id-b", "voter", THEIRS)
-CHARTER = Charter("orders-1", (Voter("a", "id-a", MINE), Voter("b", "id-b", THEIRS)))
+PEER = ReplicaStatus("orders", "b", "id-b", "voter", THEIRS)
+SPEC = ClusterSpec("orders-1", (Voter("a", "id-a", MINE), Voter("b", "id-b", THEIRS)))
 
 
 class Replica:
@@ -74,8 +74,8 @@ class Replica:
     def expect(self, addresses: object) -> None:
         pass
 
-    def join(self, charter: Charter, revision: int) -> None:
-        self.directory.form(charter.cluster_id, {voter.name: voter.replica_id for voter in charter.voters})
+    def join(self, spec: ClusterSpec, revision: int) -> None:
+        self.directory.form(spec.cluster_id, {voter.name: voter.replica_id for voter in spec.voters})
 
     def fail(self, error: BaseException) -> None:
         self.errors.append(error)
@@ -83,11 +83,11 @@ class Replica:
     def discard(self, why: str) -> None:
         raise AssertionError(why)
 
-    def promise(self, sender: Standing = PEER) -> ProbeAnswer:
-        return self.discovery.respond(Probe(sender, CHARTER))
+    def promise(self, sender: ReplicaStatus = PEER) -> ProbeAnswer:
+        return self.discovery.respond(Probe(sender, SPEC))
 
     def commit(self) -> ProbeAnswer:
-        return self.discovery.respond(Probe(PEER, CHARTER, commit=True))
+        return self.discovery.respond(Probe(PEER, SPEC, commit=True))
 
 
 async def until(condition: Callable[[], object]) -> None:
@@ -95,17 +95,17 @@ async def until(condition: Callable[[], object]) -> None:
         await asyncio.sleep(0)
 
 
-def test_promised_charter_is_carried_out():
+def test_promised_spec_is_carried_out():
     replica = Replica()
 
-    assert replica.promise().standing.has_promised
-    assert replica.commit().standing.cluster_id == "orders-1"
+    assert replica.promise().status.has_promised
+    assert replica.commit().status.cluster_id == "orders-1"
 
 
-def test_charter_from_another_cluster_is_ignored():
+def test_spec_from_another_cluster_is_ignored():
     response = Replica().promise(replace(PEER, cluster="billing"))
 
-    assert (response.standing.cluster, response.standing.has_promised) == ("orders", False)
+    assert (response.status.cluster, response.status.has_promised) == ("orders", False)
 
 
 def test_stopping_replica_does_not_promise_to_form_a_cluster():
@@ -114,16 +114,16 @@ def test_stopping_replica_does_not_promise_to_form_a_cluster():
 
     response = replica.promise()
 
-    assert (response.refusal, response.standing.has_promised) == ("it is stopping", False)
+    assert (response.refusal, response.status.has_promised) == ("it is stopping", False)
 
 
 def test_replica_with_quorum_does_not_promise_a_recovery():
-    """The cluster may regain its quorum after the coordinator's survey."""
+    """The cluster may regain its quorum after the coordinator's probe round."""
     replica = Replica()
-    replica.join(CHARTER, 1)
+    replica.join(SPEC, 1)
     replica.status = EngineStatus(has_majority=True)
 
-    response = replica.discovery.respond(Probe(PEER, Charter("orders-2", (), ("orders-1",), recovers=True)))
+    response = replica.discovery.respond(Probe(PEER, ClusterSpec("orders-2", (), ("orders-1",), recovers=True)))
 
     assert (response.refusal, replica.discovery.is_suspended) == ("it has quorum", False)
 
@@ -131,21 +131,21 @@ def test_replica_with_quorum_does_not_promise_a_recovery():
 def test_late_commit_is_rejected():
     replica = Replica()
     replica.promise()
-    replica.seconds += founding.COMMIT_S + 1
+    replica.seconds += bootstrap.COMMIT_S + 1
 
     response = replica.commit()
 
-    assert (response.refusal, response.standing.cluster_id) == ("its promise has expired", "")
+    assert (response.refusal, response.status.cluster_id) == ("its promise has expired", "")
 
 
 def test_commit_is_rejected_after_joining_another_cluster():
     replica = Replica()
     replica.promise()
-    replica.join(replace(CHARTER, cluster_id="orders-2"), 1)
+    replica.join(replace(SPEC, cluster_id="orders-2"), 1)
 
     response = replica.commit()
 
-    assert (response.refusal, response.standing.cluster_id) == ("it has joined cluster orders-2", "orders-2")
+    assert (response.refusal, response.status.cluster_id) == ("it has joined cluster orders-2", "orders-2")
 
 
 @on_a_loop
@@ -203,7 +203,7 @@ async def test_commands_use_discover_if_the_pods_cannot_be_listed():
     replica.discovery.start()
     await until(lambda: replica.binds)
 
-    survey = await replica.discovery.auto.survey()
+    probed = await replica.discovery.auto.probe_all()
     await replica.discovery.stop()
 
-    assert (survey.listed, survey.found[THEIRS]) == ((MINE, THEIRS), PEER)
+    assert (probed.listed, probed.found[THEIRS]) == ((MINE, THEIRS), PEER)

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from pydrm.core.state.records.settings import Voter
 from pydrm.engine.discovery.pods import Found, Pod, Port, Role, StartAfresh, Wait, decide, expected, replica_workloads
-from pydrm.engine.discovery.survey import Survey
-from pydrm.engine.links.frames import Standing
+from pydrm.engine.discovery.probe_results import ProbeResults
+from pydrm.engine.links.frames import ReplicaStatus
 
 
 def at(number: int) -> str:
@@ -23,21 +23,21 @@ def pod(number: int, *, has_started: bool = True, is_running: bool = True, **fie
     return Pod(f"p{number}", f"uid{number}", (f"10.0.0.{number}",), has_started, is_running, **fields)
 
 
-def new(number: int, **fields: Any) -> Standing:
-    return Standing("orders", f"r{number}", f"id{number}", "voter", at(number), **fields)
+def new(number: int, **fields: Any) -> ReplicaStatus:
+    return ReplicaStatus("orders", f"r{number}", f"id{number}", "voter", at(number), **fields)
 
 
-def member(number: int, *, voters: Collection[int] = (1, 8, 9), **fields: Any) -> Standing:
+def member(number: int, *, voters: Collection[int] = (1, 8, 9), **fields: Any) -> ReplicaStatus:
     listed = tuple(Voter(f"r{one}", f"id{one}", at(one)) for one in voters)
     return new(number, **{"cluster_id": "old", "voters": listed, "revision": 1, **fields})
 
 
-def step(pods: list[Pod], *replicas: Standing, refusing: Collection[str] = ()) -> Wait | StartAfresh | Found:
+def step(pods: list[Pod], *replicas: ReplicaStatus, refusing: Collection[str] = ()) -> Wait | StartAfresh | Found:
     """Return the decision of replica 1."""
     pods = expected([replace(one, port=Port.REFUSED) if one.address(at(1)) in refusing else one for one in pods], at(1))
     listed, found = tuple(one.address(at(1)) for one in pods), {one.address: one for one in replicas}
-    survey = Survey(listed, found, {address: "no response" for address in listed if address not in ("", *found)})
-    return decide(pods, survey, at(1), voters=3)
+    probed = ProbeResults(listed, found, {address: "no response" for address in listed if address not in ("", *found)})
+    return decide(pods, probed, at(1), voters=3)
 
 
 def why(result: object) -> str:
@@ -49,14 +49,14 @@ def test_new_replicas_form_an_empty_cluster():
     result = step([pod(1), pod(2)], new(1), new(2))
 
     assert isinstance(result, Found)
-    assert (result.charter.recovers, result.first) == (False, [at(1), at(2)])
+    assert (result.spec.recovers, result.first) == (False, [at(1), at(2)])
 
 
 def test_survivor_with_the_longest_log_recovers():
     result = step([pod(1), pod(2), pod(3)], member(1, log_end=(2, 50)), member(2, log_end=(2, 60)), new(3))
 
     assert isinstance(result, Found)
-    assert (result.charter.replaces, result.first, result.others, result.new) == (("old",), [at(2)], [at(1)], [at(3)])
+    assert (result.spec.replaces, result.first, result.others, result.new) == (("old",), [at(2)], [at(1)], [at(3)])
 
 
 @pytest.mark.parametrize("silent", [pod(2), pod(2, is_running=False), pod(2, has_started=False, is_running=False)])
@@ -75,7 +75,7 @@ def test_one_replica_does_not_respond_for_two_pods():
 
 
 @pytest.mark.parametrize(("me", "command"), [(new(1), "init --replicas 1"), (member(1), "recover --force-new-cluster")])
-def test_crashed_pod_blocks_until_the_named_command(me: Standing, command: str):
+def test_crashed_pod_blocks_until_the_named_command(me: ReplicaStatus, command: str):
     text = why(step([pod(1), pod(2, is_running=False)], me, refusing=[at(2)]))
 
     assert "pod p2, whose container has exited" in text
@@ -104,7 +104,7 @@ def test_replica_outside_the_list_blocks(pods: list[Pod], unlisted: int):
         (member(2, cluster_id="newer", replaces=("old",)), "is leaving"),
     ],
 )
-def test_no_recovery_while_the_cluster_may_heal_or_change(other: Standing, reason: str):
+def test_no_recovery_while_the_cluster_may_heal_or_change(other: ReplicaStatus, reason: str):
     assert reason in why(step([pod(1), pod(2)], member(1), other))
 
 
@@ -147,8 +147,8 @@ def test_running_replica_that_rejects_connections_is_never_given_up(port: Port):
     assert "pydrm" not in why(step([pod(1), rejecting, pod(3, is_running=False, port=port)], new(1)))
 
 
-def workloads(pods: list[Pod], *replicas: Standing) -> set[str]:
-    return replica_workloads(pods, Survey((), {one.address: one for one in replicas}, {}), at(1))
+def workloads(pods: list[Pod], *replicas: ReplicaStatus) -> set[str]:
+    return replica_workloads(pods, ProbeResults((), {one.address: one for one in replicas}, {}), at(1))
 
 
 def test_workload_counts_once_a_pod_has_responded():

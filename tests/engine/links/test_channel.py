@@ -14,7 +14,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from pydrm.cli.authority import Authority
-from pydrm.engine.links.channel import Certificate, Channel, TlsFailed, proven, speaks_tls
+from pydrm.engine.links.channel import Certificate, Channel, TlsFailed, looks_like_tls, proven
 from pydrm.engine.links.tls import Tls
 from tests.certificates import CLUSTER, DAY, Certificates
 
@@ -204,7 +204,7 @@ def test_a_peer_that_does_not_speak_tls_gets_an_alert_and_nothing_else(
 
     answer = channel.take()
     assert len(answer) == 7
-    assert speaks_tls(answer)
+    assert looks_like_tls(answer)
 
 
 @settings(

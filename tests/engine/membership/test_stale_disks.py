@@ -15,7 +15,7 @@ from pydrm.core.state.records.settings import Voter
 from pydrm.core.state.state import State
 from pydrm.engine.disk.entries import NO_OP, REGULAR
 from pydrm.engine.disk.journal import Journal
-from pydrm.engine.links.frames import Append, Frame, Hello, RequestVote, SnapshotOffer, Standing
+from pydrm.engine.links.frames import Append, Frame, Hello, ReplicaStatus, RequestVote, SnapshotOffer
 from pydrm.engine.membership.stale_disks import StaleDisks, lacks_committed
 from tests.core.build import VOTERS, cluster, join
 
@@ -123,4 +123,4 @@ def test_leader_of_an_earlier_term_reaches_raft_so_that_it_steps_down():
 def test_lacks_committed(theirs: dict, pending: int, lacks: bool):
     raft = SimpleNamespace(applied=10, commit_index=10, backlog=2, pending_changes=pending)
 
-    assert lacks_committed(raft, 4, Standing("c", "b", "b", "voter", "", **theirs)) is lacks
+    assert lacks_committed(raft, 4, ReplicaStatus("c", "b", "b", "voter", "", **theirs)) is lacks

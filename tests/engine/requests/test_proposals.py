@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pydrm.core.codec import decode_entry, encode_command, encode_entry
-from pydrm.core.commands.ledger import Publish
+from pydrm.core.commands.event_store import Publish
 from pydrm.core.commands.nodes import Drain
 from pydrm.core.commands.request import Request, RequestId
 from pydrm.core.state.answers import Answer, Done, Reason, Refused

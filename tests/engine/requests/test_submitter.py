@@ -7,7 +7,7 @@ import math
 import pytest
 
 from pydrm.core.codec import decode_entry, encode_request, published_topic
-from pydrm.core.commands.ledger import Publish
+from pydrm.core.commands.event_store import Publish
 from pydrm.core.commands.nodes import Join, Renew
 from pydrm.core.commands.request import Request, RequestId
 from pydrm.core.commands.resources import RemoveResources

@@ -64,7 +64,7 @@ def test_template_values_can_have_any_other_name() -> None:
 
 
 @pytest.mark.parametrize(
-    ("resource", "remark"),
+    ("resource", "warning"),
     [
         (
             Resource("r", kind="http_poll", url="http://x.example/", interval=3, on_message="p"),
@@ -88,7 +88,7 @@ def test_template_values_can_have_any_other_name() -> None:
     ],
 )
 def test_a_field_that_its_kind_ignores_is_named_when_it_is_added(
-    resource: Resource, remark: str, caplog: pytest.LogCaptureFixture
+    resource: Resource, warning: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     builder = ResourceManager(cluster="orders", node="a")._builder
 
@@ -96,8 +96,8 @@ def test_a_field_that_its_kind_ignores_is_named_when_it_is_added(
         builder.validate(resource)
 
     assert [record.getMessage() for record in caplog.records if record.levelname == "WARNING"] == [
-        f"{remark} resource=r"
-    ] * bool(remark)
+        f"{warning} resource=r"
+    ] * bool(warning)
 
 
 def test_a_field_that_its_kind_ignores_is_shown_while_the_resource_is_open() -> None:

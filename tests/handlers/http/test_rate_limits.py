@@ -15,7 +15,7 @@ import pytest
 from websockets.utils import accept_key
 
 from pydrm import Resource, ResourceManager
-from pydrm.agent.budgets import holdbacks
+from pydrm.agent.budgets import cooldowns
 from tests.servers import haproxy
 from tests.waiting import until
 
@@ -121,7 +121,7 @@ async def refuse(exchange: Exchange, told: str, transport: Any, least_s: float) 
     ("told", "refusal"), [pair for pair in itertools.product(TOLD, REFUSALS) if pair != ("webhook", "503")]
 )
 def test_any_form_of_rate_limit_pauses_all_kinds(told: str, refusal: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(holdbacks, "DEFAULT_BACKOFF_FIRST_S", 60.0)
+    monkeypatch.setattr(cooldowns, "DEFAULT_BACKOFF_FIRST_S", 60.0)
     words, seconds = REFUSALS[refusal]
 
     asyncio.run(refuse(Exchange(words), *kind_and_transport(told), seconds or 60))
@@ -129,7 +129,7 @@ def test_any_form_of_rate_limit_pauses_all_kinds(told: str, refusal: str, monkey
 
 @pytest.mark.parametrize("transport", ["websockets", "picows"])
 def test_close_code_1013_starts_a_cooldown_for_all(transport: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(holdbacks, "DEFAULT_BACKOFF_FIRST_S", 60.0)
+    monkeypatch.setattr(cooldowns, "DEFAULT_BACKOFF_FIRST_S", 60.0)
     pytest.importorskip(transport)
 
     asyncio.run(refuse(Exchange(code=1013), "websocket", transport, 60))

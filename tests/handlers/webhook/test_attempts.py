@@ -16,7 +16,7 @@ from pydrm.errors import ConfigurationError
 from pydrm.handlers.webhook import attempts as webhook_attempts
 from pydrm.handlers.webhook import dispatcher
 from tests.handlers.proxy_server import Proxy
-from tests.handlers.webhook.test_kind import SECRET, dead, delivered, hook, parked, run, statuses
+from tests.handlers.webhook.test_kind import SECRET, dead, delivered, hook, run, statuses, suspended
 from tests.waiting import until
 
 
@@ -73,7 +73,7 @@ def test_dead_letter_and_pause_are_reported():
         seen, receiver.answer = recorded(drm), statuses(410)
         await drm.add(hook(receiver))
         await drm.publish("orders", 1)
-        await until(lambda: parked(drm))
+        await until(lambda: suspended(drm))
 
         assert [(one.outcome, one.retry_in, one.pauses) for one in seen] == [("dead_letter", None, True)]
 
@@ -190,7 +190,7 @@ def test_hanging_hook_has_a_bounded_backlog_and_delays_nothing(monkeypatch, capl
         await drm.publish("other", 1)
         await until(lambda: others)
         await drm.pause("hook")
-        await until(lambda: parked(drm) and counts(drm).dropped_messages)
+        await until(lambda: suspended(drm) and counts(drm).dropped_messages)
 
         assert (len(receiver.ids), counts(drm).overflowed_messages, counts(drm).dropped_messages) == (9, 5, 3)
         assert (dead(drm), drm._built_in.webhook.attempt_hooks.backlog) == ([], 0)

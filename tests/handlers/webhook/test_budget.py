@@ -36,7 +36,7 @@ def hook(receiver: Receiver, id: str, **fields: Any) -> Resource:
 
 
 def due(drm: ResourceManager, id: str) -> list[DeliveryState]:
-    return [delivery.state for delivery in drm._running().engine.state.ledger.of(id)]
+    return [delivery.state for delivery in drm._running().engine.state.event_store.of(id)]
 
 
 def test_webhooks_of_a_group_share_its_rate():

@@ -42,7 +42,7 @@ def hook(receiver: Receiver, id: str = "hook", **fields: Any) -> Resource:
 
 
 def deliveries(drm: ResourceManager) -> list[Any]:
-    return drm._running().engine.state.ledger.deliveries()
+    return drm._running().engine.state.event_store.deliveries()
 
 
 async def delivered(drm: ResourceManager) -> None:
@@ -110,8 +110,8 @@ def state_of(drm: ResourceManager, id: str = "hook") -> str:
     return next(row["state"] for row in drm.resources() if row["id"] == id)
 
 
-def parked(drm: ResourceManager) -> bool:
-    return drm._running().engine.state.assignments["hook", 0].phase is Phase.PARKED
+def suspended(drm: ResourceManager) -> bool:
+    return drm._running().engine.state.assignments["hook", 0].phase is Phase.SUSPENDED
 
 
 @pytest.mark.parametrize(
@@ -215,10 +215,10 @@ def test_permanently_gone_receiver_is_not_retried():
         receiver.answer = statuses(410)
         await drm.add(hook(receiver))
         await drm.publish("orders", 1)
-        await until(lambda: parked(drm))
+        await until(lambda: suspended(drm))
         await drm.publish("orders", 2)
 
-        why = drm._running().engine.state.records["hook"].parked
+        why = drm._running().engine.state.records["hook"].suspension
         assert why is not None and why.reason == "disabled: answered with HTTP status 410"
         assert len(receiver.received) == 1
 
@@ -233,9 +233,9 @@ def test_long_failing_webhook_is_disabled():
         receiver.answer = statuses(500)
         await drm.add(hook(receiver, disable_after=0.03))
         await drm.publish("orders", 1)
-        await until(lambda: parked(drm))
+        await until(lambda: suspended(drm))
 
-        why = drm._running().engine.state.records["hook"].parked
+        why = drm._running().engine.state.records["hook"].suspension
         assert why is not None and why.reason.startswith("disabled: failing for")
 
     run(scenario)
@@ -522,7 +522,7 @@ def test_leaving_holder_waits_for_deliveries_in_flight():
         await drm.publish("orders", 1)
         await until(lambda: len(receiver.received) == 1)
         await drm.pause("hook", reason="moved", timeout=5)
-        await until(lambda: parked(drm))
+        await until(lambda: suspended(drm))
 
         assert deliveries(drm) == []
 

@@ -69,7 +69,7 @@ def test_release_finishes_requests_in_flight_and_starts_none(once, ordered):
         assert meanwhile == (1 if ordered else 2, "waiting for the delivery to finish")
         assert cluster.receiver.arrived == {("hook", id): 1 for id in ("e1", "e2", "e3")}
         assert [one.outcome for one in attempts] == ["delivered"] * 3
-        assert (row(cluster)["holder"], cluster.nodes["a"].state.ledger.deliveries()) == (target, [])
+        assert (row(cluster)["holder"], cluster.nodes["a"].state.event_store.deliveries()) == (target, [])
         assert cluster.verify() == []
 
 
@@ -85,7 +85,7 @@ def test_request_that_outlasts_the_release_is_repeated_at_once_if_allowed(once):
 
         assert cluster.receiver.arrived == {("hook", "e1"): 1 if once else 2}
         assert [(one.outcome, one.origin) for one in attempts] == [("dead_letter" if once else "retry", "unknown")]
-        assert len(cluster.nodes["a"].state.ledger.dead) == once
+        assert len(cluster.nodes["a"].state.event_store.dead) == once
 
 
 @pytest.mark.parametrize("once", [False, True])

@@ -386,12 +386,12 @@ def test_a_hook_is_not_called_if_the_lease_ended_while_a_secret_was_read(tmp_pat
 def test_cooldown_that_starts_during_the_hook_prevents_the_connection() -> None:
     class Budget:
         limits = True
-        held_back = False
+        in_cooldown = False
 
         async def may_request(self) -> None:
             raise AssertionError("a websocket sends no requests")
 
-        def hold_back(self, seconds: float | None, reason: str, *, spares_others: bool = False) -> float:
+        def start_cooldown(self, seconds: float | None, reason: str, *, spares_others: bool = False) -> float:
             raise AssertionError("nothing was refused")
 
         def lost(self) -> None:
@@ -404,7 +404,7 @@ def test_cooldown_that_starts_during_the_hook_prevents_the_connection() -> None:
         exchange, budget = Exchange(), Budget()
 
         async def account(connect: Connect) -> None:
-            budget.held_back = not budget.held_back
+            budget.in_cooldown = not budget.in_cooldown
 
         async with exchange.served() as url:
             held = Held(kind_with(account), resource(url), budget=budget)
@@ -523,7 +523,7 @@ def test_a_name_that_the_templates_use_stays_a_value(fields: dict[str, Any]) -> 
 
 
 @pytest.mark.parametrize(
-    ("fields", "remark"),
+    ("fields", "warning"),
     [
         (
             {"on_connect": 17},
@@ -533,12 +533,12 @@ def test_a_name_that_the_templates_use_stays_a_value(fields: dict[str, Any]) -> 
         ({"on_conect": "btc"}, "ignoring unknown field 'on_conect'; did you mean 'on_connect'?"),
     ],
 )
-def test_previously_valid_definition_is_accepted_with_a_warning(fields: dict[str, Any], remark: str) -> None:
+def test_previously_valid_definition_is_accepted_with_a_warning(fields: dict[str, Any], warning: str) -> None:
     kind, subject = WebsocketKind(Callbacks()), Resource("r1", kind="websocket", url="ws://feed.example/", **fields)
 
     kind.validate(subject)
 
-    assert kind.remark_on(subject).startswith(remark)
+    assert kind.remark_on(subject).startswith(warning)
 
 
 def test_non_hook_value_does_not_affect_the_connection() -> None:

@@ -135,7 +135,7 @@ def test_why_gives_a_remedy_for_a_budget_wait():
     full = "the limit of g on connections per node (1) has been reached: pydrm budgets set g"
     assert [why_of(built.state, id)["remedy"] for id in ("r1", "r2")] == ["", full]
 
-    built.hold_back("g", 30_000)
+    built.start_cooldown("g", 30_000)
 
     assert (
         why_of(built.state, "r2")["remedy"] == "g is rate limited for up to 30 s; to retry now: pydrm budgets resume g"

@@ -12,7 +12,7 @@ from pydrm import ResourceManager
 from pydrm.core.commands.nodes import Cordon
 from pydrm.core.commands.resources import Move
 from pydrm.core.decide.placement.stop_plan import goes_on
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.state.state import State
 from pydrm.engine import EngineStatus
 from pydrm.errors import ClusterRefused
@@ -20,8 +20,8 @@ from pydrm.manager.views.plan import left_at, plan_of
 from pydrm.manager.views.quorum import Quorum
 from pydrm.results import LeftRow, Plan
 from tests.core.build import add
-from tests.core.decide.test_traits import add as add_with_fields
-from tests.core.decide.test_traits import describe
+from tests.core.decide.test_capabilities import add as add_with_fields
+from tests.core.decide.test_capabilities import describe
 from tests.core.timed_cluster import TimedCluster, timed_cluster
 from tests.waiting import until
 
@@ -185,7 +185,7 @@ def test_drain_scans_for_remaining_resources_off_the_event_loop(monkeypatch: pyt
 
     async def scenario() -> None:
         async with ResourceManager(cluster="orders", node="a") as drm:
-            await until(lambda: in_force(drm._running().engine.state.settings, 2))
+            await until(lambda: protocol_active(drm._running().engine.state.settings, 2))
             assert await drm.drain("a") == []
 
     monkeypatch.setattr("pydrm.manager.manager.left_at", look)

@@ -94,7 +94,7 @@ def test_a_row_names_the_source_of_the_resource() -> None:
     assert {row["id"]: row["source"] for row in resource_rows(built.state)} == {"list": None, "r1": None}
 
 
-def test_each_resource_counts_as_held_unheld_moving_or_parked() -> None:
+def test_each_resource_counts_as_held_unheld_moving_or_suspended() -> None:
     built = cluster("a", "b", resources=["r1", "r2", "r3"])
     built.apply(remove("r1"))
     assert resource_counts(built.state) == {
@@ -171,7 +171,7 @@ def test_a_recovery_is_a_problem_until_a_leader_has_led_for_long_enough() -> Non
     assert "until a leader has led for 2 s" in recovery_problem(built.state, None)
 
 
-def test_a_parked_resource_shows_the_reason() -> None:
+def test_a_suspended_resource_shows_the_reason() -> None:
     built = cluster("a", resources=["paused", "refused"])
     built.apply(PauseResources(("paused",), "moving timed_cluster"))
     built.release("paused")

@@ -13,14 +13,14 @@ from functools import cached_property
 
 from pydrm.core.decide.placement.isolation import is_confirmed_suspect, isolated, protected_voters, suspected, withheld
 from pydrm.core.decide.placement.loads import Loads
-from pydrm.core.decide.placement.rebalance_delay import impaired, passed_over, silent, unsteady
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.placement.rebalance_delay import avoided, flapping, impaired, silent
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.records.assignments import Assignment
 from pydrm.core.state.records.budgets import CONNECTIONS_MAX
+from pydrm.core.state.records.capabilities import CAPACITY_ONE
 from pydrm.core.state.records.nodes import Node, NodeState
 from pydrm.core.state.records.requirements import Requirements
-from pydrm.core.state.records.traits import CAPACITY_ONE
 from pydrm.core.state.state import State
 
 
@@ -38,7 +38,7 @@ class Candidates:
 
     Attributes:
         nodes: The nodes by name, sorted.
-        passed_over: The nodes that are used only as a last resort: see `rebalance_delay`.
+        avoided: The nodes that are used only as a last resort: see `rebalance_delay`.
         suspects: The resources that may crash their holders, by id: see `isolation`.
         cordoned, drained: The cordoned nodes, and the subset that is being drained.
         capacities: The capacities by node name, or None if all have the default.
@@ -50,10 +50,10 @@ class Candidates:
     """
 
     def __init__(self, state: State, needs: Callable[[str], Requirements] | None = None) -> None:
-        self.passed_over = passed_over(state)
-        self.suspects = {one.resource: one for one in suspected(state)} if state.evenness.suspects else {}
+        self.avoided = avoided(state)
+        self.suspects = {one.resource: one for one in suspected(state)} if state.rebalance_state.suspects else {}
         self._isolated = isolated(state) if self.suspects else ()
-        self._withheld = withheld(state) if state.evenness.suspects else {}
+        self._withheld = withheld(state) if state.rebalance_state.suspects else {}
         self.nodes = {name: node for name, node in sorted(state.nodes.items()) if accepts(node)}
         # A copy, because this also runs on other threads, and a cordon may be removed concurrently.
         cordons = dict(state.cordons)
@@ -63,17 +63,19 @@ class Candidates:
         self._state = state
         self._needs = needs or state.needs
         self._silent: tuple[str, ...] = ()
-        if state.traits and in_force(state.settings, Since.CURRENT_LABELS):
+        if state.capabilities and protocol_active(state.settings, Since.CURRENT_LABELS):
             self._silent = tuple(sorted(name for name in silent(state) if name in self.nodes))
-        elif state.traits:
-            self._silent = tuple([name for name in self.nodes if name not in state.traits])
-        if state.traits.capacities_differ:
-            said = {name: state.traits.get(name) for name in self.nodes}
-            self.capacities = {name: traits.capacity if traits else CAPACITY_ONE for name, traits in said.items()}
-        self.spreads = in_force(state.settings, Since.PLACEMENT_CONSTRAINTS)
+        elif state.capabilities:
+            self._silent = tuple([name for name in self.nodes if name not in state.capabilities])
+        if state.capabilities.capacities_differ:
+            reported = {name: state.capabilities.get(name) for name in self.nodes}
+            self.capacities = {
+                name: capabilities.capacity if capabilities else CAPACITY_ONE for name, capabilities in reported.items()
+            }
+        self.spreads = protocol_active(state.settings, Since.PLACEMENT_CONSTRAINTS)
         self._accepting = self.nodes
-        self._are_equal = not (self.capacities or self.cordoned or self.passed_over or self.suspects or self._withheld)
-        self.differ = bool(state.index.companions.counts) or bool(self._silent) or not state.traits.are_alike
+        self._are_equal = not (self.capacities or self.cordoned or self.avoided or self.suspects or self._withheld)
+        self.differ = bool(state.index.companions.counts) or bool(self._silent) or not state.capabilities.are_alike
 
     def choose(self, loads: Loads, assignment: Assignment, previous: str) -> str | None:
         """
@@ -83,18 +85,18 @@ class Candidates:
         """
         if self._may_go_anywhere(assignment):
             return loads.least(previous)
-        barred = self.barred_or_cordoned(assignment) if self.cordoned else self.barred(assignment)
+        excluded = self.excluded_or_cordoned(assignment) if self.cordoned else self.excluded(assignment)
         protected = self._withheld.get(assignment.resource, ())
-        barred = (*barred, *protected)
+        excluded = (*excluded, *protected)
         if self.suspects and assignment.resource in self.suspects:
-            return self._isolate(loads, assignment, previous, barred)
-        if protected or (not assignment.failed and not self.passed_over):
-            return self._least(loads, assignment, previous, barred)
-        tried = self.barred_or_tried(assignment)
-        unwanted = [self._or_passed_over(assignment.group, tried), tried, barred]
-        if assignment.failed and in_force(self._state.settings, Since.IMPAIRED_NODES):
+            return self._isolate(loads, assignment, previous, excluded)
+        if protected or (not assignment.failed and not self.avoided):
+            return self._least(loads, assignment, previous, excluded)
+        tried = self.excluded_or_tried(assignment)
+        unwanted = [self._or_avoided(assignment.group, tried), tried, excluded]
+        if assignment.failed and protocol_active(self._state.settings, Since.IMPAIRED_NODES):
             # Every node has given up. One that always fails has the least load, and must not get every retry.
-            healthy = (*barred, *impaired(self._state))
+            healthy = (*excluded, *impaired(self._state))
             unwanted[2:2] = [(*healthy, assignment.failed[-1][0]), healthy]
         chosen = (self._least(loads, assignment, previous, names) for names in unwanted)
         return next((name for name in chosen if name is not None), None)
@@ -103,50 +105,50 @@ class Candidates:
         """Return whether load is the only criterion for placing *assignment*."""
         if not self._are_equal or assignment.excluded or assignment.failed or assignment.group in self._state.per_node:
             return False
-        if not self.spreads and not self._state.traits:
+        if not self.spreads and not self._state.capabilities:
             return True
         needs = self._needs(assignment.resource)
-        return not needs.apart and not self.unfit(needs)
+        return not needs.apart and not self.ineligible(needs)
 
-    def _isolate(self, loads: Loads, assignment: Assignment, previous: str, barred: Sequence[str]) -> str | None:
+    def _isolate(self, loads: Loads, assignment: Assignment, previous: str, excluded: Sequence[str]) -> str | None:
         """
         Choose a node for a suspected resource, and avoid that node for other resources from now on.
 
         Two suspects go to different nodes, so that the next crash clears one of them.
         """
-        unwanted = self._or_passed_over(assignment.group, barred)
+        unwanted = self._or_avoided(assignment.group, excluded)
         suspect = self.suspects[assignment.resource]
         if is_confirmed_suspect(suspect):
-            barred = (*barred, *protected_voters(self._state, suspect))
-            unwanted = (*barred, *self._isolated)
-        name = self._least(loads, assignment, previous, unwanted) or self._least(loads, assignment, previous, barred)
+            excluded = (*excluded, *protected_voters(self._state, suspect))
+            unwanted = (*excluded, *self._isolated)
+        name = self._least(loads, assignment, previous, unwanted) or self._least(loads, assignment, previous, excluded)
         if name is not None:
             self._isolated = (*self._isolated, name)
-            self.passed_over = (*self.passed_over, name)
+            self.avoided = (*self.avoided, name)
         return name
 
     def next_after_drain(self, loads: Loads, assignment: Assignment) -> str | None:
         """Return the node that takes over from a draining one. `choose` decides again if the holder releases first."""
         if self._may_go_anywhere(assignment):
             return loads.least("")
-        barred = (*self.barred_or_cordoned(assignment), *self._withheld.get(assignment.resource, ()))
-        steady = self._or_passed_over(assignment.group, barred)
-        return self._least(loads, assignment, "", steady) or self._least(loads, assignment, "", barred)
+        excluded = (*self.excluded_or_cordoned(assignment), *self._withheld.get(assignment.resource, ()))
+        with_avoided = self._or_avoided(assignment.group, excluded)
+        return self._least(loads, assignment, "", with_avoided) or self._least(loads, assignment, "", excluded)
 
-    def _or_passed_over(self, group: str, barred: Sequence[str]) -> Sequence[str]:
-        """Return *barred* plus the avoided nodes, unless only those have room for another resource of *group*."""
-        names = (*barred, *self.passed_over)
+    def _or_avoided(self, group: str, excluded: Sequence[str]) -> Sequence[str]:
+        """Return *excluded* plus the avoided nodes, unless only those have room for another resource of *group*."""
+        names = (*excluded, *self.avoided)
         # A node without room could not open it, and would have to release it for one of these.
         return (
-            barred
-            if self.passed_over and not self._with_room(group, names) and self._with_room(group, barred)
+            excluded
+            if self.avoided and not self._with_room(group, names) and self._with_room(group, excluded)
             else names
         )
 
     def _least(self, loads: Loads, assignment: Assignment, previous: str, excluded: Sequence[str]) -> str | None:
         """Return the least loaded node not in *excluded*, among those with room and the fewest anti-affinity peers."""
-        if assignment.group in self._state.per_node and (roomy := self._with_room(assignment.group, excluded)):
-            excluded = (*excluded, *[name for name in self.nodes if name not in roomy])
+        if assignment.group in self._state.per_node and (with_room := self._with_room(assignment.group, excluded)):
+            excluded = (*excluded, *[name for name in self.nodes if name not in with_room])
         apart = self._needs(assignment.resource).apart if self.spreads else ""
         if apart:
             able = [name for name in self.nodes if name not in excluded]
@@ -178,7 +180,7 @@ class Candidates:
     @cached_property
     def places(self) -> dict[str, str]:
         """The zone of each node, or its name if it has none."""
-        return {name: self._state.traits.zones.get(name, name) for name in self._accepting}
+        return {name: self._state.capabilities.zones.get(name, name) for name in self._accepting}
 
     @cached_property
     def _taken(self) -> Counter[tuple[str, str]]:
@@ -209,56 +211,56 @@ class Candidates:
 
     def may_go(self, needs: Requirements, giver: str, receiver: str) -> bool:
         """Return whether *receiver* meets *needs* and has fewer anti-affinity peers of the resource than *giver*."""
-        if receiver in self.unfit(needs):
+        if receiver in self.ineligible(needs):
             return False
         if not needs.apart or not self.spreads or self.places[giver] == self.places[receiver]:
             return True
         return self.companions(needs.apart, receiver) < self.companions(needs.apart, giver)
 
-    def steady(self) -> Candidates:
+    def without_flapping(self) -> Candidates:
         """Return these candidates without the nodes that are excluded from rebalancing."""
-        apart = unsteady(self._state)
+        apart = flapping(self._state)
         if not apart:
             return self
-        steady = copy(self)
-        steady.nodes = {name: node for name, node in self.nodes.items() if name not in apart}
-        return steady
+        with_avoided = copy(self)
+        with_avoided.nodes = {name: node for name, node in self.nodes.items() if name not in apart}
+        return with_avoided
 
-    def barred(self, assignment: Assignment) -> tuple[str, ...]:
+    def excluded(self, assignment: Assignment) -> tuple[str, ...]:
         """
         Return the nodes that must not hold the resource.
 
         They either do not meet its requirements, or may still have a handle after a forced release.
         """
-        unfit = self.unfit(self._needs(assignment.resource)) if self._state.traits else ()
+        ineligible = self.ineligible(self._needs(assignment.resource)) if self._state.capabilities else ()
         if not assignment.excluded:
-            return unfit
+            return ineligible
         excluded = [(holder.node, holder.incarnation) for holder in assignment.excluded]
-        return (*unfit, *[name for name, incarnation in excluded if self._is_current(name, incarnation)])
+        return (*ineligible, *[name for name, incarnation in excluded if self._is_current(name, incarnation)])
 
-    def unfit(self, needs: Requirements) -> tuple[str, ...]:
-        """Return the nodes that do not meet *needs*, according to their reported traits."""
-        if not self._state.traits:
+    def ineligible(self, needs: Requirements) -> tuple[str, ...]:
+        """Return the nodes that do not meet *needs*, according to their reported capabilities."""
+        if not self._state.capabilities:
             return ()
-        lacking = self._state.traits.lacking(needs)
-        unknown = self._silent if needs.labels and self._state.traits.counts_labels else ()
+        lacking = self._state.capabilities.lacking(needs)
+        unknown = self._silent if needs.labels and self._state.capabilities.counts_labels else ()
         return (*lacking, *unknown) if unknown else lacking
 
     def fit_nowhere(self, needs: Requirements) -> bool:
         """Return whether no candidate meets *needs*."""
-        unfit = self.unfit(needs)
-        return bool(unfit) and all(name in unfit for name in self.nodes)
+        ineligible = self.ineligible(needs)
+        return bool(ineligible) and all(name in ineligible for name in self.nodes)
 
     def placeable(self) -> Collection[Requirements]:
         """Return the requirements of the waiting resources that some candidate meets, in no particular order."""
-        basis = (self._state.traits.revision, self._silent, *self.nodes)
+        basis = (self._state.capabilities.revision, self._silent, *self.nodes)
         index = self._state.index
         return index.placeable.passing(index.waiting, lambda needs: not self.fit_nowhere(needs), basis)
 
     def is_left_to_cordoned(self, needs: Requirements) -> bool:
         """Return whether every node that meets *needs* is cordoned."""
-        unfit = self.unfit(needs)
-        return all(name in unfit or name in self.cordoned for name in self.nodes)
+        ineligible = self.ineligible(needs)
+        return all(name in ineligible or name in self.cordoned for name in self.nodes)
 
     @cached_property
     def full_groups(self) -> frozenset[str]:
@@ -275,9 +277,9 @@ class Candidates:
 
     def lacks(self, name: str, needs: Requirements) -> str:
         """Describe the requirement that the node does not meet, such as "no label region"; "" if it meets all."""
-        if lacks := self._state.traits.lacks(name, needs):
+        if lacks := self._state.capabilities.lacks(name, needs):
             return lacks
-        return "yet to say which labels it has" if name in self.unfit(needs) else ""
+        return "yet to say which labels it has" if name in self.ineligible(needs) else ""
 
     def relative(self, name: str, load: int) -> int:
         """Return *load* relative to the node's capacity. The result is meaningful only in comparisons."""
@@ -287,21 +289,22 @@ class Candidates:
         """Return the node's (load, capacity), for `loads.difference`."""
         return load, 1 if self.capacities is None else self.capacities[name]
 
-    def barred_or_cordoned(self, assignment: Assignment) -> tuple[str, ...]:
+    def excluded_or_cordoned(self, assignment: Assignment) -> tuple[str, ...]:
         """
-        Return `barred` plus the cordoned nodes if that leaves a candidate, or else plus the drained ones if that does.
+        Return `excluded` plus the cordoned nodes if that leaves a candidate, or else plus the drained ones if that
+        does.
         """
-        barred = self.barred(assignment)
+        excluded = self.excluded(assignment)
         for cordoned in (self.cordoned, self.drained) if self.cordoned else ():
-            names = (*barred, *cordoned)
+            names = (*excluded, *cordoned)
             if any(name not in names for name in self.nodes):
                 return names
-        return barred
+        return excluded
 
-    def barred_or_tried(self, assignment: Assignment) -> tuple[str, ...]:
-        """Return `barred_or_cordoned` plus the nodes that have given up on the resource since it last stayed open."""
+    def excluded_or_tried(self, assignment: Assignment) -> tuple[str, ...]:
+        """Return `excluded_or_cordoned` plus the nodes that have given up on the resource since it last stayed open."""
         tried = [name for name, incarnation in assignment.failed if self._is_current(name, incarnation)]
-        return (*self.barred_or_cordoned(assignment), *tried)
+        return (*self.excluded_or_cordoned(assignment), *tried)
 
     def why_not(self, assignment: Assignment, name: str) -> str:
         """
@@ -315,7 +318,7 @@ class Candidates:
             return f"it is cordoned; to end that: pydrm uncordon {name}"
         if lacks := self.lacks(name, self._needs(assignment.resource)):
             return f"it has {lacks}"
-        if name in self.barred(assignment):
+        if name in self.excluded(assignment):
             return "it was taken from there by force, and may still be open"
         if self.room(assignment.group, name) <= 0:
             return f"it has as many connections of {assignment.group} as each node may have"

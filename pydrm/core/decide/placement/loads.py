@@ -31,11 +31,11 @@ class Loads:
     def least(self, previous: str, excluded: Collection[str] = (), weight: int = 1) -> str | None:
         """Return the least loaded node, or None if all are excluded. Ties go to *previous*, then by name."""
         if excluded or self._capacities is not None:
-            barred = set(excluded)
+            blocked = set(excluded)
             free = [
                 (self._relative(name, load, weight), name != previous, name)
                 for name, load in self._loads.items()
-                if name not in barred
+                if name not in blocked
             ]
             return min(free)[2] if free else None
         while self._loads[self._heap[0][1]] != self._heap[0][0]:

@@ -36,7 +36,7 @@ from pydrm.core.decide.placement.rebalance import (
     next_holders,
 )
 from pydrm.core.decide.placement.rebalance_delay import waits
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.changes import Cause, Change
 from pydrm.core.state.records.assignments import Assignment, Holder, Phase
@@ -59,9 +59,9 @@ def admit(state: State, draft: Draft, newcomers: Sequence[Assignment]) -> None:
     candidates = Candidates(state, draft.needs)
     left_behind = state.index.dead or state.ownership.gone or (state.index.waiting and candidates.placeable())
     others_first = draft.touches_assignments or left_behind or _recovers(state)
-    if state.evenness.suspects and in_force(state.settings, Since.PROTECT_IN_MEMORY_VOTERS):
+    if state.rebalance_state.suspects and protocol_active(state.settings, Since.PROTECT_IN_MEMORY_VOTERS):
         # `place` assigns a suspect first, even one that was removed and is now added again.
-        recorded = {one.resource for one in state.evenness.suspects}
+        recorded = {one.resource for one in state.rebalance_state.suspects}
         others_first = others_first or any(one.resource in recorded for one in newcomers)
     before = len(draft.changes)
     if candidates.nodes and not others_first and len(newcomers) <= STEP_ASSIGNMENTS_MAX:
@@ -139,7 +139,7 @@ def balance(state: State, limit: int) -> list[Change]:
     # The load that leaves a drained node is counted only once the moves have been written.
     if waits(state) or (draft.changes and candidates.drained):
         return draft.changes
-    candidates = candidates.steady()
+    candidates = candidates.without_flapping()
     unplaced = state.index.dead or place(state, 1)
     if len(candidates.nodes) > 1 and len(draft.changes) < limit and not unplaced:
         begin_rebalancing(state, draft, candidates, limit - len(draft.changes))
@@ -151,7 +151,7 @@ STAGES: tuple[Stage, ...] = (sweep, reclaim, place, balance)
 
 def unfinished(state: State) -> bool:
     """Return whether a stage stopped at its limit with work left. If so, a node should propose `Place`."""
-    return bool(state.ledger.cleanups) or any(stage(state, 1) for stage in STAGES)
+    return bool(state.event_store.cleanups) or any(stage(state, 1) for stage in STAGES)
 
 
 def _recovers(state: State) -> bool:

@@ -27,8 +27,8 @@ from pydrm.core.decide.draft import Draft
 from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates, accepts
 from pydrm.core.decide.placement.loads import Loads, difference, distribute
-from pydrm.core.decide.placement.rebalance_delay import unsteady
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.placement.rebalance_delay import flapping
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.changes import Cause
 from pydrm.core.state.history import Happened
@@ -54,20 +54,20 @@ def is_even(state: State) -> bool:
     if state.cordons and any(one.drains and state.index.load.get(name) for name, one in state.cordons.items()):
         return False
     loads: dict[str, int] = {}
-    apart = unsteady(state)
+    apart = flapping(state)
     for name, node in state.nodes.items():
         if node.state is NodeState.DRAINING:
             return False
         if accepts(node) and name not in apart:
             loads[name] = state.index.load.get(name, 0)
     uneven = bool(loads) and max(loads.values()) - min(loads.values()) >= 2
-    if not state.traits and not state.index.companions.counts:
+    if not state.capabilities and not state.index.companions.counts:
         return not uneven
-    if state.traits and next(_misplaced(state), None) is not None:
+    if state.capabilities and next(_misplaced(state), None) is not None:
         return False
-    if not (uneven or state.traits.capacities_differ or state.index.companions.counts):
+    if not (uneven or state.capabilities.capacities_differ or state.index.companions.counts):
         return True
-    candidates = Candidates(state).steady()
+    candidates = Candidates(state).without_flapping()
     if next(_crowded(state, candidates), None) is not None:
         return False
     return not (uneven or candidates.capacities) or not _improves(state, candidates)
@@ -75,13 +75,13 @@ def is_even(state: State) -> bool:
 
 def is_exempt(state: State, needs: Requirements) -> bool:
     """Return whether rebalancing leaves resources with these requirements where they are (rule 4)."""
-    return needs.kind.startswith(SOURCE_PREFIX) and in_force(state.settings, Since.SOURCES_STAY)
+    return needs.kind.startswith(SOURCE_PREFIX) and protocol_active(state.settings, Since.SOURCES_STAY)
 
 
 def shunned(state: State, resource: str) -> list[str]:
     """Return the nodes to which rebalancing does not move *resource* again, according to its history (rule 5)."""
     givers: list[str] = []
-    for row in state.history.of(resource) if in_force(state.settings, Since.NO_REBALANCING_BACK) else ():
+    for row in state.history.of(resource) if protocol_active(state.settings, Since.NO_REBALANCING_BACK) else ():
         if row.happened is Happened.MOVES and row.cause is Cause.BALANCED:
             givers.append(row.node)
         elif row.happened in (Happened.MOVES, Happened.ADDED) or row.cause is Cause.EXPIRED:
@@ -117,16 +117,16 @@ def _crowded(state: State, candidates: Candidates) -> Iterator[tuple[Lot, str, s
     for giver in candidates.nodes:
         for lot in state.index.movable.get(giver, ()):
             if lot[1].apart in crowded and not is_exempt(state, lot[1]):
-                unfit = candidates.unfit(lot[1])
-                if any(name != giver and name not in unfit for name in candidates.nodes):
+                ineligible = candidates.ineligible(lot[1])
+                if any(name != giver and name not in ineligible for name in candidates.nodes):
                     lots[lot[1].apart].append((giver, lot))
     loads = Loads(loads_of(state, candidates), candidates.capacities)
     for apart, held_by in sorted(lots.items()):
         near = {name: candidates.companions(apart, name) for name in candidates.nodes}
         held_by.sort(key=lambda one: (-near[one[0]], one))
         for giver, lot in held_by:
-            barred = [name for name in near if near[name] > near[giver] - 2 or name in candidates.unfit(lot[1])]
-            receiver = loads.least("", barred, lot[0])
+            excluded = [name for name in near if near[name] > near[giver] - 2 or name in candidates.ineligible(lot[1])]
+            receiver = loads.least("", excluded, lot[0])
             if receiver is not None:
                 yield lot, giver, receiver
 
@@ -151,16 +151,16 @@ def _misplaced(state: State) -> Iterator[tuple[str, Lot]]:
 
     def is_misplaced(place: tuple[str, Lot]) -> bool:
         name, (_, needs) = place
-        return name in state.traits.lacking(needs)
+        return name in state.capabilities.lacking(needs)
 
-    for name, lot in state.index.misplaced.passing(settled, is_misplaced, state.traits.revision):
+    for name, lot in state.index.misplaced.passing(settled, is_misplaced, state.capabilities.revision):
         if accepts(state.nodes[name]):
             yield name, lot
 
 
 def evict_misplaced(state: State, draft: Draft, candidates: Candidates, limit: int) -> None:
     """Start moving resources off the nodes that do not meet their requirements."""
-    if not state.traits:
+    if not state.capabilities:
         return
     loads = Loads(loads_of(state, candidates), candidates.capacities)
     for name, lot in sorted(_misplaced(state)):
@@ -168,7 +168,7 @@ def evict_misplaced(state: State, draft: Draft, candidates: Candidates, limit: i
         for assignment, receiver in next_holders(candidates, loads, leaving):
             if len(draft.changes) >= limit:
                 return
-            begin_move(state, draft, assignment, candidates, receiver, Cause.UNFIT)
+            begin_move(state, draft, assignment, candidates, receiver, Cause.INELIGIBLE)
 
 
 def begin_rebalancing(state: State, draft: Draft, candidates: Candidates, limit: int) -> None:
@@ -222,14 +222,14 @@ def _expected_loads(state: State, candidates: Candidates) -> dict[str, int]:
     """Return the load of each node after all moves in progress have finished (rule 3)."""
     arriving: Counter[tuple[int, tuple[str, ...]]] = Counter()
     for (weight, needs), count in state.index.moving.items():
-        arriving[weight, candidates.unfit(needs)] += count
+        arriving[weight, candidates.ineligible(needs)] += count
     for name, node in state.nodes.items():
         if node.state is NodeState.DRAINING:
             for (weight, needs), settled in state.index.settled.get(name, {}).items():
-                arriving[weight, candidates.unfit(needs)] += len(settled)
+                arriving[weight, candidates.ineligible(needs)] += len(settled)
     loads = loads_of(state, candidates)
-    for (weight, unfit), count in sorted(arriving.items(), reverse=True):
-        able = {name: load for name, load in loads.items() if name not in unfit}
+    for (weight, ineligible), count in sorted(arriving.items(), reverse=True):
+        able = {name: load for name, load in loads.items() if name not in ineligible}
         if able:
             distribute(able, weight, count, candidates.capacities)
             loads.update(able)
@@ -265,16 +265,16 @@ def begin_move(
     record = state.records[assignment.resource]
     # A resource that isn't open gains nothing by staying, and its cooldown could delay a drain for hours.
     is_open = assignment.holder is not None and assignment.holder.condition is Condition.OPEN
-    may_stay = is_open or not in_force(state.settings, Since.MOVE_UNOPENED_AT_ONCE)
+    may_stay = is_open or not protocol_active(state.settings, Since.MOVE_UNOPENED_AT_ONCE)
     prepares = record.definition.overlap or (may_stay and may_wait_to_connect(state, record.definition.group))
     # Count it on its next node at once. Otherwise that node could exceed its limit, and resources would come back.
     prepares = prepares or assignment.group in state.per_node
     # Without a target it would go to the least loaded node, which may be a shunned one.
     prepares = prepares or (cause is Cause.BALANCED and bool(shunned(state, assignment.resource)))
-    if prepares and receiver is not None and receiver not in candidates.barred(assignment):
+    if prepares and receiver is not None and receiver not in candidates.excluded(assignment):
         target = Holder(receiver, candidates.nodes[receiver].incarnation, draft.number(), record.revision)
     # For the other causes, `next_holders` has reserved the connection.
-    if cause is Cause.BALANCED and receiver is not None and in_force(state.settings, Since.REBALANCING_RESERVES):
+    if cause is Cause.BALANCED and receiver is not None and protocol_active(state.settings, Since.REBALANCING_RESERVES):
         candidates.take_room(assignment.group, receiver)
     draft.apply_trigger(assignment.key, Trigger.MOVED, cause, target=target)
 
@@ -313,7 +313,7 @@ class _Movable:
         This is the heaviest one up to half of the difference, or else the lightest one above that.
         """
         light = [line for line in self._lines if line.lot[0] * unit < most]
-        able = [line for line in light if receiver not in self._candidates.unfit(line.lot[1])]
+        able = [line for line in light if receiver not in self._candidates.ineligible(line.lot[1])]
         while self._full <= _FULL_MAX:
             first = [(line, one) for line in able if (one := line.first(receiver)) is not None]
             if not first:
@@ -325,7 +325,7 @@ class _Movable:
                 line.take(receiver)
                 return assignment
             # It may go to another node. The scan is bounded, because it may run after every command.
-            line.pass_over(receiver)
+            line.skip_first(receiver)
             self._full += 1
         return None
 
@@ -366,7 +366,7 @@ class _Line:
         """Remove the first resource for *receiver*."""
         self._seen[self._at[receiver]] = None
 
-    def pass_over(self, receiver: str) -> None:
+    def skip_first(self, receiver: str) -> None:
         """Skip the first resource for *receiver*."""
         self._at[receiver] += 1
 

@@ -19,7 +19,7 @@ class Phase(enum.Enum):
     OPENING = "opening"  # the holder keeps it open until the target has opened it too, or is ready to
     RELEASING = "releasing"  # the holder must close it; never cancelled
     REMOVING = "removing"  # like RELEASING, then the record is deleted
-    PARKED = "parked"  # intentionally without a holder
+    SUSPENDED = "parked"  # intentionally without a holder
 
 
 class Condition(enum.Enum):

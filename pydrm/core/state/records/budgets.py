@@ -8,7 +8,7 @@ import msgspec
 CONNECTIONS_MAX = 1_000_000
 
 
-class Holdback(msgspec.Struct, frozen=True, gc=False, array_like=True):
+class Cooldown(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
     A cooldown requested by a third party, during which no node connects or sends requests for the group.
 
@@ -33,7 +33,7 @@ class Budget(msgspec.Struct, frozen=True, gc=False, array_like=True):
     Attributes:
         sessions: The number of sessions started in each hour of the window, most recent first.
         hour: Identifies the current hour, for compare-and-set; from the same counter as the tokens.
-        holdbacks: The active cooldowns, oldest first; each has a longer duration than the next.
+        cooldowns: The active cooldowns, oldest first; each has a longer duration than the next.
     """
 
     group: str
@@ -43,7 +43,7 @@ class Budget(msgspec.Struct, frozen=True, gc=False, array_like=True):
     sessions_per_day: int = 0
     sessions: tuple[int, ...] = ()
     hour: int = 0
-    holdbacks: tuple[Holdback, ...] = ()
+    cooldowns: tuple[Cooldown, ...] = ()
 
     @property
     def limits(self) -> bool:
@@ -63,7 +63,7 @@ class Budget(msgspec.Struct, frozen=True, gc=False, array_like=True):
             self.sessions_per_day,
             self.sessions,
             self.hour,
-            tuple([holdback.parts() for holdback in self.holdbacks]),
+            tuple([cooldown.parts() for cooldown in self.cooldowns]),
         )
 
 

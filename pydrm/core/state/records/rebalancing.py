@@ -1,5 +1,5 @@
 """
-Records for rebalancing and fault isolation: `Evenness`, `Unstable`, `Suspect` and `Impairment`.
+Records for rebalancing and fault isolation: `RebalanceState`, `Unstable`, `Suspect` and `Impairment`.
 """
 
 from __future__ import annotations
@@ -13,17 +13,17 @@ class Unstable(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
     Attributes:
         losses_ms: The times of its recent lease losses, by `State.wall_ms`, oldest first.
-        passed_over: Whether it only gets resources that no other node can hold.
+        avoided: Whether it only gets resources that no other node can hold.
         number: The cluster-wide sequence number of its latest loss.
     """
 
     node: str
     losses_ms: tuple[int, ...]
-    passed_over: bool
+    avoided: bool
     number: int
 
     def parts(self) -> tuple[object, ...]:
-        return (self.node, self.losses_ms, self.passed_over, self.number)
+        return (self.node, self.losses_ms, self.avoided, self.number)
 
 
 class Suspect(msgspec.Struct, frozen=True, gc=False, array_like=True):
@@ -63,7 +63,7 @@ class Impairment(msgspec.Struct, frozen=True, gc=False, array_like=True):
         return (self.resource, self.reason, self.failures)
 
 
-class Evenness(msgspec.Struct, frozen=True, gc=False, array_like=True):
+class RebalanceState(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """
     The state of delayed rebalancing; see `decide.placement.rebalance_delay` for the rules.
 

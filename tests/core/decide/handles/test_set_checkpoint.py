@@ -68,7 +68,7 @@ def test_set_checkpoint_ends_a_quarantine_and_keeps_a_pause() -> None:
     built = holding(nodes=1)
     built.give_up("r")
     built.release("r")
-    assert built.phase("r") is Phase.PARKED
+    assert built.phase("r") is Phase.SUSPENDED
 
     built.do(SetCheckpoint("r", b"first"))
     after_quarantine = built.phase("r")
@@ -76,7 +76,7 @@ def test_set_checkpoint_ends_a_quarantine_and_keeps_a_pause() -> None:
     built.release("r")
     built.do(SetCheckpoint("r", b"second"))
 
-    assert (after_quarantine, built.phase("r"), built.saved("r")) == (Phase.HELD, Phase.PARKED, b"second")
+    assert (after_quarantine, built.phase("r"), built.saved("r")) == (Phase.HELD, Phase.SUSPENDED, b"second")
 
 
 def test_rejections_change_nothing() -> None:

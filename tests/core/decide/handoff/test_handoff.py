@@ -32,14 +32,14 @@ OUTDATED_RELEASING = Assignment("r", 0, Phase.RELEASING, holder=B_OUTDATED)
 REMOVING = Assignment("r", 0, Phase.REMOVING, holder=A)
 REMOVING_BOTH = Assignment("r", 0, Phase.REMOVING, holder=A, target=B)
 REMOVING_AT_B = Assignment("r", 0, Phase.REMOVING, holder=B)
-PARKED = Assignment("r", 0, Phase.PARKED)
+SUSPENDED = Assignment("r", 0, Phase.SUSPENDED)
 GIVEN_UP = replace(RELEASING, failed=(("a", 1),))
 GONE = None
 
 GIVEN = Context(weight=1, revision=5, ticket=20)
 TO_B = replace(GIVEN, target=B)
 FOLLOWED = replace(GIVEN, following=True)
-NOBODY = replace(GIVEN, parked=True)
+NOBODY = replace(GIVEN, suspended=True)
 HEAVIER = replace(GIVEN, weight=3)
 
 
@@ -129,33 +129,33 @@ CELLS = [
     (RELEASING, Trigger.GIVEN_UP, GIVEN, RELEASING),
     (REMOVING, Trigger.GIVEN_UP, GIVEN, REMOVING),
     (WAITING_FIRST, Trigger.GIVEN_UP, GIVEN, WAITING_FIRST),
-    (PARKED, Trigger.GIVEN_UP, GIVEN, PARKED),
-    (HELD, Trigger.PARKED, NOBODY, RELEASING),
-    (OPENING, Trigger.PARKED, NOBODY, RELEASING_TO_B),
-    (RELEASING, Trigger.PARKED, NOBODY, RELEASING),
-    (REMOVING, Trigger.PARKED, NOBODY, REMOVING),
-    (WAITING_FIRST, Trigger.PARKED, NOBODY, PARKED),
-    (PARKED, Trigger.PARKED, NOBODY, PARKED),
-    (RELEASING, Trigger.RELEASED, NOBODY, PARKED),
-    (RELEASING, Trigger.HOLDER_DIES, NOBODY, PARKED),
+    (SUSPENDED, Trigger.GIVEN_UP, GIVEN, SUSPENDED),
+    (HELD, Trigger.SUSPENDED, NOBODY, RELEASING),
+    (OPENING, Trigger.SUSPENDED, NOBODY, RELEASING_TO_B),
+    (RELEASING, Trigger.SUSPENDED, NOBODY, RELEASING),
+    (REMOVING, Trigger.SUSPENDED, NOBODY, REMOVING),
+    (WAITING_FIRST, Trigger.SUSPENDED, NOBODY, SUSPENDED),
+    (SUSPENDED, Trigger.SUSPENDED, NOBODY, SUSPENDED),
+    (RELEASING, Trigger.RELEASED, NOBODY, SUSPENDED),
+    (RELEASING, Trigger.HOLDER_DIES, NOBODY, SUSPENDED),
     (RELEASING_TO_B, Trigger.RELEASED, NOBODY, replace(HELD_BY_B, phase=Phase.RELEASING)),
-    (RELEASING, Trigger.FORCED, NOBODY, without_a(PARKED)),
+    (RELEASING, Trigger.FORCED, NOBODY, without_a(SUSPENDED)),
     (HELD, Trigger.RESUMED, GIVEN, HELD),
     (OPENING, Trigger.RESUMED, GIVEN, OPENING),
     (RELEASING, Trigger.RESUMED, GIVEN, RELEASING),
     (REMOVING, Trigger.RESUMED, GIVEN, REMOVING),
     (WAITING_FIRST, Trigger.RESUMED, GIVEN, WAITING_FIRST),
-    (PARKED, Trigger.RESUMED, GIVEN, replace(WAITING, previous="")),
-    (PARKED, Trigger.RELEASED, GIVEN, PARKED),
-    (PARKED, Trigger.TARGET_RELEASED, GIVEN, PARKED),
-    (PARKED, Trigger.OPENED, GIVEN, PARKED),
-    (PARKED, Trigger.HOLDER_DIES, GIVEN, PARKED),
-    (PARKED, Trigger.TARGET_DIES, GIVEN, PARKED),
-    (PARKED, Trigger.MOVED, TO_B, PARKED),
-    (PARKED, Trigger.UPDATED, HEAVIER, replace(WAITING, previous="", weight=3)),
-    (PARKED, Trigger.UPDATED, replace(NOBODY, weight=3), replace(PARKED, weight=3)),
-    (PARKED, Trigger.REMOVED, NOBODY, GONE),
-    (PARKED, Trigger.FORCED, GIVEN, PARKED),
+    (SUSPENDED, Trigger.RESUMED, GIVEN, replace(WAITING, previous="")),
+    (SUSPENDED, Trigger.RELEASED, GIVEN, SUSPENDED),
+    (SUSPENDED, Trigger.TARGET_RELEASED, GIVEN, SUSPENDED),
+    (SUSPENDED, Trigger.OPENED, GIVEN, SUSPENDED),
+    (SUSPENDED, Trigger.HOLDER_DIES, GIVEN, SUSPENDED),
+    (SUSPENDED, Trigger.TARGET_DIES, GIVEN, SUSPENDED),
+    (SUSPENDED, Trigger.MOVED, TO_B, SUSPENDED),
+    (SUSPENDED, Trigger.UPDATED, HEAVIER, replace(WAITING, previous="", weight=3)),
+    (SUSPENDED, Trigger.UPDATED, replace(NOBODY, weight=3), replace(SUSPENDED, weight=3)),
+    (SUSPENDED, Trigger.REMOVED, NOBODY, GONE),
+    (SUSPENDED, Trigger.FORCED, GIVEN, SUSPENDED),
 ]
 
 

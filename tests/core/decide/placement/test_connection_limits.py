@@ -11,7 +11,7 @@ from pydrm.core.commands.budgets import SetBudget
 from pydrm.core.commands.nodes import Cordon
 from pydrm.core.commands.resources import AddResources
 from pydrm.core.decide.placement import rebalance
-from pydrm.core.decide.placement.rebalance_delay import passed_over
+from pydrm.core.decide.placement.rebalance_delay import avoided
 from pydrm.core.decide.placement.stop_plan import goes_on
 from pydrm.core.state.answers import Done
 from pydrm.core.state.records.resource import Resource
@@ -120,7 +120,7 @@ def test_flapping_node_is_used_when_all_others_are_full():
     for _ in range(3):
         built.crash("c")
         built.start("c")
-    assert passed_over(built.state) == ("c",)
+    assert avoided(built.state) == ("c",)
 
     built.apply(add("r1", "r2", "r3", group="g"))
 

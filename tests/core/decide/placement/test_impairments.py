@@ -5,7 +5,7 @@ from __future__ import annotations
 from pydrm.core.commands.handles import Failure, GiveUp
 from pydrm.core.commands.nodes import Assess, ForgetNode
 from pydrm.core.commands.resources import EndQuarantine
-from pydrm.core.decide.parking import ROUND_S
+from pydrm.core.decide.suspension import ROUND_S
 from pydrm.core.state.answers import Done, Reason
 from tests.core.build import add, begun, refused, through_bytes
 from tests.core.timed_cluster import TimedCluster, timed_cluster

@@ -8,10 +8,10 @@ from msgspec.structs import replace
 from pydrm.core.commands.nodes import IN_MEMORY
 from pydrm.core.commands.resources import Move, Place
 from pydrm.core.decide.placement.isolation import delays_failover, may_crash_again, protected_voters, suspected
-from pydrm.core.decide.placement.rebalance_delay import passed_over
+from pydrm.core.decide.placement.rebalance_delay import avoided
 from pydrm.core.state import history
 from pydrm.core.state.changes import NodeChanged
-from pydrm.core.state.records.rebalancing import Evenness
+from pydrm.core.state.records.rebalancing import RebalanceState
 from pydrm.core.state.state import evolve
 from pydrm.manager.views.unassigned import Unassigned
 from tests.core.build import LEASE_TTL_MS, VOTERS, add, numbered
@@ -46,7 +46,7 @@ def test_a_node_that_holds_a_suspected_resource_gets_nothing_else():
     built.apply(add("new", "newer"))
 
     assert [one.resource for one in suspected(built.state)] == ["deadly"]
-    assert passed_over(built.state) == (built.holder("deadly"),)
+    assert avoided(built.state) == (built.holder("deadly"),)
     assert built.state.index.load[built.holder("deadly")] == 1
 
 
@@ -123,7 +123,7 @@ def test_suspicion_is_cleared_once_the_holder_survives():
     built.tell_time()
 
     assert (len(before), suspected(built.state)) == (1, ())
-    assert built.holder("deadly") not in passed_over(built.state)
+    assert built.holder("deadly") not in avoided(built.state)
 
 
 def test_a_later_move_does_not_bring_a_suspicion_back():
@@ -138,7 +138,7 @@ def test_a_later_move_does_not_bring_a_suspicion_back():
     built.settle()
 
     assert built.holder("healthy") == other
-    assert (suspected(built.state), passed_over(built.state)) == ((), ())
+    assert (suspected(built.state), avoided(built.state)) == ((), ())
 
 
 def test_isolation_is_disabled_under_protocol_1():
@@ -147,7 +147,7 @@ def test_isolation_is_disabled_under_protocol_1():
 
     crash_holders(built, "deadly", 4)
 
-    assert built.state.evenness == Evenness()
+    assert built.state.rebalance_state == RebalanceState()
 
 
 def in_memory(protocol: int = 4) -> TimedCluster:
@@ -214,7 +214,7 @@ def test_resource_that_was_just_moved_does_not_wait_after_one_crash():
 
     built.crash(other, after_ms=1000)
 
-    assert [one.resource for one in built.state.evenness.suspects] == ["r0000"]
+    assert [one.resource for one in built.state.rebalance_state.suspects] == ["r0000"]
     assert built.holder("r0000")
 
 
@@ -238,7 +238,7 @@ def test_crash_is_not_counted_once_the_assignment_has_left_the_history(monkeypat
 
     built.crash(built.holder("deadly"), after_ms=1000)
 
-    assert [one.times for one in built.state.evenness.suspects if one.resource == "deadly"] == [1]
+    assert [one.times for one in built.state.rebalance_state.suspects if one.resource == "deadly"] == [1]
 
 
 @pytest.mark.parametrize(("after_ms", "expected"), [(1000, True), (20_000, False)])

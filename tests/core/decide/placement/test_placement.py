@@ -431,7 +431,9 @@ class LooksThroughAll(evening_out._Movable):
 
 @pytest.mark.slow
 def test_cached_scan_moves_the_same_resources_as_a_full_scan(monkeypatch: pytest.MonkeyPatch):
-    """Versions with and without the cache can follow the same log under protocol 1, where nodes report no traits."""
+    """
+    Versions with and without the cache can follow the same log under protocol 1, where nodes report no capabilities.
+    """
     monkeypatch.setattr(RandomLog, "_describe", RandomLog._renew)
     monkeypatch.setattr("tests.core.random_log.FIELDS", [b"one", b"two"])
     moves = given_up = 0

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from pydrm.core.commands.nodes import Even, Trust
 from pydrm.core.decide.placement.candidates import Candidates
-from pydrm.core.decide.placement.rebalance_delay import passed_over, waits
+from pydrm.core.decide.placement.rebalance_delay import avoided, waits
 from pydrm.core.decide.protocol import PROTOCOL
 from pydrm.core.state.answers import Done, Reason
 from pydrm.core.state.records.nodes import Node
@@ -103,7 +103,7 @@ def test_third_crash_marks_a_node_as_flapping():
 
     assert shares == [3, 3, 0]
     assert built.holder("new") != "c"
-    (unstable,) = built.state.evenness.unstable
+    (unstable,) = built.state.rebalance_state.unstable
     assert built.do(Trust("c", unstable.number)) == Done()
     built.settle()
     assert built.counts() == [4, 3, 3]
@@ -116,7 +116,7 @@ def test_crash_and_restart_within_the_lease_counts_as_a_loss():
     for _ in range(3):
         built.start("c")
 
-    assert passed_over(built.state) == ("c",)
+    assert avoided(built.state) == ("c",)
 
 
 def test_three_losses_over_more_than_ten_minutes_are_not_flapping():
@@ -126,7 +126,7 @@ def test_three_losses_over_more_than_ten_minutes_are_not_flapping():
         built.crash("c", after_ms=5 * MINUTE_MS + 1000)
         built.start("c")
 
-    assert passed_over(built.state) == ()
+    assert avoided(built.state) == ()
 
 
 def test_graceful_stops_never_count_as_flapping():
@@ -135,7 +135,7 @@ def test_graceful_stops_never_count_as_flapping():
     for _ in range(5):
         built.restart("c")
 
-    assert built.state.evenness.unstable == ()
+    assert built.state.rebalance_state.unstable == ()
 
 
 def test_cluster_wide_outage_does_not_count_as_flapping():
@@ -147,7 +147,7 @@ def test_cluster_wide_outage_does_not_count_as_flapping():
             built.crash(name)
         built.start("a", "b", "c")
 
-    assert passed_over(built.state) == ()
+    assert avoided(built.state) == ()
 
 
 @pytest.mark.parametrize(
@@ -162,7 +162,7 @@ def test_fewer_than_half_of_the_nodes_are_marked_as_flapping(nodes: int, crashin
             built.crash(name)
             built.start(name)
 
-    assert passed_over(built.state) == tuple(expected)
+    assert avoided(built.state) == tuple(expected)
 
 
 def test_a_third_loss_does_not_count_if_most_others_had_two():
@@ -171,18 +171,18 @@ def test_a_third_loss_does_not_count_if_most_others_had_two():
 
     built.start(*"abcde", *"abcde", *"de")
 
-    assert passed_over(built.state) == ()
+    assert avoided(built.state) == ()
 
 
 def test_flapping_marks_are_cleared_if_they_would_cover_half_of_the_live_nodes():
     built = timed_cluster(5, resources=10)
     built.start(*"de", *"de", *"de")
-    before = passed_over(built.state)
+    before = avoided(built.state)
 
     for name in "bc":
         built.crash(name)
 
-    assert (before, passed_over(built.state)) == (("d", "e"), ())
+    assert (before, avoided(built.state)) == (("d", "e"), ())
 
 
 def test_flapping_node_is_used_if_no_other_node_is_eligible():
@@ -199,23 +199,23 @@ def test_trust_command_is_stale_if_the_node_crashed_again():
     built = timed_cluster(resources=9)
     for _ in range(3):
         built.start("c")
-    asked = Trust("c", built.state.evenness.unstable[0].number)
+    asked = Trust("c", built.state.rebalance_state.unstable[0].number)
     built.start("c")
 
     assert refused(built.apply(asked)) is Reason.STALE
-    assert passed_over(built.state) == ("c",)
+    assert avoided(built.state) == ("c",)
 
 
 # --- other threads ---------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("ask", [waits, passed_over, lambda state: Candidates(state).full_groups])
+@pytest.mark.parametrize("ask", [waits, avoided, lambda state: Candidates(state).full_groups])
 def test_queries_are_safe_during_a_join_and_a_limit_change(
     ask: Callable[[State], object], monkeypatch: pytest.MonkeyPatch
 ):
     """Another thread modifies the state in the middle of the query."""
     state = timed_cluster(3).state
-    state.evenness = replace(state.evenness, unstable=(Unstable("a", (), passed_over=True, number=1),))
+    state.rebalance_state = replace(state.rebalance_state, unstable=(Unstable("a", (), avoided=True, number=1),))
     state.per_node.update({"g1": 1, "g2": 1})
     writes = itertools.count()
 

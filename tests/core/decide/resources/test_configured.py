@@ -46,7 +46,7 @@ def test_a_resource_that_the_app_has_added_meanwhile_is_not_removed() -> None:
 
 
 def test_no_digest_is_stored_before_protocol_3() -> None:
-    assert running("new", protocol=2).state.traits["a"].config == ""
+    assert running("new", protocol=2).state.capabilities["a"].config == ""
 
 
 @pytest.mark.parametrize(

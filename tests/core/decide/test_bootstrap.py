@@ -18,7 +18,7 @@ def upgraded() -> Cluster:
     return machine
 
 
-def test_founding_is_recorded_once_and_survives_a_snapshot():
+def test_bootstrap_is_recorded_once_and_survives_a_snapshot():
     machine = upgraded()
     id = machine.state.settings.cluster_id
 
@@ -29,7 +29,7 @@ def test_founding_is_recorded_once_and_survives_a_snapshot():
     assert (entry["id"], entry["happened"], entry["detail"]) == ("", "recovered", id)
 
 
-def test_founding_of_another_cluster_is_rejected():
+def test_bootstrap_of_another_cluster_is_rejected():
     machine = upgraded()
 
     assert refused(machine.apply(NoteFounding("other", recovered=False))) is Reason.STALE

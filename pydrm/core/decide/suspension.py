@@ -1,8 +1,8 @@
 """
-Decisions about parking, which leaves a resource unassigned during a pause or a quarantine.
+Decisions about suspension, which leaves a resource unassigned during a pause or a quarantine.
 
-    Rule 1.  A parked resource reaches phase PARKED through a normal release. It is never taken from a holder that still
-             has a handle.
+    Rule 1.  A suspended resource reaches phase SUSPENDED through a normal release. It is never taken from a holder that
+             still has a handle.
     Rule 2.  A pause lasts until the app resumes the resource. A quarantine also ends when it times out or the
              definition changes.
     Rule 3.  If a node gives up on a resource, every other eligible node tries it, and then it is quarantined. The
@@ -26,12 +26,12 @@ from pydrm.core.decide.handles import note_streak
 from pydrm.core.decide.handoff import Trigger
 from pydrm.core.decide.placement.candidates import Candidates
 from pydrm.core.decide.placement.rebalance_delay import impaired
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Cause, ImpairmentChanged
 from pydrm.core.state.records.assignments import Assignment, Condition, Phase
-from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX, SELF_PAUSED, Parked, ParkedCause
+from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX, SELF_PAUSED, Suspension, SuspensionCause
 from pydrm.core.state.records.rebalancing import Impairment
 from pydrm.core.state.state import State
 
@@ -42,14 +42,14 @@ def decide_pause(state: State, command: PauseResources) -> Decision:
     draft = Draft(state)
     missing = []
     paused = 0
-    duration_ms = SELF_PAUSED if command.disabled is True and in_force(state.settings, Since.SELF_PAUSE) else 0
+    duration_ms = SELF_PAUSED if command.disabled is True and protocol_active(state.settings, Since.SELF_PAUSE) else 0
     for name in dict.fromkeys(command.ids):
         record = state.records.get(name)
         if record is None or state.assignments[name, 0].phase is Phase.REMOVING:
             missing.append(name)
-        elif record.parked is None or record.parked.cause is not ParkedCause.PAUSED:
+        elif record.suspension is None or record.suspension.cause is not SuspensionCause.PAUSED:
             paused += 1
-            _park(draft, name, ParkedCause.PAUSED, command.reason, duration_ms)
+            _suspend(draft, name, SuspensionCause.PAUSED, command.reason, duration_ms)
             draft.set_failing(name, None)
     return Decision(Done(updated=paused, missing=tuple(missing)), tuple(draft.changes))
 
@@ -62,11 +62,11 @@ def decide_resume(state: State, command: ResumeResources) -> Decision:
         record = state.records.get(name)
         if record is None or state.assignments[name, 0].phase is Phase.REMOVING:
             missing.append(name)
-        elif record.parked is not None:
+        elif record.suspension is not None:
             resumed += 1
             draft.forget_failures((name, 0), Cause.RESUMED)
-            _unpark(draft, name)
-        elif in_force(state.settings, Since.RESUME_FAILED) and _has_failed(state.assignments[name, 0]):
+            _end_suspension(draft, name)
+        elif protocol_active(state.settings, Since.RESUME_FAILED) and _has_failed(state.assignments[name, 0]):
             resumed += 1
             draft.forget_failures((name, 0), Cause.RESUMED)
             draft.apply_trigger((name, 0), Trigger.UPDATED, Cause.RESUMED)
@@ -82,7 +82,7 @@ def decide_end_quarantine(state: State, command: EndQuarantine) -> Decision:
     if state.quarantined.get(command.resource) != command.number:
         return refused(Reason.STALE, f"{command.resource} is not in quarantine {command.number}")
     draft = Draft(state)
-    _unpark(draft, command.resource)
+    _end_suspension(draft, command.resource)
     return Decision(Done(), tuple(draft.changes))
 
 
@@ -92,7 +92,7 @@ def decide_give_up(state: State, command: GiveUp) -> Decision:
     if isinstance(node, Refused):
         return Decision(node)
     draft = Draft(state)
-    is_new = in_force(state.settings, Since.MOVE_FAILING)
+    is_new = protocol_active(state.settings, Since.MOVE_FAILING)
     must_assess = False
     for failure in command.failures:
         key = (failure.resource, failure.slot)
@@ -115,7 +115,7 @@ def decide_give_up(state: State, command: GiveUp) -> Decision:
         elif not (is_new and failure.failing_s):
             duration_ms = max(command.quarantine_ms, 0)
             reason = failure.reason.partition("\n")[0] if state.history.is_kept else failure.reason
-            _park(draft, failure.resource, ParkedCause.QUARANTINED, reason, duration_ms, Trigger.GIVEN_UP)
+            _suspend(draft, failure.resource, SuspensionCause.QUARANTINED, reason, duration_ms, Trigger.GIVEN_UP)
     if is_new and must_assess and node.name not in state.impairments:
         draft.changes.append(ImpairmentChanged(node.name, Impairment()))
     return Decision(Done(), tuple(draft.changes))
@@ -124,26 +124,31 @@ def decide_give_up(state: State, command: GiveUp) -> Decision:
 def _may_be_tried_elsewhere(state: State, assignment: Assignment, holder: str) -> bool:
     """Return whether an eligible node other than *holder* has yet to try the resource. See also rule 5."""
     candidates = Candidates(state)
-    tried = (*candidates.barred_or_tried(assignment), holder)
+    tried = (*candidates.excluded_or_tried(assignment), holder)
     if any(name not in tried for name in candidates.nodes):
         return True
     unhealthy = impaired(state)
-    barred = (*candidates.barred_or_cordoned(assignment), *unhealthy)
-    return holder in unhealthy and any(name not in barred for name in candidates.nodes)
+    excluded = (*candidates.excluded_or_cordoned(assignment), *unhealthy)
+    return holder in unhealthy and any(name not in excluded for name in candidates.nodes)
 
 
-def _park(
-    draft: Draft, name: str, cause: ParkedCause, reason: str, duration_ms: int = 0, trigger: Trigger = Trigger.PARKED
+def _suspend(
+    draft: Draft,
+    name: str,
+    cause: SuspensionCause,
+    reason: str,
+    duration_ms: int = 0,
+    trigger: Trigger = Trigger.SUSPENDED,
 ) -> None:
     record = draft.record(name)
     assert record is not None
-    parked = Parked(cause, reason[:REASON_CHARACTERS_MAX], draft.number(), duration_ms)
-    draft.define(replace(record, parked=parked))
-    draft.apply_trigger((name, 0), trigger, Cause.PARKED)
+    suspension = Suspension(cause, reason[:REASON_CHARACTERS_MAX], draft.number(), duration_ms)
+    draft.define(replace(record, suspension=suspension))
+    draft.apply_trigger((name, 0), trigger, Cause.SUSPENDED)
 
 
-def _unpark(draft: Draft, name: str) -> None:
+def _end_suspension(draft: Draft, name: str) -> None:
     record = draft.record(name)
     assert record is not None
-    draft.define(replace(record, parked=None))
+    draft.define(replace(record, suspension=None))
     draft.apply_trigger((name, 0), Trigger.RESUMED, Cause.RESUMED)

@@ -23,10 +23,10 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from pydrm.core.command_table import speaks
+from pydrm.core.command_table import supports
 from pydrm.core.commands.settings import NoteFounding
 from pydrm.core.state.state import State
-from pydrm.engine.discovery import founding
+from pydrm.engine.discovery import bootstrap
 from pydrm.engine.discovery.pods import (
     Found,
     ListPods,
@@ -41,8 +41,8 @@ from pydrm.engine.discovery.pods import (
     expected,
     replica_workloads,
 )
-from pydrm.engine.discovery.survey import Survey
-from pydrm.engine.links.frames import Charter, Standing
+from pydrm.engine.discovery.probe_results import ProbeResults
+from pydrm.engine.links.frames import ClusterSpec, ReplicaStatus
 from pydrm.engine.links.link_problems import printable
 from pydrm.errors import ClusterRefused, Unavailable
 from pydrm.system.address import split_address
@@ -63,20 +63,20 @@ class Replica(Protocol):
     @property
     def address(self) -> str: ...
 
-    async def survey(self, *, everyone: bool = True, also: Collection[str] = ()) -> Survey: ...
+    async def probe_all(self, *, everyone: bool = True, also: Collection[str] = ()) -> ProbeResults: ...
 
-    async def request(self, address: str, charter: Charter, *, commit: bool) -> str: ...
+    async def request(self, address: str, spec: ClusterSpec, *, commit: bool) -> str: ...
 
 
-class AutoFounding:
+class AutoBootstrap:
     """
-    Runs on the engine's loop. It is also the `founding.Coordinator` of an operator's commands.
+    Runs on the engine's loop. It is also the `bootstrap.Coordinator` of an operator's commands.
 
     Attributes:
         problem: What this replica waits for; "" if it has found a leader and may join it.
         may_join: Whether Kubernetes has published this replica's address (rule 3).
-        may_discard: Whether the leader in the latest survey belongs to a cluster in the listed pods (rule 7).
-        founded_at: The Unix time at which this process "formed" or "recovered" its cluster, if it did.
+        may_discard: Whether the leader in the latest probe round belongs to a cluster in the listed pods (rule 7).
+        bootstrapped_at: The Unix time at which this process "formed" or "recovered" its cluster, if it did.
     """
 
     def __init__(
@@ -92,7 +92,7 @@ class AutoFounding:
         """*discard* stops this replica for the given reason, and makes it start afresh."""
         self.problem = ""
         self.may_join = self.may_discard = False
-        self.founded_at: Mapping[str, float] = {}
+        self.bootstrapped_at: Mapping[str, float] = {}
         self._unrecorded: NoteFounding | None = None
         self.request = replica.request
         self._replica = replica
@@ -102,7 +102,7 @@ class AutoFounding:
         self._voters = voters
         self._needs_list = self._has_asked = False
         self._pods: list[Pod] | None = None  # the latest list, since this replica last saw a leader
-        self._is_current = False  # whether it belongs to the latest survey
+        self._is_current = False  # whether it belongs to the latest probe round
         self._workloads: set[str] = set()  # that are known to run replicas
         self._warned = False
         # The name of a Service in another namespace has that namespace as its second label.
@@ -115,26 +115,26 @@ class AutoFounding:
     def namespace(self) -> str:
         return self._list_pods.namespace
 
-    def is_foreign(self, other: Standing, cluster_id: str) -> bool:
+    def is_foreign(self, other: ReplicaStatus, cluster_id: str) -> bool:
         """Return whether *other* belongs to an installation in another namespace (rule 7)."""
         is_member = bool(cluster_id) and other.cluster_id == cluster_id
         return bool(self.namespace) and other.namespace not in (self.namespace, *self._namespaces) and not is_member
 
-    async def search(self, *, has_quorum: bool) -> Survey:
-        """Return the next survey, whose `listed` has the addresses of the pods that must respond (rule 4)."""
+    async def search(self, *, has_quorum: bool) -> ProbeResults:
+        """Return the next probe round, whose `listed` has the addresses of the pods that must respond (rule 4)."""
         mine, listed = self._replica.address, None
         if self._needs_list and not has_quorum and self._clock.now() >= self._list_at:
             listed = await self._list_or_back_off()
-        survey, pods = await self._survey(listed or [], everyone=not has_quorum)
-        leader, cluster_id = survey.leader_to_join(), survey.found[mine].cluster_id
+        probed, pods = await self._probe_pods(listed or [], everyone=not has_quorum)
+        leader, cluster_id = probed.leader_to_join(), probed.found[mine].cluster_id
         # A leader that a member cannot follow, because its cluster is another one.
-        rivals = survey.members(leader.cluster_id) if leader and cluster_id not in ("", leader.cluster_id) else {}
+        rivals = probed.members(leader.cluster_id) if leader and cluster_id not in ("", leader.cluster_id) else {}
         has_leader = has_quorum or (leader is not None and not rivals)
         if listed is not None:
-            pods = pods if has_leader else await _with_ports(pods, survey, mine)
+            pods = pods if has_leader else await _with_ports(pods, probed, mine)
             self._note_departures(pods)
         addresses = _addresses(expected(pods, mine), mine)
-        self.may_join = self.may_join or mine in (*survey.listed, *addresses)
+        self.may_join = self.may_join or mine in (*probed.listed, *addresses)
         self.may_discard = not rivals.keys().isdisjoint(addresses)
         self._is_current = listed is not None
         self._needs_list = not has_leader or not (self.may_join or cluster_id)
@@ -149,9 +149,9 @@ class AutoFounding:
         else:
             self.problem = self.problem or "listing the pods"
         is_complete = mine in addresses and "" not in addresses
-        return replace(survey, listed=addresses, unresolved="" if is_complete else "the pod list is incomplete")
+        return replace(probed, listed=addresses, unresolved="" if is_complete else "the pod list is incomplete")
 
-    async def act(self, survey: Survey) -> None:
+    async def act(self, probed: ProbeResults) -> None:
         """Form or recover the cluster if the result of `search` allows it."""
         if not self._needs_list and not self._has_asked and await self._list_or_back_off() is None:
             # Otherwise a missing permission would only show in an emergency.
@@ -160,80 +160,80 @@ class AutoFounding:
             return
         mine = self._replica.address
         pods = expected(self._pods, mine)
-        step = decide(pods, survey, mine, voters=self._voters)
+        step = decide(pods, probed, mine, voters=self._voters)
         if isinstance(step, Found):
             step = check_empty(step, self._pods)
         if isinstance(step, Wait):
             self._report(step.why, logging.ERROR if self._clock.now() >= self._acts_at else logging.WARNING)
-        elif self._clock.now() < self._acts_at + _STAGGER_S * sum(address < mine for address in survey.listed):
-            verb = "recovered" if isinstance(step, Found) and step.charter.recovers else "formed"
+        elif self._clock.now() < self._acts_at + _STAGGER_S * sum(address < mine for address in probed.listed):
+            verb = "recovered" if isinstance(step, Found) and step.spec.recovers else "formed"
             self._report(f"the cluster will be {verb} automatically, after the pods' termination grace period")
         elif isinstance(step, StartAfresh):
             self._discard(f"no replica has the state of cluster {self._cluster_id}")
         else:
             try:
-                await self._found(step, pods, survey)
+                await self._found(step, pods, probed)
             except (ClusterRefused, Unavailable, PodListFailed) as error:
                 self._report(f"retrying to create the cluster: {error}")
 
-    async def _found(self, step: Found, pods: Collection[Pod], survey: Survey) -> None:
-        charter, mine = step.charter, self._replica.address
-        # A replica promises a charter without `recovers` only if it still belongs to no cluster.
-        await founding.collect(self, self._clock, replace(charter, recovers=False), step.new)
-        await founding.collect(self, self._clock, charter, [*step.first, *step.others])
-        again = await _with_ports(await self._list(), survey, mine)
+    async def _found(self, step: Found, pods: Collection[Pod], probed: ProbeResults) -> None:
+        spec, mine = step.spec, self._replica.address
+        # A replica promises a cluster spec without `recovers` only if it still belongs to no cluster.
+        await bootstrap.collect(self, self._clock, replace(spec, recovers=False), step.new)
+        await bootstrap.collect(self, self._clock, spec, [*step.first, *step.others])
+        again = await _with_ports(await self._list(), probed, mine)
         if _identities(expected(again, mine)) != _identities(pods):
             raise Unavailable("the pods have changed")
         skipped = [pod.name for pod in again if pod.role is Role.LOOKALIKE and pod.has_started]
-        if skipped and not charter.recovers:
+        if skipped and not spec.recovers:
             message = "pod %s looks like a replica, but did not respond as one. Check that it belongs to another app"
             _log.warning(message, printable(min(skipped)), extra=event("cluster.pods"))
-        await founding.commit(self, charter, step.first, step.others)
+        await bootstrap.commit(self, spec, step.first, step.others)
 
-    async def survey(self) -> Survey:
-        """Return a survey for an operator's command, which doesn't wait for containers that have exited."""
+    async def probe_all(self) -> ProbeResults:
+        """Return a probe round for an operator's command, which doesn't wait for containers that have exited."""
         mine = self._replica.address
         try:
             pods = await self._list()
         except PodListFailed:
-            return await self._replica.survey()
-        survey, pods = await self._survey(pods, everyone=True)
-        awaited = [pod for pod in expected(await _with_ports(pods, survey, mine), mine) if not pod.may_be_given_up]
-        return replace(survey, listed=tuple(filter(None, _addresses(awaited, mine))), unresolved="")
+            return await self._replica.probe_all()
+        probed, pods = await self._probe_pods(pods, everyone=True)
+        awaited = [pod for pod in expected(await _with_ports(pods, probed, mine), mine) if not pod.may_be_given_up]
+        return replace(probed, listed=tuple(filter(None, _addresses(awaited, mine))), unresolved="")
 
-    async def _survey(self, pods: list[Pod], *, everyone: bool) -> tuple[Survey, list[Pod]]:
-        """Probe *pods* (rule 6). Return the survey, and the pods with the roles that it has revealed."""
+    async def _probe_pods(self, pods: list[Pod], *, everyone: bool) -> tuple[ProbeResults, list[Pod]]:
+        """Probe *pods* (rule 6). Return the probe round, and the pods with the roles that it has revealed."""
         mine = self._replica.address
         wanted = {*_addresses(expected(pods, mine), mine)} - {""}
         while True:
-            survey = await self._replica.survey(everyone=everyone, also=wanted)
-            self._workloads |= replica_workloads(pods, survey, mine)
+            probed = await self._replica.probe_all(everyone=everyone, also=wanted)
+            self._workloads |= replica_workloads(pods, probed, mine)
             pods = self._with_known_roles(pods)
-            more = {*_addresses(expected(pods, mine) if survey.cluster_ids else pods, mine)} - {""} - wanted
+            more = {*_addresses(expected(pods, mine) if probed.cluster_ids else pods, mine)} - {""} - wanted
             if not more:
-                return survey, pods
+                return probed, pods
             wanted |= more
 
     def _with_known_roles(self, pods: Collection[Pod]) -> list[Pod]:
         return [replace(pod, role=Role.REPLICA) if pod.workload in self._workloads else pod for pod in pods]
 
-    def founded(self, charter: Charter) -> None:
-        """Report that this replica has carried *charter* out."""
-        self.founded_at = {"recovered" if charter.recovers else "formed": self._clock.wall()}
-        self._unrecorded = NoteFounding(charter.cluster_id, charter.recovers)
-        if charter.recovers:
+    def record_bootstrap(self, spec: ClusterSpec) -> None:
+        """Report that this replica has carried *spec* out."""
+        self.bootstrapped_at = {"recovered" if spec.recovers else "formed": self._clock.wall()}
+        self._unrecorded = NoteFounding(spec.cluster_id, spec.recovers)
+        if spec.recovers:
             message = "recovered the state as cluster %s. Changes that this replica had not received are lost"
         else:
             message = "formed the empty cluster %s. Unless this is the first deployment, the former state is lost"
-        _log.error(message, charter.cluster_id, extra=event("cluster.founded"))
+        _log.error(message, spec.cluster_id, extra=event("cluster.founded"))
 
     def history_entry(self, state: State) -> NoteFounding | None:
-        """Return the command that records the founding, while it is possible and has not been applied."""
+        """Return the command that records the bootstrap, while it is possible and has not been applied."""
         note, settings = self._unrecorded, state.settings
         # Until the recovery has ended, the state may have no current time.
-        if note is None or settings is None or settings.recovering or not speaks(settings, NoteFounding):
+        if note is None or settings is None or settings.recovering or not supports(settings, NoteFounding):
             return None
-        if state.history.has_founding(note.cluster_id):
+        if state.history.has_bootstrap(note.cluster_id):
             self._unrecorded = None
         return self._unrecorded
 
@@ -292,9 +292,9 @@ def _identities(pods: Collection[Pod]) -> set[tuple[str, tuple[str, ...]]]:
     return {(pod.uid, pod.ips) for pod in pods}
 
 
-async def _with_ports(pods: Collection[Pod], survey: Survey, mine: str) -> list[Pod]:
+async def _with_ports(pods: Collection[Pod], probed: ProbeResults, mine: str) -> list[Pod]:
     """Return *pods* with the state of the port of each one that is expected and has not responded."""
-    addresses = sorted({*_addresses(expected(pods, mine), mine)} - {""} - survey.found.keys())
+    addresses = sorted({*_addresses(expected(pods, mine), mine)} - {""} - probed.found.keys())
     ports = dict(zip(addresses, await asyncio.gather(*map(check_port, addresses)), strict=True))
     return [replace(pod, port=ports.get(pod.address(mine), Port.UNKNOWN)) for pod in pods]
 

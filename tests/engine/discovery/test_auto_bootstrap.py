@@ -9,10 +9,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from pydrm.engine.discovery import auto_founding
-from pydrm.engine.discovery.auto_founding import AutoFounding, check_port
+from pydrm.engine.discovery import auto_bootstrap
+from pydrm.engine.discovery.auto_bootstrap import AutoBootstrap, check_port
 from pydrm.engine.discovery.pods import Port
-from pydrm.engine.links.frames import Standing
+from pydrm.engine.links.frames import ReplicaStatus
 from tests.engine.loops import on_a_loop
 from tests.waiting import PATIENCE_S
 
@@ -27,7 +27,7 @@ def test_unreachable_pod_does_not_count_as_refusing(error: OSError | None, monke
         await asyncio.Future()
 
     monkeypatch.setattr(asyncio.BaseEventLoop, "create_connection", connect)
-    monkeypatch.setattr(auto_founding, "_CONNECT_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(auto_bootstrap, "_CONNECT_TIMEOUT_S", 0.01)
 
     assert asyncio.run(check_port("127.0.0.1:7001")) is Port.UNKNOWN
 
@@ -46,7 +46,7 @@ async def test_refused_connection():
     ids=["proxy", "replica", "replica with TLS"],
 )
 def test_accepted_connection(greeting: bytes, expected: Port, monkeypatch: pytest.MonkeyPatch, *, closes: bool):
-    monkeypatch.setattr(auto_founding, "_CONNECT_TIMEOUT_S", PATIENCE_S if closes else 0.05)
+    monkeypatch.setattr(auto_bootstrap, "_CONNECT_TIMEOUT_S", PATIENCE_S if closes else 0.05)
 
     class Server(asyncio.Protocol):
         def connection_made(self, transport: asyncio.Transport) -> None:
@@ -74,7 +74,7 @@ def test_accepted_connection(greeting: bytes, expected: Port, monkeypatch: pytes
 )
 def test_other_namespace_is_foreign(namespace: str, cluster_id: str, discover: str, *, is_foreign: bool):
     replica, lister = SimpleNamespace(request=None), SimpleNamespace(namespace="shop")
-    auto = AutoFounding(replica, lister, print, None, voters=3, discover=[discover])
-    other = Standing("orders", "b", "id-b", "voter", "10.0.0.2:7001", cluster_id=cluster_id, namespace=namespace)
+    auto = AutoBootstrap(replica, lister, print, None, voters=3, discover=[discover])
+    other = ReplicaStatus("orders", "b", "id-b", "voter", "10.0.0.2:7001", cluster_id=cluster_id, namespace=namespace)
 
     assert auto.is_foreign(other, "mine") == is_foreign

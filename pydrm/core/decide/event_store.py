@@ -8,8 +8,8 @@ Decisions about events and deliveries.
              released the subscription, unless another claim was granted in the meantime.
     Rule 4.  If a claim is never settled, because its holder died or restarted, the next claim is a new attempt. If
              either claim has `once` set, the delivery becomes a dead letter instead.
-    Rule 5.  Storage is bounded. `LedgerDraft` describes how a full store makes room. The backlog of each subscription
-             is bounded too, and excess deliveries become dead letters immediately.
+    Rule 5.  Storage is bounded. `EventStoreDraft` describes how a full store makes room. The backlog of each
+             subscription is bounded too, and excess deliveries become dead letters immediately.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from pydrm.core.commands.ledger import (
+from pydrm.core.commands.event_store import (
     Claim,
     ClaimDeliveries,
     DiscardDeliveries,
@@ -33,13 +33,11 @@ from pydrm.core.commands.ledger import (
     Verdict,
 )
 from pydrm.core.decide.decision import Decision, current, refused
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.changes import Change
-from pydrm.core.state.indexes.backlogs import Ranking, rank_of
-from pydrm.core.state.indexes.topics import topic_problem
-from pydrm.core.state.ledger_changes import (
+from pydrm.core.state.event_store_changes import (
     CleanupDone,
     DeliveryChanged,
     DeliveryDropped,
@@ -48,6 +46,8 @@ from pydrm.core.state.ledger_changes import (
     IdRemembered,
     OverflowCounted,
 )
+from pydrm.core.state.indexes.backlogs import Ranking, rank_of
+from pydrm.core.state.indexes.topics import topic_problem
 from pydrm.core.state.records import events
 from pydrm.core.state.records.assignments import Holder, Phase
 from pydrm.core.state.records.definitions import REASON_CHARACTERS_MAX
@@ -83,54 +83,54 @@ def decide_publish(state: State, command: Publish) -> Decision:
         return refused(Reason.INVALID, problem)
     if command.by is not None and not _holds(state, command.by):
         return refused(Reason.STALE, f"{command.by.resource} is not held under token {command.by.token} any more")
-    ledger = state.ledger
-    old = ledger.published.get(command.id)
+    event_store = state.event_store
+    old = event_store.published.get(command.id)
     if old is not None:
         return Decision(Done(created=old.matched, unchanged=1))
     # Subscriptions that are being removed count too: excluding them could mean scanning up to a million.
-    matched = ledger.topics.match(command.topic, fanout_max(state))
+    matched = event_store.topics.match(command.topic, fanout_max(state))
     if matched is None:
         detail = f"more subscriptions want {command.topic} than one event may be for: {fanout_max(state)}"
         return refused(Reason.INVALID, detail)
     wanted = [name for name in matched if _gets_events(state, name)]
-    draft = LedgerDraft(state)
+    draft = EventStoreDraft(state)
     number = draft.number()
     if wanted:
         size = len(command.payload)
-        is_fair = in_force(state.settings, Since.BACKLOG_EVICTION)
+        is_fair = protocol_active(state.settings, Since.BACKLOG_EVICTION)
         full = draft.make_room_fairly(size, wanted) if is_fair else draft.make_room(size, len(wanted))
         if full:
             return refused(Reason.FULL, full)
         draft.changes.append(EventKept(Event(number, command.id, command.topic, command.payload, command.content_type)))
     for name in wanted:
         delivery = Delivery(name, number)
-        if ledger.backlog(name) < events.BACKLOG_MAX:
+        if event_store.backlog(name) < events.BACKLOG_MAX:
             draft.change(delivery)
         else:
             draft.kill(delivery, BEHIND)
     if command.known:
         draft.changes.append(IdRemembered(Published(command.id, number, len(wanted))))
-        if len(ledger.published) >= events.PUBLISHED_MAX:
-            draft.changes.append(IdForgotten(next(iter(ledger.published))))
+        if len(event_store.published) >= events.PUBLISHED_MAX:
+            draft.changes.append(IdForgotten(next(iter(event_store.published))))
     return Decision(Done(created=len(wanted)), tuple(draft.changes))
 
 
 def fanout_max(state: State) -> int:
     """Return the most subscriptions that one event may match."""
-    return events.FANOUT_HARD_MAX if in_force(state.settings, Since.LARGE_FANOUT) else events.FANOUT_MAX
+    return events.FANOUT_HARD_MAX if protocol_active(state.settings, Since.LARGE_FANOUT) else events.FANOUT_MAX
 
 
 def decide_claim(state: State, command: ClaimDeliveries) -> Decision:
     node = current(state, command.node, command.incarnation)
     if isinstance(node, Refused):
         return Decision(node)
-    draft = LedgerDraft(state)
+    draft = EventStoreDraft(state)
     for claim in command.claims:
         _claim_one(state, draft, command.node, command.incarnation, claim)
     return Decision(Done(), tuple(draft.changes))
 
 
-def _claim_one(state: State, draft: LedgerDraft, node: str, incarnation: int, claim: Claim) -> None:
+def _claim_one(state: State, draft: EventStoreDraft, node: str, incarnation: int, claim: Claim) -> None:
     delivery = draft.delivery((claim.resource, claim.event))
     if delivery is None or delivery.state is DeliveryState.DEAD or claim.attempt != delivery.attempt + 1:
         return
@@ -166,11 +166,11 @@ def decide_settle(state: State, command: SettleDeliveries) -> Decision:
     node = current(state, command.node, command.incarnation)
     if isinstance(node, Refused):
         return Decision(node)
-    draft = LedgerDraft(state)
+    draft = EventStoreDraft(state)
     for settlement in command.settlements:
         delivery = draft.delivery((settlement.resource, settlement.event))
         if delivery is not None and _may_settle(delivery, command, settlement):
-            if settlement.early and in_force(state.settings, Since.EARLY_ATTEMPTS):
+            if settlement.early and protocol_active(state.settings, Since.EARLY_ATTEMPTS):
                 delivery = replace(delivery, series=delivery.series + 1)
             _settle_one(state, draft, delivery, settlement)
     return Decision(Done(), tuple(draft.changes))
@@ -188,12 +188,12 @@ def _may_settle(delivery: Delivery, command: SettleDeliveries, settlement: Settl
     )
 
 
-def _settle_one(state: State, draft: LedgerDraft, delivery: Delivery, settlement: Settlement) -> None:
+def _settle_one(state: State, draft: EventStoreDraft, delivery: Delivery, settlement: Settlement) -> None:
     match settlement.verdict:
         case Verdict.DELIVERED:
             draft.drop(delivery.key)
         case Verdict.AGAIN:
-            has_timer = settlement.delay_ms > 0 and in_force(state.settings, Since.DURABLE_TIMERS)
+            has_timer = settlement.delay_ms > 0 and protocol_active(state.settings, Since.DURABLE_TIMERS)
             draft.change(
                 Delivery(
                     delivery.resource,
@@ -210,7 +210,7 @@ def _settle_one(state: State, draft: LedgerDraft, delivery: Delivery, settlement
 
 
 def decide_replay(state: State, command: ReplayDeliveries) -> Decision:
-    draft = LedgerDraft(state)
+    draft = EventStoreDraft(state)
     replayed = 0
     for key in command.deliveries:
         delivery = draft.delivery(key)
@@ -222,13 +222,13 @@ def decide_replay(state: State, command: ReplayDeliveries) -> Decision:
 
 
 def decide_discard(state: State, command: DiscardDeliveries) -> Decision:
-    found = (state.ledger.delivery(*key) for key in dict.fromkeys(command.deliveries))
+    found = (state.event_store.delivery(*key) for key in dict.fromkeys(command.deliveries))
     dropped = tuple([DeliveryDropped(*one.key) for one in found if one is not None and one.died])
     return Decision(Done(removed=len(dropped)), dropped)
 
 
 def decide_forget(state: State, command: ForgetPublished) -> Decision:
-    oldest = islice(state.ledger.published.values(), _FORGETS_MAX)
+    oldest = islice(state.event_store.published.values(), _FORGETS_MAX)
     over = [published.id for published in oldest if published.number <= command.through]
     if not over:
         return refused(Reason.STALE, f"no id is left up to number {command.through}")
@@ -237,9 +237,9 @@ def decide_forget(state: State, command: ForgetPublished) -> Decision:
 
 def clear(state: State, limit: int) -> list[Change]:
     """Drop the references of one `Cleanup`. This is one of the stages that run after a command."""
-    if not state.ledger.cleanups:
+    if not state.event_store.cleanups:
         return []
-    return [CleanupDone(number) for number in islice(state.ledger.cleanups, 1)]
+    return [CleanupDone(number) for number in islice(state.event_store.cleanups, 1)]
 
 
 def _problem(command: Publish) -> str:
@@ -268,9 +268,9 @@ def _is(holder: Holder | None, node: str, incarnation: int, token: int) -> bool:
     return holder is not None and (holder.node, holder.incarnation, holder.token) == (node, incarnation, token)
 
 
-class LedgerDraft:
+class EventStoreDraft:
     """
-    The pending changes of one decision. Reads see the ledger with them applied; the state itself is not modified.
+    The pending changes of one decision. Reads see the event store with them applied; the state itself is not modified.
 
     How a full store makes room:
 
@@ -290,18 +290,18 @@ class LedgerDraft:
     def __init__(self, state: State) -> None:
         self.changes: list[Change] = []
         self._state = state
-        self._ledger = state.ledger
+        self._event_store = state.event_store
         self._next_number = state.next_number
         self._deliveries: dict[DeliveryKey, Delivery | None] = {}
-        self._dead = len(state.ledger.dead)
-        self._oldest_dead = iter(state.ledger.dead.values())
+        self._dead = len(state.event_store.dead)
+        self._oldest_dead = iter(state.event_store.dead.values())
 
     def number(self) -> int:
         self._next_number += 1
         return self._next_number - 1
 
     def delivery(self, key: DeliveryKey) -> Delivery | None:
-        return self._deliveries[key] if key in self._deliveries else self._ledger.delivery(*key)
+        return self._deliveries[key] if key in self._deliveries else self._event_store.delivery(*key)
 
     def change(self, delivery: Delivery) -> None:
         self._deliveries[delivery.key] = delivery
@@ -339,37 +339,37 @@ class LedgerDraft:
 
     def make_room_fairly(self, payload_bytes: int, recipients: Sequence[str]) -> str:
         """Like `make_room`, but also shorten backlogs if necessary. Since protocol 3."""
-        ledger, usage = self._ledger, _Usage(self._state, payload_bytes, len(recipients))
+        event_store, usage = self._event_store, _Usage(self._state, payload_bytes, len(recipients))
         if not usage.full():
             return ""
         # Removed subscriptions may still occupy space. Their cleanups don't reduce the number of deliveries.
-        for cleanup in ledger.cleanups.values():
+        for cleanup in event_store.cleanups.values():
             if not usage.events_full() or usage.steps + len(cleanup.events) > STEPS_MAX // 2:
                 break
             self.changes.append(CleanupDone(cleanup.number))
             for number in cleanup.events:
                 usage.release(number)
-        if len(self.changes) < len(ledger.cleanups) and usage.deliveries <= events.DELIVERIES_MAX:
+        if len(self.changes) < len(event_store.cleanups) and usage.deliveries <= events.DELIVERIES_MAX:
             # More space is about to be freed, so nobody has to lose a delivery.
             return ""
         while usage.full() and usage.steps_left and (key := self._drop_oldest_dead()) is not None:
             usage.drop(key[1])
         dropped: dict[str, int] = {}
-        if in_force(self._state.settings, Since.EQUAL_BACKLOG_SHARES):
+        if protocol_active(self._state.settings, Since.EQUAL_BACKLOG_SHARES):
             self._shorten_defunct_first(payload_bytes, recipients, usage, dropped)
         else:
-            self._shorten(ledger.backlog_bytes, usage.bytes_full, usage, dropped)
-            self._shorten(ledger.backlog_lengths, usage.full, usage, dropped)
+            self._shorten(event_store.backlog_bytes, usage.bytes_full, usage, dropped)
+            self._shorten(event_store.backlog_lengths, usage.full, usage, dropped)
         self._count(dropped)
-        return "" if not usage.steps_left and usage.deliveries < len(ledger.by_subscription) else usage.full()
+        return "" if not usage.steps_left and usage.deliveries < len(event_store.by_subscription) else usage.full()
 
     def _shorten_defunct_first(
         self, payload_bytes: int, recipients: Sequence[str], usage: _Usage, dropped: dict[str, int]
     ) -> None:
         """Apply rule 5 to each limit. The new event counts towards the backlogs of its *recipients*."""
-        ledger, gaining = self._ledger, dict.fromkeys(recipients)
-        backlogs = len(ledger.backlog_lengths.sizes) - len(ledger.defunct_lengths.sizes)
-        backlogs += sum(name in ledger.defunct or not ledger.backlog(name) for name in recipients)
+        event_store, gaining = self._event_store, dict.fromkeys(recipients)
+        backlogs = len(event_store.backlog_lengths.sizes) - len(event_store.defunct_lengths.sizes)
+        backlogs += sum(name in event_store.defunct or not event_store.backlog(name) for name in recipients)
 
         def least_bytes(name: str) -> int:
             return events.PAYLOADS_BYTES_MAX // backlogs - (payload_bytes if name in gaining else 0)
@@ -379,12 +379,12 @@ class LedgerDraft:
             # The ranking does not reflect the deliveries that were dropped to free bytes.
             return limit // backlogs - (name in gaining) + for_bytes.get(name, 0)
 
-        self._shorten(ledger.defunct_bytes, usage.bytes_full, usage, dropped)
-        self._shorten(ledger.backlog_bytes, usage.bytes_full, usage, dropped, least_bytes)
+        self._shorten(event_store.defunct_bytes, usage.bytes_full, usage, dropped)
+        self._shorten(event_store.backlog_bytes, usage.bytes_full, usage, dropped, least_bytes)
         if not usage.bytes_full():
             for_bytes = dict(dropped)
-            self._shorten(ledger.defunct_lengths, usage.full, usage, dropped)
-            self._shorten(ledger.backlog_lengths, usage.full, usage, dropped, least_length)
+            self._shorten(event_store.defunct_lengths, usage.full, usage, dropped)
+            self._shorten(event_store.backlog_lengths, usage.full, usage, dropped, least_length)
 
     def _shorten(
         self,
@@ -400,15 +400,15 @@ class LedgerDraft:
         Args:
             least: Returns the size below which a backlog is not shortened.
         """
-        ledger, largest = self._ledger, ranking.largest()
-        by_bytes = ranking in (ledger.backlog_bytes, ledger.defunct_bytes)
+        event_store, largest = self._event_store, ranking.largest()
+        by_bytes = ranking in (event_store.backlog_bytes, event_store.defunct_bytes)
         # Entries are (-rank, turns taken, resource, size, remaining deliveries). One has not had a turn yet.
         turns: list[tuple[int, int, str, int, Iterator[Delivery]]] = []
         taken = 0
         while full() and usage.steps_left:
             if not taken and (following := next(largest, None)) is not None:
                 rank, name = following
-                oldest_first = iter(ledger.by_subscription.groups[name].values())
+                oldest_first = iter(event_store.by_subscription.groups[name].values())
                 heapq.heappush(turns, (-rank, 0, name, ranking.sizes[name], oldest_first))
             if not turns:
                 return
@@ -417,7 +417,7 @@ class LedgerDraft:
             delivery = next(due, None)
             before = size
             if delivery is not None:
-                size -= len(ledger.events[delivery.event].payload) if by_bytes else 1
+                size -= len(event_store.events[delivery.event].payload) if by_bytes else 1
             if delivery is None or self._is_protected(delivery, before, size, least(name)):
                 usage.steps += 1
                 continue
@@ -432,7 +432,7 @@ class LedgerDraft:
         """Return whether *delivery* must stay, given the size of its backlog with and without it (rules 5 and 6)."""
         if after >= share:
             return False
-        if not in_force(self._state.settings, Since.EVICT_FAILING_BACKLOGS):
+        if not protocol_active(self._state.settings, Since.EVICT_FAILING_BACKLOGS):
             return True
         is_failing = delivery.delay_ms > 0 or events.failing_s(self._state.checkpoints.get((delivery.resource, 0))) > 0
         return not is_failing and (before <= share or after == 0)
@@ -441,14 +441,14 @@ class LedgerDraft:
         """Add *dropped* to the count of each subscription, and to the total."""
         if not dropped:
             return
-        now_ms, overflows = self._state.wall_ms, self._ledger.overflows
+        now_ms, overflows = self._state.wall_ms, self._event_store.overflows
         for name, count in dropped.items():
             old = overflows.get(name, Overflow(name))
             new = replace(old, dropped=old.dropped + count)
             grew = not old.dropped or len(str(new.dropped)) > len(str(old.dropped))
             reported = grew or now_ms - old.reported_ms >= _REPORT_MS
             self.changes.append(OverflowCounted(replace(new, reported_ms=now_ms) if reported else new, reported))
-        total = self._ledger.dropped(ALL_SUBSCRIPTIONS) + sum(dropped.values())
+        total = self._event_store.dropped(ALL_SUBSCRIPTIONS) + sum(dropped.values())
         self.changes.append(OverflowCounted(Overflow(ALL_SUBSCRIPTIONS, total), reported=False))
 
     def _drop_oldest_dead(self) -> DeliveryKey | None:
@@ -463,12 +463,12 @@ class _Usage:
     """What the store would contain with one more event, after the drops so far."""
 
     def __init__(self, state: State, payload_bytes: int, deliveries: int) -> None:
-        self._ledger = ledger = state.ledger
-        self._bytes = ledger.payload_bytes + payload_bytes
-        self._events = len(ledger.events) + 1
+        self._event_store = event_store = state.event_store
+        self._bytes = event_store.payload_bytes + payload_bytes
+        self._events = len(event_store.events) + 1
         self._released: dict[int, int] = {}
         self._steps_max = STEPS_MAX + deliveries
-        self.deliveries = len(ledger.by_subscription) + deliveries
+        self.deliveries = len(event_store.by_subscription) + deliveries
         self.steps = 0
 
     @property
@@ -484,9 +484,9 @@ class _Usage:
         """Remove one reference to *event*."""
         self.steps += 1
         self._released[event] = self._released.get(event, 0) + 1
-        if self._released[event] == self._ledger.references[event]:
+        if self._released[event] == self._event_store.references[event]:
             self._events -= 1
-            self._bytes -= len(self._ledger.events[event].payload)
+            self._bytes -= len(self._event_store.events[event].payload)
 
     def bytes_full(self) -> bool:
         return self._bytes > events.PAYLOADS_BYTES_MAX

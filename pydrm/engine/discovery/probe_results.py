@@ -4,21 +4,21 @@ from __future__ import annotations
 
 import msgspec
 
-from pydrm.engine.links.frames import Standing
+from pydrm.engine.links.frames import ReplicaStatus
 from pydrm.engine.membership.stale_disks import cannot_lead
 
 
-class Survey(msgspec.Struct, frozen=True):
+class ProbeResults(msgspec.Struct, frozen=True):
     """
     Attributes:
         listed: The addresses that `discover` resolved to. Others may have been probed as well.
-        found: The standing of each replica that responded, by address.
+        found: The status of each replica that responded, by address.
         failed: Why there was no response, by address.
         unresolved: Why `listed` may be incomplete, or "".
     """
 
     listed: tuple[str, ...]
-    found: dict[str, Standing]
+    found: dict[str, ReplicaStatus]
     failed: dict[str, str]
     unresolved: str = ""
 
@@ -28,7 +28,7 @@ class Survey(msgspec.Struct, frozen=True):
         return [address for address in self.listed if address in self.failed]
 
     @property
-    def replicas(self) -> dict[str, Standing]:
+    def replicas(self) -> dict[str, ReplicaStatus]:
         """Like `found`, but a replica that responded at several addresses appears once."""
         return dict({one.replica_id: (address, one) for address, one in self.found.items()}.values())
 
@@ -38,11 +38,11 @@ class Survey(msgspec.Struct, frozen=True):
         replaced = {id for one in self.found.values() for id in one.replaces}
         return sorted({one.cluster_id for one in self.found.values()} - replaced - {""})
 
-    def members(self, cluster_id: str) -> dict[str, Standing]:
+    def members(self, cluster_id: str) -> dict[str, ReplicaStatus]:
         """Return the replicas of one cluster, by address."""
         return {address: one for address, one in self.replicas.items() if one.cluster_id == cluster_id}
 
-    def leader_to_join(self) -> Standing | None:
+    def leader_to_join(self) -> ReplicaStatus | None:
         """
         Return the leader of the only cluster, if it has quorum.
 
@@ -53,7 +53,7 @@ class Survey(msgspec.Struct, frozen=True):
         members = self.members(ids[0]).values() if len(ids) == 1 else ()
         return next((one for one in members if one.leads and not self.is_false_leader(one)), None)
 
-    def is_false_leader(self, replica: Standing) -> bool:
+    def is_false_leader(self, replica: ReplicaStatus) -> bool:
         """Return whether *replica* leads although another member has a voter list that rules this out."""
         newest = max(one.revision for one in (replica, *self.members(replica.cluster_id).values()))
         return replica.leads and cannot_lead([voter.name for voter in replica.voters], replica.revision, newest)
@@ -62,7 +62,7 @@ class Survey(msgspec.Struct, frozen=True):
         """Return whether a member of the cluster responded that is not waiting after a restart."""
         return any(not one.is_waiting for one in self.members(cluster_id).values())
 
-    def delays_return(self, me: Standing) -> str:
+    def delays_return(self, me: ReplicaStatus) -> str:
         """Return why the restarted replica *me* cannot be sure that its cluster is still the only one, or ""."""
         found = self.found.values()
         others = [one for one in found if one.cluster_id not in ("", me.cluster_id)]

@@ -27,10 +27,10 @@ from tests.core.timed_cluster import TimedCluster, timed_cluster
 KINDS = ("mqtt", "websocket")
 
 
-def describe(built: TimedCluster, *names: str, **traits: object) -> None:
-    """Have nodes report their traits; by default both kinds, the callback "trades" and no labels."""
+def describe(built: TimedCluster, *names: str, **capabilities: object) -> None:
+    """Have nodes report their capabilities; by default both kinds, the callback "trades" and no labels."""
     for name in names:
-        given = {"kinds": KINDS, "callbacks": ("trades",)} | traits
+        given = {"kinds": KINDS, "callbacks": ("trades",)} | capabilities
         assert isinstance(built.do(Describe(name, built.incarnation(name), **given)), Done)
 
 
@@ -90,7 +90,7 @@ def test_a_node_that_registers_the_callback_gets_its_share():
     assert built.loads() == {"a": 5, "b": 5}
 
 
-def test_node_that_has_not_reported_traits_is_eligible():
+def test_node_that_has_not_reported_capabilities_is_eligible():
     """This way no resource moves when the protocol becomes active."""
     built = timed_cluster(3, resources=9)
     held = built.held()
@@ -103,7 +103,7 @@ def test_node_that_has_not_reported_traits_is_eligible():
     assert built.phase("new") is Phase.HELD
 
 
-def test_previous_traits_apply_until_the_new_process_reports():
+def test_previous_capabilities_apply_until_the_new_process_reports():
     """Otherwise each restart would assign the node resources that it cannot open."""
     built = timed_cluster(2)
     describe(built, "a")
@@ -162,7 +162,7 @@ def test_resource_waits_until_a_node_is_eligible():
     assert built.holder("r") == "c"
 
 
-def test_reasons_list_the_traits_of_each_node():
+def test_reasons_list_the_capabilities_of_each_node():
     built = timed_cluster(3)
     describe(built, "a", labels={"region": "us"})
     describe(built, "b")
@@ -251,19 +251,19 @@ def test_capacity_change_causes_minimal_moves():
     "wrong",
     [{"labels": {"region": ""}}, {"labels": {"x" * 65: "eu"}}, {"capacity": 0}, {"capacity": 1_000_001}],
 )
-def test_invalid_traits_are_rejected(wrong: dict[str, object]):
+def test_invalid_capabilities_are_rejected(wrong: dict[str, object]):
     built = timed_cluster(1)
 
     assert refused(built.apply(Describe("a", built.incarnation("a"), KINDS, **wrong))) is Reason.INVALID
 
 
-def test_dead_incarnation_cannot_report_traits():
+def test_dead_incarnation_cannot_report_capabilities():
     built = timed_cluster(1)
 
     assert refused(built.apply(Describe("a", 999, KINDS))) is Reason.SUPERSEDED
 
 
-def test_reporting_traits_is_idempotent():
+def test_reporting_capabilities_is_idempotent():
     built = timed_cluster(2)
     describe(built, "a", labels={"region": "eu"})
     digest = built.digest
@@ -273,21 +273,21 @@ def test_reporting_traits_is_idempotent():
     assert built.digest == digest
 
 
-def test_traits_survive_a_snapshot():
+def test_capabilities_survive_a_snapshot():
     built = timed_cluster(2)
     describe(built, "a", labels={"region": "eu"}, capacity=500)
 
     restored = through_bytes(built.state)
 
-    assert restored.traits == built.state.traits
+    assert restored.capabilities == built.state.capabilities
     assert restored.digest == built.digest
 
 
-def test_older_nodes_ignore_traits():
+def test_older_nodes_ignore_capabilities():
     built = timed_cluster(2, protocol=1)
 
     assert refused(built.apply(Describe("a", built.incarnation("a"), KINDS))) is Reason.UNSUPPORTED
-    assert Section.TRAITS not in take(built.state).head.counts
+    assert Section.CAPABILITIES not in take(built.state).head.counts
 
 
 # --- a cluster that was upgraded -------------------------------------------------------------------------------------

@@ -1,5 +1,5 @@
 """
-`Ledger`: the event store, with published events and their deliveries to each subscription.
+`EventStore`: the event store, with published events and their deliveries to each subscription.
 
     Rule 1.  An event is stored once, for as long as a delivery or a cleanup refers to it.
     Rule 2.  Derived values are not part of the digest: the reference count of each event, the total payload size, the
@@ -13,19 +13,19 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import assert_never
 
-from pydrm.core.state.indexes.backlogs import Ranking
-from pydrm.core.state.indexes.topics import TopicIndex
-from pydrm.core.state.ledger_changes import (
+from pydrm.core.state.event_store_changes import (
     CleanupDone,
     DeliveryChanged,
     DeliveryDropped,
     EventKept,
+    EventStoreChange,
     IdForgotten,
     IdRemembered,
-    LedgerChange,
     OverflowCounted,
     SubscriptionEnded,
 )
+from pydrm.core.state.indexes.backlogs import Ranking
+from pydrm.core.state.indexes.topics import TopicIndex
 from pydrm.core.state.records.definitions import Record
 from pydrm.core.state.records.events import Cleanup, Delivery, DeliveryKey, Event, Overflow, Published
 from pydrm.core.tables.table import GroupedTable, ShortTable, Table
@@ -33,7 +33,7 @@ from pydrm.core.tables.table import GroupedTable, ShortTable, Table
 CLEANUP_EVENTS_MAX = 500
 
 
-class Ledger:
+class EventStore:
     """
     The tables of events and deliveries, and the values derived from them.
 
@@ -100,7 +100,7 @@ class Ledger:
 
     # --- writing
 
-    def evolve(self, change: LedgerChange) -> int:
+    def evolve(self, change: EventStoreChange) -> int:
         """Apply one change, and return the highest number that it takes from the state's counter, or 0."""
         match change:
             case EventKept(event=event):
@@ -173,7 +173,7 @@ class Ledger:
         self.dead = dict(sorted(self.dead.items()))
 
     def empty(self) -> Iterator[None]:
-        """Drop all records incrementally. The ledger must not be used afterwards."""
+        """Drop all records incrementally. The event store must not be used afterwards."""
         yield from self.by_subscription.empty()
         while self.events:
             self.events.popitem()

@@ -52,7 +52,7 @@ class OverflowCounted(msgspec.Struct, frozen=True, gc=False):
     reported: bool
 
 
-LedgerChange = (
+EventStoreChange = (
     EventKept
     | DeliveryChanged
     | DeliveryDropped

@@ -1,4 +1,4 @@
-"""Commands for events and their deliveries; see `decide.ledger`."""
+"""Commands for events and their deliveries; see `decide.event_store`."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 """
-Cooldowns (holdbacks): periods in which a third party has asked not to be contacted.
+Cooldowns: periods in which a third party has asked not to be contacted.
 
 A cooldown applies on this node immediately, and on the others once they apply the command. The command is retried until
 the cooldown ends.
@@ -21,7 +21,7 @@ from pydrm.agent.cluster import Proposer, Retrier
 from pydrm.agent.reports.backoff import Backoff
 from pydrm.agent.reports.truncation import shown
 from pydrm.core.commands.budgets import HoldBack
-from pydrm.core.decide.budgets import HOLDBACK_MS_MAX
+from pydrm.core.decide.budgets import COOLDOWN_MS_MAX
 from pydrm.core.state.answers import Refused
 from pydrm.errors import DrmError
 from pydrm.system.clock import Clock, Random
@@ -47,7 +47,7 @@ def default_backoff_s(refusals: int, random: Random) -> float:
     )
 
 
-class _Holdback(msgspec.Struct, frozen=True):
+class _Cooldown(msgspec.Struct, frozen=True):
     until: float
     reason: str
 
@@ -67,7 +67,7 @@ class _Last(msgspec.Struct, frozen=True):
     number: int = 0
 
 
-class Holdbacks:
+class Cooldowns:
     """
     Args:
         incarnation: Returns this node's incarnation.
@@ -90,13 +90,13 @@ class Holdbacks:
         self._random = random
         self._last: dict[str, _Last] = {}
         self._forget_at = _FORGET_AT
-        self._own: dict[str, _Holdback] = {}
-        self._unreported: dict[str, _Holdback] = {}
+        self._own: dict[str, _Cooldown] = {}
+        self._unreported: dict[str, _Cooldown] = {}
         self._any = asyncio.Event()
 
     def begin(self, group: str, seconds: float, reason: str) -> None:
         """Start a cooldown of *seconds* for *group*, capped at one day. An active longer cooldown is kept."""
-        seconds = min(seconds, HOLDBACK_MS_MAX / 1000)
+        seconds = min(seconds, COOLDOWN_MS_MAX / 1000)
         if not seconds > 0:
             return
         reason = shown(reason)
@@ -110,7 +110,7 @@ class Holdbacks:
             reason,
             extra=event("third_party.held_back", node=self._node),
         )
-        self._own[group] = self._unreported[group] = _Holdback(until, reason)
+        self._own[group] = self._unreported[group] = _Cooldown(until, reason)
         self.heard(group, seconds)
         self._any.set()
 
@@ -171,20 +171,20 @@ class Holdbacks:
             if not self._unreported:
                 self._any.clear()
                 await self._any.wait()
-            group, holdback = next(iter(self._unreported.items()))
+            group, cooldown = next(iter(self._unreported.items()))
             try:
-                answer = await self._retrier.propose(partial(self._command, group, holdback))
+                answer = await self._retrier.propose(partial(self._command, group, cooldown))
             except DrmError:
                 return
-            if self._unreported[group] is holdback:
+            if self._unreported[group] is cooldown:
                 del self._unreported[group]
             self.runs(group)  # forgets one that ended before it could be proposed
             if isinstance(answer, Refused):
                 # Usually the incarnation has ended. The next one proposes it again.
-                self._unreported.setdefault(group, holdback)
+                self._unreported.setdefault(group, cooldown)
                 await self._retrier.back_off()
 
-    def _command(self, group: str, holdback: _Holdback) -> HoldBack | None:
+    def _command(self, group: str, cooldown: _Cooldown) -> HoldBack | None:
         """Return a command for the remaining time, or None if the cooldown has ended."""
-        left_ms = round((holdback.until - self._clock.now()) * 1000)
-        return HoldBack(self._node, self._incarnation(), group, left_ms, holdback.reason) if left_ms > 0 else None
+        left_ms = round((cooldown.until - self._clock.now()) * 1000)
+        return HoldBack(self._node, self._incarnation(), group, left_ms, cooldown.reason) if left_ms > 0 else None

@@ -1,4 +1,6 @@
-"""`Traits`: a node's kinds, callbacks, labels and capacity; `TraitsTable` matches them against requirements."""
+"""
+`Capabilities`: a node's kinds, callbacks, labels and capacity; `CapabilitiesTable` matches them against requirements.
+"""
 
 from __future__ import annotations
 
@@ -11,16 +13,18 @@ from pydrm.core.tables.table import Table
 # The default capacity.
 CAPACITY_ONE = 1000
 
-# The prefix of the `on_request` hooks in `Traits.hooks`. To older nodes they are just names that no resource uses.
+# The prefix of the `on_request` hooks in `Capabilities.hooks`. To older nodes they are just names that no resource
+# uses.
 REQUEST_HOOK = "on_request:"
 
 
-class Traits(msgspec.Struct, frozen=True, gc=False, array_like=True, omit_defaults=True):
+class Capabilities(msgspec.Struct, frozen=True, gc=False, array_like=True, omit_defaults=True):
     """
     The capabilities that a node has reported.
 
     Attributes:
-        incarnation: The incarnation that reported them. Later ones inherit the traits until they report their own.
+        incarnation: The incarnation that reported them. Later ones inherit the capabilities until they report their
+            own.
         kinds, callbacks, hooks: The names registered by its application, sorted. For hooks, see `REQUEST_HOOK`.
         labels: (label, value), sorted.
         capacity: Its share of the load in proportion to other nodes, in thousandths.
@@ -66,9 +70,9 @@ class Traits(msgspec.Struct, frozen=True, gc=False, array_like=True, omit_defaul
         return (*parts, self.config) if self.config else parts
 
 
-class TraitsTable(Table[str, Traits]):
+class CapabilitiesTable(Table[str, Capabilities]):
     """
-    The traits of each node, by name. Nodes that have not reported any are omitted.
+    The capabilities of each node, by name. Nodes that have not reported any are omitted.
 
     Attributes:
         was_older: Whether protocol 1 nodes may have run, for which `requires` was an ordinary field. If so, labels are
@@ -118,20 +122,22 @@ class TraitsTable(Table[str, Traits]):
         return names
 
     def lacks(self, name: str, needs: Requirements) -> str:
-        """Describe a requirement in *needs* that a node doesn't meet; return "" if none, or if it has no traits."""
-        traits = self.get(name)
-        if traits is None:
+        """
+        Describe a requirement in *needs* that a node doesn't meet; return "" if none, or if it has no capabilities.
+        """
+        capabilities = self.get(name)
+        if capabilities is None:
             return ""
         if needs.request_hook and not self.counts_request_hooks:
             needs = replace(needs, request_hook="")
-        return traits.lacks(needs if self.counts_labels else replace(needs, labels=()))
+        return capabilities.lacks(needs if self.counts_labels else replace(needs, labels=()))
 
-    def put(self, key: str, record: Traits) -> Traits | None:
+    def put(self, key: str, record: Capabilities) -> Capabilities | None:
         old = super().put(key, record)
         self._follow()
         return old
 
-    def drop(self, key: str) -> Traits | None:
+    def drop(self, key: str) -> Capabilities | None:
         old = super().drop(key)
         if old is not None:
             self._follow()

@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from pydrm.agent.cluster import Cluster
-from pydrm.core.command_table import speaks
+from pydrm.core.command_table import supports
 from pydrm.core.commands.nodes import Describe
-from pydrm.core.decide.nodes import traits_of
-from pydrm.core.decide.protocol import in_force
+from pydrm.core.decide.nodes import capabilities_of
+from pydrm.core.decide.protocol import protocol_active
 from pydrm.core.protocol_history import Since
 from pydrm.core.state.answers import Refused
 from pydrm.errors import DrmError
@@ -28,14 +28,14 @@ _LOOK_AGAIN_S = 1.0
 _TIMEOUT_S = 5.0
 
 
-class Abilities(msgspec.Struct, frozen=True):
+class LocalCapabilities(msgspec.Struct, frozen=True):
     """
     The names that this node's application has registered, and the node's labels and capacity.
 
     Attributes:
         kinds, callbacks, hooks: Return the currently registered names. The hooks are connection hooks.
         capacity: The node's capacity relative to other nodes.
-        config: See `Traits`.
+        config: See `Capabilities`.
     """
 
     kinds: Callable[[], Iterable[str]]
@@ -46,19 +46,25 @@ class Abilities(msgspec.Struct, frozen=True):
     config: str = ""
 
 
-class NodeTraits:
+class CapabilityReporter:
     """
     Args:
         incarnation: Returns this node's incarnation; 0 before it has joined.
     """
 
     def __init__(
-        self, node: str, incarnation: Callable[[], int], cluster: Cluster, abilities: Abilities, *, clock: Clock
+        self,
+        node: str,
+        incarnation: Callable[[], int],
+        cluster: Cluster,
+        capabilities: LocalCapabilities,
+        *,
+        clock: Clock,
     ) -> None:
         self._node = node
         self._incarnation = incarnation
         self._cluster = cluster
-        self._abilities = abilities
+        self._capabilities = capabilities
         self._clock = clock
         self._woken = asyncio.Event()
 
@@ -67,7 +73,7 @@ class NodeTraits:
         self._woken.set()
 
     async def run(self) -> None:
-        """Report the traits after each join and each change, until cancelled."""
+        """Report the capabilities after each join and each change, until cancelled."""
         while True:
             self._woken.clear()
             await self.catch_up(_TIMEOUT_S)
@@ -85,19 +91,19 @@ class NodeTraits:
 
     def _due(self) -> Describe | None:
         state, incarnation = self._cluster.state, self._incarnation()
-        if incarnation == 0 or not speaks(state.settings, Describe):
+        if incarnation == 0 or not supports(state.settings, Describe):
             return None
         command = Describe(
             self._node,
             incarnation,
-            tuple(self._abilities.kinds()),
-            tuple(self._abilities.callbacks()),
-            tuple(self._abilities.hooks()),
-            dict(self._abilities.labels),
-            round(self._abilities.capacity * 1000),
-            self._abilities.config if in_force(state.settings, Since.APPLY_ON_DEPLOY) else "",
+            tuple(self._capabilities.kinds()),
+            tuple(self._capabilities.callbacks()),
+            tuple(self._capabilities.hooks()),
+            dict(self._capabilities.labels),
+            round(self._capabilities.capacity * 1000),
+            self._capabilities.config if protocol_active(state.settings, Since.APPLY_ON_DEPLOY) else "",
         )
-        return command if state.traits.get(self._node) != traits_of(command) else None
+        return command if state.capabilities.get(self._node) != capabilities_of(command) else None
 
     async def _report(self, command: Describe, timeout: float) -> None:
         try:

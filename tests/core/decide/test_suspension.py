@@ -6,7 +6,7 @@ from pydrm.core.commands.handles import Failure, GiveUp, HandleReport, Report
 from pydrm.core.commands.resources import AddResources, EndQuarantine, PauseResources, RemoveResources, ResumeResources
 from pydrm.core.state.answers import Done, Reason, Refused
 from pydrm.core.state.records.assignments import Condition, Phase
-from pydrm.core.state.records.definitions import ParkedCause
+from pydrm.core.state.records.definitions import SuspensionCause
 from tests.core.build import Cluster, add, cluster, define, numbered, refused
 
 
@@ -38,17 +38,17 @@ def test_a_paused_resource_is_released_and_then_has_no_holder() -> None:
 
     assert c.phase("r") is Phase.RELEASING
     c.release("r")
-    assert c.phase("r") is Phase.PARKED
+    assert c.phase("r") is Phase.SUSPENDED
     assert c.settle() == []
 
 
-def test_waiting_resource_is_parked_without_blocking_the_queue() -> None:
+def test_waiting_resource_is_suspended_without_blocking_the_queue() -> None:
     """It has no holder that would have to close it."""
     c = cluster(resources=["r", "s"])
     pause(c, "r")
     c.join("a")
 
-    assert c.phase("r") is Phase.PARKED
+    assert c.phase("r") is Phase.SUSPENDED
     assert c.held() == {"s": "a"}
 
 
@@ -81,13 +81,13 @@ def test_a_pause_outlives_the_death_of_the_holder_and_a_new_definition() -> None
     c = cluster("a", "b", resources=["r"])
     pause(c, "r")
     c.expire(c.holder("r"))
-    assert c.phase("r") is Phase.PARKED
+    assert c.phase("r") is Phase.SUSPENDED
 
     c.apply(add("r", url="other"))
-    assert c.phase("r") is Phase.PARKED
-    parked = c.record("r").parked
-    assert parked is not None
-    assert (parked.cause, parked.reason) == (ParkedCause.PAUSED, "maintenance")
+    assert c.phase("r") is Phase.SUSPENDED
+    suspended = c.record("r").suspension
+    assert suspended is not None
+    assert (suspended.cause, suspended.reason) == (SuspensionCause.PAUSED, "maintenance")
 
 
 def test_a_target_is_released_too() -> None:
@@ -98,7 +98,7 @@ def test_a_target_is_released_too() -> None:
     pause(c, moving)
 
     assert c.settle()[:2] == [moving, moving]
-    assert c.phase(moving) is Phase.PARKED
+    assert c.phase(moving) is Phase.SUSPENDED
 
 
 def test_a_resource_that_is_removed_and_added_again_is_not_paused() -> None:
@@ -164,10 +164,14 @@ def test_a_resource_that_every_node_gave_up_is_quarantined_with_its_reason() -> 
     c = cluster("a", "b", resources=["r"])
     quarantine(c, "r")
 
-    assert c.phase("r") is Phase.PARKED
-    parked = c.record("r").parked
-    assert parked is not None
-    assert (parked.cause, parked.reason, parked.duration_ms) == (ParkedCause.QUARANTINED, "refused", 60_000)
+    assert c.phase("r") is Phase.SUSPENDED
+    suspended = c.record("r").suspension
+    assert suspended is not None
+    assert (suspended.cause, suspended.reason, suspended.duration_ms) == (
+        SuspensionCause.QUARANTINED,
+        "refused",
+        60_000,
+    )
     assert c.settle() == []
 
 
@@ -183,7 +187,7 @@ def test_ending_a_quarantine_must_identify_it() -> None:
     refused = c.do(EndQuarantine("r", first))
     assert isinstance(refused, Refused)
     assert refused.reason is Reason.STALE
-    assert c.phase("r") is Phase.PARKED
+    assert c.phase("r") is Phase.SUSPENDED
 
 
 def test_one_failure_after_a_quarantine_restarts_it() -> None:
